@@ -16,7 +16,11 @@ fn main() {
     let workspace = read_manifest("Cargo.toml");
 
     let mut sources = BTreeSet::from(["Cargo.lock".to_owned()]);
-    add_crate("master", &workspace["workspace"]["dependencies"], &mut sources);
+    add_crate(
+        "master",
+        &workspace["workspace"]["dependencies"],
+        &mut sources,
+    );
 
     let mut hasher = Sha256::new();
     for source in sources {
@@ -24,13 +28,21 @@ fn main() {
         add_files(Path::new(&source), &mut hasher);
     }
 
-    let hash: String = hasher.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    println!("cargo::rustc-env=BUILD_NAME={}+{hash}", env!("CARGO_PKG_VERSION"));
+    let hash: String = hasher.finalize()[..8]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    println!(
+        "cargo::rustc-env=BUILD_NAME={}+{hash}",
+        env!("CARGO_PKG_VERSION")
+    );
 }
 
 fn read_manifest(path: &str) -> Table {
-    let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {path}: {error}"));
-    text.parse().unwrap_or_else(|error| panic!("cannot parse {path}: {error}"))
+    let text =
+        fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {path}: {error}"));
+    text.parse()
+        .unwrap_or_else(|error| panic!("cannot parse {path}: {error}"))
 }
 
 /// Lists the sources of the crate in `folder`, and of the workspace's crates that it depends on.
@@ -38,7 +50,10 @@ fn read_manifest(path: &str) -> Table {
 fn add_crate(folder: &str, declared: &Value, sources: &mut BTreeSet<String>) {
     let path = format!("{folder}/Cargo.toml");
     let manifest = read_manifest(&path);
-    assert!(!manifest.contains_key("target"), "{path}: the build's hash would omit [target]; use [dependencies]");
+    assert!(
+        !manifest.contains_key("target"),
+        "{path}: the build's hash would omit [target]; use [dependencies]"
+    );
     sources.insert(path.clone());
     sources.insert(format!("{folder}/src"));
 
@@ -58,14 +73,17 @@ fn add_crate(folder: &str, declared: &Value, sources: &mut BTreeSet<String>) {
 
 fn add_files(path: &Path, hasher: &mut Sha256) {
     if !path.is_dir() {
-        let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        let bytes = fs::read(path)
+            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
         hasher.update(format!("{} {}\n", path.display(), bytes.len()));
         hasher.update(bytes);
         return;
     }
 
     let entries = fs::read_dir(path).expect("it is readable");
-    let children: BTreeSet<_> = entries.map(|entry| entry.expect("it is readable").path()).collect();
+    let children: BTreeSet<_> = entries
+        .map(|entry| entry.expect("it is readable").path())
+        .collect();
     for child in children {
         // Editors leave other files here.
         if child.is_dir() || child.extension().is_some_and(|extension| extension == "rs") {

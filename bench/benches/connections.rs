@@ -25,19 +25,38 @@ const CHUNK_SECONDS: u32 = 5;
 const CPUS: u32 = 4;
 
 fn run_worker(invitation: &Invitation, own: Certificate) {
-    let (clock, boot, node) = (Clock::new(), BootNonce::new(1, 0), own.node().expect("it names a node"));
+    let (clock, boot, node) = (
+        Clock::new(),
+        BootNonce::new(1, 0),
+        own.node().expect("it names a node"),
+    );
     let public_key = own.public;
     let mut endpoint = Endpoint::open(EndpointConfig::new(node, boot, own)).expect("an endpoint");
-    let master = MasterAddress { endpoint: invitation.masters[0].endpoint.clone(), key: invitation.masters[0].key };
+    let master = MasterAddress {
+        endpoint: invitation.masters[0].endpoint.clone(),
+        key: invitation.masters[0].key,
+    };
     let masters = vec![(endpoint.connect_master(&master).expect("a socket"), master)];
-    let config = CoreConfig { name: node.to_string(), public_key, masters, ..CoreConfig::new(node, boot, CPUS) };
+    let config = CoreConfig {
+        name: node.to_string(),
+        public_key,
+        masters,
+        ..CoreConfig::new(node, boot, CPUS)
+    };
     let mut worker = StandIn::new(config, clock.now());
     let mut actions = Vec::new();
     loop {
         endpoint.wait(worker.next_deadline());
         let now = clock.now();
         endpoint.drain(256, &mut |from, _, frames| {
-            worker.step(Event::Received { from, frame: &frames[0] }, now, &mut actions)
+            worker.step(
+                Event::Received {
+                    from,
+                    frame: &frames[0],
+                },
+                now,
+                &mut actions,
+            )
         });
         worker.tick(now, clock.wall(), &mut actions);
         while !actions.is_empty() {
@@ -45,9 +64,16 @@ fn run_worker(invitation: &Invitation, own: Certificate) {
                 match action {
                     Action::Send { to, frame } => drop(endpoint.send(to, frame)),
                     Action::Connect { server } => {
-                        let peer =
-                            endpoint.connect(&server.endpoint, server.key, Role::LoadBalancer, PeerClass::Control);
-                        let connected = Event::Connected { peer: peer.expect("a socket"), endpoint: &server.endpoint };
+                        let peer = endpoint.connect(
+                            &server.endpoint,
+                            server.key,
+                            Role::LoadBalancer,
+                            PeerClass::Control,
+                        );
+                        let connected = Event::Connected {
+                            peer: peer.expect("a socket"),
+                            endpoint: &server.endpoint,
+                        };
                         worker.step(connected, now, &mut actions);
                     }
                     _ => {}
@@ -60,17 +86,27 @@ fn run_worker(invitation: &Invitation, own: Certificate) {
 /// The CPU time of a process so far in seconds, and its resident memory in MiB.
 fn usage(pid: u32) -> (f64, f64) {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
-    let fields: Vec<&str> = text.rsplit_once(") ").expect("the name ends").1.split(' ').collect();
+    let fields: Vec<&str> = text
+        .rsplit_once(") ")
+        .expect("the name ends")
+        .1
+        .split(' ')
+        .collect();
     // See proc_pid_stat(5): utime, stime and rss.
-    let [user, system, pages] = [14, 15, 24].map(|number| fields[number - 3].parse::<f64>().expect("a number"));
+    let [user, system, pages] =
+        [14, 15, 24].map(|number| fields[number - 3].parse::<f64>().expect("a number"));
     ((user + system) / 100.0, pages / 256.0)
 }
 
 /// Runs workers until standard input is closed. Prints a line when all have joined.
 fn run_workers(invitation: &Invitation) {
     for _ in 0..WORKERS_PER_PROCESS {
-        let own = Certificate::new().with("role", Role::Worker).with("node", NodeId::random());
-        invitation.register(&own, false).expect("the invitation is valid");
+        let own = Certificate::new()
+            .with("role", Role::Worker)
+            .with("node", NodeId::random());
+        invitation
+            .register(&own, false)
+            .expect("the invitation is valid");
         let invitation = invitation.clone();
         std::thread::spawn(move || run_worker(&invitation, own));
     }
@@ -81,11 +117,16 @@ fn run_workers(invitation: &Invitation) {
 fn start_workers(invitation: &Invitation) -> Child {
     let mut command = Command::new(std::env::current_exe().expect("the path of this process"));
     command
-        .env(JOIN_VARIABLE, InvitationFile::Single(invitation.clone()).to_text())
+        .env(
+            JOIN_VARIABLE,
+            InvitationFile::Single(invitation.clone()).to_text(),
+        )
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     let mut child = command.spawn().expect("it starts");
-    let line = BufReader::new(child.stdout.take().expect("it is piped")).lines().next();
+    let line = BufReader::new(child.stdout.take().expect("it is piped"))
+        .lines()
+        .next();
     assert!(line.is_some(), "the workers have not joined");
     child
 }
@@ -99,12 +140,23 @@ fn main() {
         );
     }
     let cluster = BenchCluster::start(&["--workers", "1", "--no-gateway"]);
-    assert!(cluster.zg().args(["node", "drain", "worker1"]).status().expect("zg starts").success());
-    let mut connection = Connection::open(client::Cluster::load(cluster.dir()).expect("it runs")).expect("an endpoint");
+    assert!(
+        cluster
+            .zg()
+            .args(["node", "drain", "worker1"])
+            .status()
+            .expect("zg starts")
+            .success()
+    );
+    let mut connection = Connection::open(client::Cluster::load(cluster.dir()).expect("it runs"))
+        .expect("an endpoint");
     let nodes = connection.nodes().expect("a master answers");
-    let pids = [Role::Master, Role::LoadBalancer].map(|role| nodes.iter().find(|it| it.role == role).expect("one").pid);
+    let pids = [Role::Master, Role::LoadBalancer]
+        .map(|role| nodes.iter().find(|it| it.role == role).expect("one").pid);
     let valid = Duration::from_secs(3_600);
-    let invitation = connection.invite(Role::Worker, AccountId::Operators, WORKERS[3], valid).expect("an invitation");
+    let invitation = connection
+        .invite(Role::Worker, AccountId::Operators, WORKERS[3], valid)
+        .expect("an invitation");
     println!(
         "| workers | joining, each | idle master | idle load balancer | memory of both | array | ideal |\n\
          |---|---|---|---|---|---|---|"
@@ -118,14 +170,37 @@ fn main() {
         let before = pids.map(usage);
         std::thread::sleep(IDLE_TIME);
         let after = pids.map(usage);
-        let [master, balancer] = [0, 1].map(|at| (after[at].0 - before[at].0) / IDLE_TIME.as_secs_f64() * 100.0);
+        let [master, balancer] =
+            [0, 1].map(|at| (after[at].0 - before[at].0) / IDLE_TIME.as_secs_f64() * 100.0);
         let nodes = connection.nodes().expect("a master answers");
-        let up = nodes.iter().filter(|node| node.role == Role::Worker && node.state == NodeState::Up).count();
+        let up = nodes
+            .iter()
+            .filter(|node| node.role == Role::Worker && node.state == NodeState::Up)
+            .count();
         assert_eq!(up, workers as usize, "workers are lost");
         let array = time(|| {
-            let (array, seconds) = (format!("1-{}", 2 * workers * CPUS), CHUNK_SECONDS.to_string());
-            let submit = ["submit", "--wait", "--no-input", "--array", &array, "--", "sleep", &seconds];
-            assert!(cluster.zg().args(submit).status().expect("zg starts").success());
+            let (array, seconds) = (
+                format!("1-{}", 2 * workers * CPUS),
+                CHUNK_SECONDS.to_string(),
+            );
+            let submit = [
+                "submit",
+                "--wait",
+                "--no-input",
+                "--array",
+                &array,
+                "--",
+                "sleep",
+                &seconds,
+            ];
+            assert!(
+                cluster
+                    .zg()
+                    .args(submit)
+                    .status()
+                    .expect("zg starts")
+                    .success()
+            );
         });
         println!(
             "| {workers} | {joining:.0?} | {master:.1} % | {balancer:.1} % | {:.0} MiB | {array:.1?} | {} s |",

@@ -41,14 +41,28 @@ fn make_image(folder: &Path) -> PathBuf {
         echo \"{\\\"os\\\":\\\"linux\\\",\\\"config\\\":{},\\\"rootfs\\\":{\\\"diff_ids\\\":[\\\"sha256:$hash\\\"]}}\" > config.json
         echo '[{\"Config\":\"config.json\",\"Layers\":[\"layer.tar\"]}]' > manifest.json
         tar -cf image.tar config.json layer.tar manifest.json";
-    let status = Command::new("sh").args(["-c", script, "sh", BUSYBOX]).current_dir(folder).status();
-    assert!(status.expect("sh starts").success(), "cannot make an image of {BUSYBOX}");
+    let status = Command::new("sh")
+        .args(["-c", script, "sh", BUSYBOX])
+        .current_dir(folder)
+        .status();
+    assert!(
+        status.expect("sh starts").success(),
+        "cannot make an image of {BUSYBOX}"
+    );
     folder.join("image.tar")
 }
 
 fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
     let mut zg = cluster.zg();
-    zg.args(["submit", "--array", &format!("1-{chunks}"), "--wait", "--image"]).arg(image).args(["--", "/bin/true"]);
+    zg.args([
+        "submit",
+        "--array",
+        &format!("1-{chunks}"),
+        "--wait",
+        "--image",
+    ])
+    .arg(image)
+    .args(["--", "/bin/true"]);
     let status = zg.status().expect("zg submit starts");
     assert!(status.success(), "the job failed: {status}");
 }
@@ -56,22 +70,35 @@ fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
 /// Copies the settings and files of a running container of the worker.
 fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
     let mut zg = cluster.zg();
-    let status = zg.arg("submit").arg("--image").arg(image).args(["--", "/bin/sleep", "2"]).status();
+    let status = zg
+        .arg("submit")
+        .arg("--image")
+        .arg(image)
+        .args(["--", "/bin/sleep", "2"])
+        .status();
     assert!(status.expect("zg submit starts").success());
     let from = cluster.dir().join("worker1/slot/0/container");
     let began = Instant::now();
     while !from.join("state/chunk").exists() {
-        assert!(began.elapsed() < PATIENCE, "no container runs in {}", from.display());
+        assert!(
+            began.elapsed() < PATIENCE,
+            "no container runs in {}",
+            from.display()
+        );
         thread::sleep(Duration::from_millis(10));
     }
-    let mut settings: Value =
-        serde_json::from_slice(&fs::read(from.join("config.json")).expect("the container has settings"))
-            .expect("its settings are JSON");
+    let mut settings: Value = serde_json::from_slice(
+        &fs::read(from.join("config.json")).expect("the container has settings"),
+    )
+    .expect("its settings are JSON");
     for slot in 0..SLOTS {
         let bundle = to.join(slot.to_string());
         fs::create_dir_all(bundle.join("root")).expect("made");
         for part in ["lower", "points"] {
-            let copied = Command::new("cp").args(["-a", "-H"]).args([from.join(part), bundle.join(part)]).status();
+            let copied = Command::new("cp")
+                .args(["-a", "-H"])
+                .args([from.join(part), bundle.join(part)])
+                .status();
             assert!(copied.expect("cp starts").success());
         }
         settings["process"]["args"] = json!(["/bin/true"]);
@@ -84,12 +111,26 @@ fn run_by_hand(bundles: &Path, chunks: usize) {
     let each = (chunks / SLOTS).to_string();
     let start = |slot: usize| {
         let mut shell = Command::new("unshare");
-        shell.args(["--mount", "sh", "-c", LOOP, "sh", &each, &format!("bench{slot}")]);
-        shell.current_dir(bundles.join(slot.to_string())).spawn().expect("unshare starts")
+        shell.args([
+            "--mount",
+            "sh",
+            "-c",
+            LOOP,
+            "sh",
+            &each,
+            &format!("bench{slot}"),
+        ]);
+        shell
+            .current_dir(bundles.join(slot.to_string()))
+            .spawn()
+            .expect("unshare starts")
     };
     let loops: Vec<_> = (0..SLOTS).map(start).collect();
     for mut running in loops {
-        assert!(running.wait().expect("it is our child process").success(), "crun failed");
+        assert!(
+            running.wait().expect("it is our child process").success(),
+            "crun failed"
+        );
     }
 }
 
@@ -98,10 +139,16 @@ fn main() {
     let image = make_image(folder.path());
     let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
     copy_bundle(&cluster, &image, folder.path());
-    let pair = Pair::measure(|| run_by_hand(folder.path(), CHUNKS), || run(&cluster, &image, CHUNKS));
+    let pair = Pair::measure(
+        || run_by_hand(folder.path(), CHUNKS),
+        || run(&cluster, &image, CHUNKS),
+    );
     let per_second = |total: Duration| CHUNKS as f64 / total.as_secs_f64();
     println!("| | containers/s | ratio | target |\n|---|---|---|---|");
-    println!("| `crun run` in a shell loop | {:.0} | 1 | |", per_second(pair.baseline));
+    println!(
+        "| `crun run` in a shell loop | {:.0} | 1 | |",
+        per_second(pair.baseline)
+    );
     println!(
         "| `zg submit --image --wait`, phase 1 | {:.0} | {:.2} | >= 0.8 |",
         per_second(pair.candidate),

@@ -37,21 +37,37 @@ struct Pattern {
 
 impl Pattern {
     fn latency(_size: usize) -> Self {
-        Self { name: "latency: one round trip at a time", window: 1, answered: 1 }
+        Self {
+            name: "latency: one round trip at a time",
+            window: 1,
+            answered: 1,
+        }
     }
 
     fn stream(size: usize) -> Self {
         let window = (16 * MIB / size).clamp(16, 1_024);
-        Self { name: "throughput: one way", window, answered: window / 4 }
+        Self {
+            name: "throughput: one way",
+            window,
+            answered: window / 4,
+        }
     }
 
     fn trips(size: usize) -> Self {
-        Self { name: "throughput: 64 round trips at a time", window: 64.min(64 * MIB / size), answered: 1 }
+        Self {
+            name: "throughput: 64 round trips at a time",
+            window: 64.min(64 * MIB / size),
+            answered: 1,
+        }
     }
 
     /// Number of messages in one round, chosen so that a round takes tens of milliseconds.
     fn messages(&self, size: usize) -> usize {
-        let budget = if self.window == 1 { 16 * MIB } else { 128 * MIB };
+        let budget = if self.window == 1 {
+            16 * MIB
+        } else {
+            128 * MIB
+        };
         let messages = (budget / size).clamp(64, if self.window == 1 { 1_000 } else { 20_000 });
         messages.next_multiple_of(self.answered)
     }
@@ -72,7 +88,10 @@ struct RawPair {
 impl RawPair {
     fn new() -> Self {
         let context = zmq::Context::new();
-        let (server, client) = (zmq::CurveKeyPair::new().unwrap(), zmq::CurveKeyPair::new().unwrap());
+        let (server, client) = (
+            zmq::CurveKeyPair::new().unwrap(),
+            zmq::CurveKeyPair::new().unwrap(),
+        );
         let router = context.socket(zmq::ROUTER).unwrap();
         router.set_curve_server(true).unwrap();
         router.set_curve_secretkey(&server.secret_key).unwrap();
@@ -86,12 +105,17 @@ impl RawPair {
         dealer.set_curve_secretkey(&client.secret_key).unwrap();
         dealer.set_linger(0).unwrap();
         dealer.connect(&address).unwrap();
-        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(1)));
+        let (stop, answered) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(AtomicUsize::new(1)),
+        );
         let (stopped, every) = (stop.clone(), answered.clone());
         let echo = std::thread::spawn(move || {
             let mut count = 0;
             while !stopped.load(Ordering::Relaxed) {
-                let Ok(identity) = router.recv_msg(0) else { continue };
+                let Ok(identity) = router.recv_msg(0) else {
+                    continue;
+                };
                 let body = router.recv_msg(0).unwrap();
                 count += 1;
                 let every = every.load(Ordering::Relaxed);
@@ -105,7 +129,12 @@ impl RawPair {
                 count %= every;
             }
         });
-        Self { dealer, stop, answered, echo: Some(echo) }
+        Self {
+            dealer,
+            stop,
+            answered,
+            echo: Some(echo),
+        }
     }
 
     fn run(&self, message: &[u8], messages: usize, pattern: Pattern) {
@@ -125,7 +154,11 @@ impl RawPair {
 impl Drop for RawPair {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.echo.take().expect("it is joined once").join().expect("the echo thread does not panic");
+        self.echo
+            .take()
+            .expect("it is joined once")
+            .join()
+            .expect("the echo thread does not panic");
     }
 }
 
@@ -142,17 +175,32 @@ struct OurPair {
 impl OurPair {
     fn new(dir: &std::path::Path) -> Self {
         let (server_node, sender) = (NodeId::random(), NodeId::random());
-        let server = Certificate::new().with("role", Role::Storage).with("node", server_node);
-        let client = Certificate::new().with("role", Role::Client).with("node", sender);
+        let server = Certificate::new()
+            .with("role", Role::Storage)
+            .with("node", server_node);
+        let client = Certificate::new()
+            .with("role", Role::Client)
+            .with("node", sender);
         client.save_public(dir.join("client.key")).unwrap();
         let server_key = server.public;
         let mut config = EndpointConfig::new(server_node, BootNonce::new(1, 1), server);
-        config.binds = vec![Bind { address: "tcp://127.0.0.1:*".into(), class: PeerClass::Control }];
+        config.binds = vec![Bind {
+            address: "tcp://127.0.0.1:*".into(),
+            class: PeerClass::Control,
+        }];
         config.certificates_dir = Some(dir.to_owned());
         let mut listener = Endpoint::open(config).unwrap();
         let address = listener.bound()[0].clone();
-        let mut endpoint = Endpoint::open(EndpointConfig::new(sender, BootNonce::new(1, 2), client)).unwrap();
-        let server = endpoint.connect(&address, Some(server_key), Role::Storage, PeerClass::Control).unwrap();
+        let mut endpoint =
+            Endpoint::open(EndpointConfig::new(sender, BootNonce::new(1, 2), client)).unwrap();
+        let server = endpoint
+            .connect(
+                &address,
+                Some(server_key),
+                Role::Storage,
+                PeerClass::Control,
+            )
+            .unwrap();
         let (stop, bell) = (Arc::new(AtomicBool::new(false)), listener.bell());
         let answered = Arc::new(AtomicUsize::new(1));
         let (stopped, every) = (stop.clone(), answered.clone());
@@ -162,7 +210,9 @@ impl OurPair {
             let mut arrived: Vec<(PeerId, Vec<Frame>)> = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
                 listener.wait(None);
-                listener.drain(MESSAGES_PER_TURN_MAX, &mut |peer, _, frames| arrived.push((peer, frames)));
+                listener.drain(MESSAGES_PER_TURN_MAX, &mut |peer, _, frames| {
+                    arrived.push((peer, frames))
+                });
                 for (peer, mut frames) in arrived.drain(..) {
                     count += 1;
                     let every = every.load(Ordering::Relaxed);
@@ -172,17 +222,29 @@ impl OurPair {
                         if let Frame::Message(message) = &mut answer {
                             message[1..17].copy_from_slice(&own);
                         }
-                        listener.send(peer, answer).expect("the window limits the queue");
+                        listener
+                            .send(peer, answer)
+                            .expect("the window limits the queue");
                     } else if count >= every {
                         let mut answer = frames[0][..ANSWER_SIZE].to_vec();
                         answer[1..17].copy_from_slice(&own);
-                        listener.send(peer, answer).expect("the window limits the queue");
+                        listener
+                            .send(peer, answer)
+                            .expect("the window limits the queue");
                     }
                     count %= every;
                 }
             }
         });
-        Self { endpoint, server, sender, stop, answered, bell, echo: Some(echo) }
+        Self {
+            endpoint,
+            server,
+            sender,
+            stop,
+            answered,
+            bell,
+            echo: Some(echo),
+        }
     }
 
     fn run(&mut self, message: &[u8], messages: usize, pattern: Pattern) {
@@ -190,11 +252,15 @@ impl OurPair {
         let (mut sent, mut received) = (0, 0);
         while received < messages {
             while sent < messages && sent - received < pattern.window {
-                self.endpoint.send(self.server, message.to_vec()).expect("the window limits the queue");
+                self.endpoint
+                    .send(self.server, message.to_vec())
+                    .expect("the window limits the queue");
                 sent += 1;
             }
             self.endpoint.wait(None);
-            let answers = self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |_, _, _| {});
+            let answers = self
+                .endpoint
+                .drain(MESSAGES_PER_TURN_MAX, &mut |_, _, _| {});
             received += answers * pattern.answered;
         }
     }
@@ -210,7 +276,11 @@ impl Drop for OurPair {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.bell.ring();
-        self.echo.take().expect("it is joined once").join().expect("the echo thread does not panic");
+        self.echo
+            .take()
+            .expect("it is joined once")
+            .join()
+            .expect("the echo thread does not panic");
     }
 }
 
@@ -230,7 +300,10 @@ fn table(raw: &RawPair, ours: &mut OurPair) {
             let pattern = pattern(size);
             let message = a_message(size, ours.sender);
             let messages = pattern.messages(size);
-            let pair = Pair::measure(|| raw.run(&message, messages, pattern), || ours.run(&message, messages, pattern));
+            let pair = Pair::measure(
+                || raw.run(&message, messages, pattern),
+                || ours.run(&message, messages, pattern),
+            );
             let each = |total: Duration| total.as_secs_f64() * 1e6 / messages as f64;
             println!(
                 "| {} | {} | {:.1} us | {:.1} us | {:.2} |",
@@ -264,12 +337,28 @@ fn main() {
             let pattern = pattern(size);
             let message = a_message(size, ours.sender);
             group.throughput(Throughput::Bytes(message.len() as u64));
-            group.bench_with_input(BenchmarkId::new("raw libzmq", size), &message, |b, message| {
-                b.iter_custom(|iterations| timed(iterations, pattern, |count| raw.run(message, count, pattern)))
-            });
-            group.bench_with_input(BenchmarkId::new("our endpoint", size), &message, |b, message| {
-                b.iter_custom(|iterations| timed(iterations, pattern, |count| ours.run(message, count, pattern)))
-            });
+            group.bench_with_input(
+                BenchmarkId::new("raw libzmq", size),
+                &message,
+                |b, message| {
+                    b.iter_custom(|iterations| {
+                        timed(iterations, pattern, |count| {
+                            raw.run(message, count, pattern)
+                        })
+                    })
+                },
+            );
+            group.bench_with_input(
+                BenchmarkId::new("our endpoint", size),
+                &message,
+                |b, message| {
+                    b.iter_custom(|iterations| {
+                        timed(iterations, pattern, |count| {
+                            ours.run(message, count, pattern)
+                        })
+                    })
+                },
+            );
         }
         group.finish();
     }

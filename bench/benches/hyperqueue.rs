@@ -19,10 +19,16 @@ struct HyperQueue {
 
 impl HyperQueue {
     fn start() -> Self {
-        let mut hq = Self { dir: tempfile::tempdir().expect("a temporary directory"), processes: Vec::new() };
+        let mut hq = Self {
+            dir: tempfile::tempdir().expect("a temporary directory"),
+            processes: Vec::new(),
+        };
         hq.spawn(&["server", "start", "--host", "localhost"]);
         wait_for("the server of HyperQueue to start", || {
-            hq.command().args(["server", "info"]).status().is_ok_and(|status| status.success())
+            hq.command()
+                .args(["server", "info"])
+                .status()
+                .is_ok_and(|status| status.success())
         });
         hq.spawn(&["worker", "start"]);
         run(hq.command(), &["worker", "wait", "1"]);
@@ -30,7 +36,12 @@ impl HyperQueue {
     }
 
     fn spawn(&mut self, arguments: &[&str]) {
-        self.processes.push(self.command().args(arguments).spawn().expect("hq is on PATH"));
+        self.processes.push(
+            self.command()
+                .args(arguments)
+                .spawn()
+                .expect("hq is on PATH"),
+        );
     }
 
     fn command(&self) -> Command {
@@ -52,18 +63,33 @@ impl Drop for HyperQueue {
 }
 
 fn run(mut command: Command, arguments: &[&str]) {
-    assert!(command.args(arguments).status().expect("it starts").success(), "{command:?} failed");
+    assert!(
+        command
+            .args(arguments)
+            .status()
+            .expect("it starts")
+            .success(),
+        "{command:?} failed"
+    );
 }
 
 fn main() {
-    let (hq, cluster) = (HyperQueue::start(), BenchCluster::start(&["--masters", "3", "--workers", "1"]));
-    let sides: [(&dyn Fn() -> Command, &[&str]); 2] =
-        [(&|| hq.command(), &["--stdout", "none", "--stderr", "none"]), (&|| cluster.zg(), &[])];
+    let (hq, cluster) = (
+        HyperQueue::start(),
+        BenchCluster::start(&["--masters", "3", "--workers", "1"]),
+    );
+    let sides: [(&dyn Fn() -> Command, &[&str]); 2] = [
+        (&|| hq.command(), &["--stdout", "none", "--stderr", "none"]),
+        (&|| cluster.zg(), &[]),
+    ];
     let many = format!("1-{PROGRAMS}");
     println!("| | HyperQueue | Ziggurat | ratio |\n|---|---|---|---|");
     for (name, options) in [
         ("run one program", &["--wait"][..]),
-        (&format!("run {PROGRAMS} programs"), &["--wait", "--array", &many]),
+        (
+            &format!("run {PROGRAMS} programs"),
+            &["--wait", "--array", &many],
+        ),
         ("accept an array of a million", &["--array", "1-1000000"]),
     ] {
         let mut rounds = [Vec::new(), Vec::new()];
@@ -73,11 +99,18 @@ fn main() {
                 rounds.push(bench::time(|| run(command(), &arguments)));
                 run(command(), &["job", "cancel", "all"]);
                 // The cleanup after a cancel must not slow down the other side.
-                run(command(), &[&["submit", "--wait"], *own, &["--", "/bin/true"]].concat());
+                run(
+                    command(),
+                    &[&["submit", "--wait"], *own, &["--", "/bin/true"]].concat(),
+                );
             }
         }
         // The first round is a warm-up.
-        let [theirs, ours] = rounds.map(|rounds| Rounds::of(rounds[1..].to_vec()).median.as_secs_f64() * 1e3);
-        println!("| {name} | {theirs:.0} ms | {ours:.0} ms | {:.2} |", theirs / ours);
+        let [theirs, ours] =
+            rounds.map(|rounds| Rounds::of(rounds[1..].to_vec()).median.as_secs_f64() * 1e3);
+        println!(
+            "| {name} | {theirs:.0} ms | {ours:.0} ms | {:.2} |",
+            theirs / ours
+        );
     }
 }

@@ -49,13 +49,24 @@ struct People {
 
 impl People {
     fn secret(who: &str) -> [u8; 32] {
-        [1 + PEOPLE.iter().position(|known| *known == who).expect("it is a known account") as u8; 32]
+        [1 + PEOPLE
+            .iter()
+            .position(|known| *known == who)
+            .expect("it is a known account") as u8; 32]
     }
 
     fn sign(&mut self, who: &str, kind: Kind, arguments: &Value) -> Vec<u8> {
         self.nonce += 1;
-        let body = encode(kind, arguments.as_object().expect("it is an object")).expect("the arguments are valid");
-        action::sign(CLUSTER, name(who), self.nonce, kind, &body, &Self::secret(who))
+        let body = encode(kind, arguments.as_object().expect("it is an object"))
+            .expect("the arguments are valid");
+        action::sign(
+            CLUSTER,
+            name(who),
+            self.nonce,
+            kind,
+            &body,
+            &Self::secret(who),
+        )
     }
 
     /// Creates accounts with money, and two protocols with funds.
@@ -63,15 +74,28 @@ impl People {
         let mut commands = Vec::new();
         for who in &PEOPLE[2..] {
             let key = action::text::hex(&action::public_key(&Self::secret(who)));
-            commands.push(self.sign(who, Kind::RegisterAccount, &json!({ "account": who, "pubkey": key })));
+            commands.push(self.sign(
+                who,
+                Kind::RegisterAccount,
+                &json!({ "account": who, "pubkey": key }),
+            ));
         }
         let token = json!({ "contract": "zgtoken", "issuer": "operator", "maximum_supply": "100000000000.0000 ZIG" });
         commands.push(self.sign("operator", Kind::CreateToken, &token));
-        commands.push(self.sign("clusterjobs", Kind::ConnectRegistry, &json!({ "registry_contract": "clusterreg" })));
+        commands.push(self.sign(
+            "clusterjobs",
+            Kind::ConnectRegistry,
+            &json!({ "registry_contract": "clusterreg" }),
+        ));
         for who in &PEOPLE[2..] {
-            let issue = json!({ "contract": "zgtoken", "to": who, "quantity": "1000000000.0000 ZIG" });
+            let issue =
+                json!({ "contract": "zgtoken", "to": who, "quantity": "1000000000.0000 ZIG" });
             commands.push(self.sign("operator", Kind::IssueToken, &issue));
-            commands.push(self.sign(who, Kind::GrantCode, &json!({ "account": who, "code": "clusterreg" })));
+            commands.push(self.sign(
+                who,
+                Kind::GrantCode,
+                &json!({ "account": who, "code": "clusterreg" }),
+            ));
         }
         for who in ["alice", "bob"] {
             commands.push(self.sign(
@@ -89,7 +113,11 @@ impl People {
     fn command(&mut self) -> Vec<u8> {
         let (one, other, third) = (self.chance.who(), self.chance.who(), self.chance.who());
         let researcher = ["alice", "bob"][self.chance.below(2) as usize];
-        let amount = format!("{}.{:04} ZIG", self.chance.below(1000), self.chance.below(10_000));
+        let amount = format!(
+            "{}.{:04} ZIG",
+            self.chance.below(1000),
+            self.chance.below(10_000)
+        );
         let time = self.chance.below(1 << 40);
         match self.chance.below(12) {
             0..4 => {
@@ -117,7 +145,10 @@ impl People {
 }
 
 fn main() {
-    let count = std::env::args().skip(1).find_map(|argument| argument.parse().ok()).unwrap_or(COMMANDS);
+    let count = std::env::args()
+        .skip(1)
+        .find_map(|argument| argument.parse().ok())
+        .unwrap_or(COMMANDS);
     let key = |who: &str| action::public_key(&People::secret(who));
     let genesis = Genesis {
         cluster: CLUSTER,
@@ -128,9 +159,15 @@ fn main() {
     // Signing takes as long as verifying, so it runs in another thread.
     let (sender, commands) = sync_channel::<Vec<u8>>(10_000);
     let signer = std::thread::spawn(move || {
-        let mut people = People { chance: Chance(88_172_645_463_325_252), nonce: 0 };
+        let mut people = People {
+            chance: Chance(88_172_645_463_325_252),
+            nonce: 0,
+        };
         let setup = people.setup();
-        for command in setup.into_iter().chain((0..count).map(|_| people.command())) {
+        for command in setup
+            .into_iter()
+            .chain((0..count).map(|_| people.command()))
+        {
             sender.send(command).expect("the receiver waits for all");
         }
     });
@@ -142,8 +179,10 @@ fn main() {
         applying += begun.elapsed();
         if done.is_multiple_of(16) {
             let parsed = SignedCommand::decode(&command).expect("it is a valid command");
-            let key =
-                ledger.account(parsed.account).and_then(|account| account.pubkey()).expect("every account has a key");
+            let key = ledger
+                .account(parsed.account)
+                .and_then(|account| account.pubkey())
+                .expect("every account has a key");
             let begun = Instant::now();
             assert!(parsed.is_signed_by(&key));
             verifying += begun.elapsed() * 16;

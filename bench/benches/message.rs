@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bench::Pair;
 use criterion::{BatchSize, Criterion};
-use wire::{FileRequest, FixedPart, JobId, KINDS, Kind, Message, NodeId, WorkerRequest, WorkerStatus};
+use wire::{
+    FileRequest, FixedPart, JobId, KINDS, Kind, Message, NodeId, WorkerRequest, WorkerStatus,
+};
 
 struct Counting;
 
@@ -36,7 +38,10 @@ const MESSAGES: u32 = 200_000;
 
 /// A message of this kind with a body of 64 bytes.
 fn a_frame(kind: Kind) -> Vec<u8> {
-    let row = KINDS.iter().find(|row| row.kind == kind).expect("every kind has a row");
+    let row = KINDS
+        .iter()
+        .find(|row| row.kind == kind)
+        .expect("every kind has a row");
     let mut frame = vec![0; row.size + 64];
     frame[0] = kind as u8;
     frame[17..25].copy_from_slice(&(row.size as u64).to_le_bytes());
@@ -57,15 +62,29 @@ fn parse(frame: &[u8]) {
 
 fn build_worker_request() -> Vec<u8> {
     let job = JobId([1; 16]);
-    WorkerRequest { job_uuid: job, program_length: 0, ..WorkerRequest::DEFAULT }.frame(NodeId([2; 16]), &[0; 64])
+    WorkerRequest {
+        job_uuid: job,
+        program_length: 0,
+        ..WorkerRequest::DEFAULT
+    }
+    .frame(NodeId([2; 16]), &[0; 64])
 }
 
 fn build_worker_status() -> Vec<u8> {
-    WorkerStatus { job_uuid: JobId([1; 16]), state: 3, ..WorkerStatus::DEFAULT }.frame(NodeId([2; 16]), &[])
+    WorkerStatus {
+        job_uuid: JobId([1; 16]),
+        state: 3,
+        ..WorkerStatus::DEFAULT
+    }
+    .frame(NodeId([2; 16]), &[])
 }
 
 fn build_file_request() -> Vec<u8> {
-    FileRequest { offset: 7, ..FileRequest::DEFAULT }.frame(NodeId([2; 16]), &[])
+    FileRequest {
+        offset: 7,
+        ..FileRequest::DEFAULT
+    }
+    .frame(NodeId([2; 16]), &[])
 }
 
 fn table() {
@@ -93,7 +112,10 @@ fn table() {
         ("worker_status", build_worker_status),
         ("file_request", build_file_request),
     ] {
-        println!("allocations to build {name}: {}", allocations(|| drop(black_box(build()))));
+        println!(
+            "allocations to build {name}: {}",
+            allocations(|| drop(black_box(build())))
+        );
     }
 }
 

@@ -19,8 +19,8 @@ use wire::job::JobBody;
 use wire::result::ChunkResult;
 use wire::run::{Alike, Run, encode_results};
 use wire::{
-    ArraySpec, BootNonce, Cause, ChunkState, Executor, FixedPart, JobId, NodeId, Role, SandboxLevel, StatusState,
-    SubmitJob, WallTime, WorkerStatus, log,
+    ArraySpec, BootNonce, Cause, ChunkState, Executor, FixedPart, JobId, NodeId, Role,
+    SandboxLevel, StatusState, SubmitJob, WallTime, WorkerStatus, log,
 };
 
 struct Counting;
@@ -55,7 +55,10 @@ const TURNS: usize = 5;
 const SUBMITS: usize = 20;
 
 fn main() {
-    let asked: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
+    let asked: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|word| !word.starts_with('-'))
+        .collect();
     let is_asked = |part: &str| asked.is_empty() || asked.iter().any(|word| word == part);
     if is_asked("memory") {
         memory();
@@ -72,7 +75,11 @@ fn submit_entry(chunk_count: u32) -> Vec<u8> {
     let mut draft = JobDraft::new(vec![b"/bin/true".to_vec()]);
     draft.spec.array = ArraySpec::plain(chunk_count);
     let body = JobBody::encode(&draft.program, &draft.inputs, &draft.spec);
-    let fixed = SubmitJob { job_uuid: JOB, chunk_count, ..SubmitJob::DEFAULT };
+    let fixed = SubmitJob {
+        job_uuid: JOB,
+        chunk_count,
+        ..SubmitJob::DEFAULT
+    };
     log::encode_entry(WallTime(NOW), [&fixed.frame(NodeId([1; 16]), &body)[..]])
 }
 
@@ -84,9 +91,21 @@ struct Shape {
 }
 
 const SHAPES: [Shape; 3] = [
-    Shape { name: "that run nothing: identical results, 1,024 per batch", batch: 1024, alike: 1024 },
-    Shape { name: "that run a short program: 64 per batch, each with its own times", batch: 64, alike: 1 },
-    Shape { name: "the same, one per batch, from four workers in turn", batch: 1, alike: 1 },
+    Shape {
+        name: "that run nothing: identical results, 1,024 per batch",
+        batch: 1024,
+        alike: 1024,
+    },
+    Shape {
+        name: "that run a short program: 64 per batch, each with its own times",
+        batch: 64,
+        alike: 1,
+    },
+    Shape {
+        name: "the same, one per batch, from four workers in turn",
+        batch: 1,
+        alike: 1,
+    },
 ];
 
 /// Returns a log entry in which one of four workers reports a batch of results, starting at chunk `first`.
@@ -121,7 +140,12 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
         }
     };
     let groups = (0..count).step_by(shape.alike as usize);
-    let results = groups.map(|at| Alike { count: shape.alike.min(count - at), result: result(first + at) }).collect();
+    let results = groups
+        .map(|at| Alike {
+            count: shape.alike.min(count - at),
+            result: result(first + at),
+        })
+        .collect();
     let batch = u64::from(first / shape.batch);
     let fixed = WorkerStatus {
         job_uuid: JOB,
@@ -131,22 +155,35 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
         num_runs: 1,
         ..WorkerStatus::DEFAULT
     };
-    let frame = fixed.frame(NodeId([2 + batch as u8 % 4; 16]), &encode_results(&[], &[Run { first, results }]));
+    let frame = fixed.frame(
+        NodeId([2 + batch as u8 % 4; 16]),
+        &encode_results(&[], &[Run { first, results }]),
+    );
     log::encode_entry(WallTime(NOW), [&frame[..]])
 }
 
 fn memory() {
-    println!("| a job of | bytes in the log | bytes of memory per waiting chunk | target |\n|---|---|---|---|");
+    println!(
+        "| a job of | bytes in the log | bytes of memory per waiting chunk | target |\n|---|---|---|---|"
+    );
     for chunk_count in [1, 1_000, MILLION] {
         let entry = submit_entry(chunk_count);
         let mut state = State::default();
         let before = ALIVE.load(Ordering::Relaxed);
         state.apply(1, &entry);
         let taken = ALIVE.load(Ordering::Relaxed) - before;
-        let (each, target) = (taken as f64 / f64::from(chunk_count), if chunk_count == MILLION { "< 1" } else { "" });
-        println!("| {chunk_count} chunks | {} | {each:.4} ({taken} in total) | {target} |", entry.len());
+        let (each, target) = (
+            taken as f64 / f64::from(chunk_count),
+            if chunk_count == MILLION { "< 1" } else { "" },
+        );
+        println!(
+            "| {chunk_count} chunks | {} | {each:.4} ({taken} in total) | {target} |",
+            entry.len()
+        );
     }
-    println!("\n| a million ended chunks | bytes in the log per chunk | bytes of memory per chunk | target |");
+    println!(
+        "\n| a million ended chunks | bytes in the log per chunk | bytes of memory per chunk | target |"
+    );
     println!("|---|---|---|---|");
     for shape in &SHAPES {
         let mut state = State::default();
@@ -163,14 +200,19 @@ fn memory() {
         assert_eq!((counts.finished, counts.waiting), (u64::from(MILLION), 0));
         let each = |bytes: f64| bytes / f64::from(MILLION);
         let (log, memory) = (each(bytes as f64), each(taken as f64));
-        let target = if shape.batch > 1 { "<= 16 of memory" } else { "" };
+        let target = if shape.batch > 1 {
+            "<= 16 of memory"
+        } else {
+            ""
+        };
         println!("| {} | {log:.2} | {memory:.2} | {target} |", shape.name);
     }
     println!();
 }
 
 fn connect(cluster: &BenchCluster) -> Connection {
-    Connection::open(client::Cluster::load(cluster.dir()).expect("a cluster")).expect("a connection")
+    Connection::open(client::Cluster::load(cluster.dir()).expect("a cluster"))
+        .expect("a connection")
 }
 
 /// A job of a million chunks that run nothing.
@@ -185,13 +227,30 @@ fn a_million() -> JobDraft {
 fn taken(connection: &mut Connection) -> (u64, u64) {
     let nodes = connection.nodes().expect("nodes");
     let number = |pid: u32, file: &str, name: &str| {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).expect("a master that runs");
-        let line = text.lines().find_map(|line| line.strip_prefix(name)).expect("every process has one");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number")
+        let text =
+            std::fs::read_to_string(format!("/proc/{pid}/{file}")).expect("a master that runs");
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .expect("every process has one");
+        line.trim()
+            .trim_end_matches(" kB")
+            .parse::<u64>()
+            .expect("a number")
     };
-    let pids = nodes.iter().filter(|node| node.role == Role::Master).map(|node| node.pid);
-    let each = pids.map(|pid| (number(pid, "status", "VmRSS:") * 1024, number(pid, "io", "write_bytes:")));
-    each.fold((0, 0), |sum, (resident, written)| (sum.0 + resident, sum.1 + written))
+    let pids = nodes
+        .iter()
+        .filter(|node| node.role == Role::Master)
+        .map(|node| node.pid);
+    let each = pids.map(|pid| {
+        (
+            number(pid, "status", "VmRSS:") * 1024,
+            number(pid, "io", "write_bytes:"),
+        )
+    });
+    each.fold((0, 0), |sum, (resident, written)| {
+        (sum.0 + resident, sum.1 + written)
+    })
 }
 
 /// Reads and checks the records of all chunks, and returns how long reading took.
@@ -201,8 +260,15 @@ fn read_all(connection: &mut Connection, job: JobId) -> Duration {
     let spent = begun.elapsed();
     assert_eq!(chunks.len(), MILLION as usize);
     for (number, chunk) in (0..).zip(&chunks) {
-        assert_eq!((chunk.chunk, chunk.state, chunk.attempt), (number, ChunkState::Finished, 1));
-        assert!(chunk.result.is_some_and(|result| result.exit_code == Some(0) && result.started_at.is_some()));
+        assert_eq!(
+            (chunk.chunk, chunk.state, chunk.attempt),
+            (number, ChunkState::Finished, 1)
+        );
+        assert!(
+            chunk
+                .result
+                .is_some_and(|result| result.exit_code == Some(0) && result.started_at.is_some())
+        );
     }
     spent
 }
@@ -210,7 +276,9 @@ fn read_all(connection: &mut Connection, job: JobId) -> Duration {
 fn cluster() {
     let cluster = BenchCluster::start(&["--masters", "3", "--workers", "1"]);
     let mut connection = connect(&cluster);
-    let wait = |connection: &mut Connection, job: JobId| connection.wait_job(job, None, |_, _| {}).expect("it ends");
+    let wait = |connection: &mut Connection, job: JobId| {
+        connection.wait_job(job, None, |_, _| {}).expect("it ends")
+    };
 
     // The first job is a warm-up.
     let first = connection.submit(&a_million()).expect("accepted");
@@ -250,13 +318,24 @@ fn cluster() {
     let rounds = Rounds::of(jobs.iter().map(|(_, spent)| *spent).collect());
     let rate = |duration: Duration| f64::from(MILLION) / duration.as_secs_f64();
     let (median, fastest) = (rate(rounds.median), rate(rounds.fastest));
-    println!("| chunks/s from submit to end, median of {TURNS} | {median:.0} (fastest {fastest:.0}) | >= 300,000 |");
+    println!(
+        "| chunks/s from submit to end, median of {TURNS} | {median:.0} (fastest {fastest:.0}) | >= 300,000 |"
+    );
     let chunks = (TURNS as u64 * u64::from(MILLION) * 3) as f64;
     let each = |before: u64, after: u64| (after as f64 - before as f64) / chunks;
-    println!("| resident memory of a master per chunk | {:.2} bytes | <= 16 bytes |", each(before.0, after.0));
-    println!("| data that a master writes to disk per chunk | {:.2} bytes | |", each(before.1, after.1));
+    println!(
+        "| resident memory of a master per chunk | {:.2} bytes | <= 16 bytes |",
+        each(before.0, after.0)
+    );
+    println!(
+        "| data that a master writes to disk per chunk | {:.2} bytes | |",
+        each(before.1, after.1)
+    );
     let read = read_all(&mut connection, jobs[0].0);
-    println!("| time to read the records of all chunks | {:.2} s | |\n", read.as_secs_f64());
+    println!(
+        "| time to read the records of all chunks | {:.2} s | |\n",
+        read.as_secs_f64()
+    );
 }
 
 fn masters() {
@@ -270,7 +349,12 @@ fn masters() {
         for (cluster, rounds) in clusters.iter().zip(&mut rounds) {
             let mut zg = cluster.zg();
             zg.args(["submit", "--array", &array, "--wait", "--", "/bin/true"]);
-            let spent = bench::time(|| assert!(zg.status().expect("zg submit starts").success(), "the job failed"));
+            let spent = bench::time(|| {
+                assert!(
+                    zg.status().expect("zg submit starts").success(),
+                    "the job failed"
+                )
+            });
             // The first turn is a warm-up.
             if turn > 0 {
                 rounds.push(spent);
@@ -280,7 +364,11 @@ fn masters() {
     let [one, three] = rounds.map(Rounds::of);
     let rate = |rounds: &Rounds| f64::from(PROCESSES) / rounds.median.as_secs_f64();
     println!("| | chunks/s | ratio | slowest/fastest | target |\n|---|---|---|---|---|");
-    println!("| one master | {:.0} | 1 | {:.2} | |", rate(&one), one.spread);
+    println!(
+        "| one master | {:.0} | 1 | {:.2} | |",
+        rate(&one),
+        one.spread
+    );
     println!(
         "| three masters | {:.0} | {:.2} | {:.2} | >= 0.8 |",
         rate(&three),

@@ -64,7 +64,8 @@ impl Way {
                 let pages = file.metadata().expect("it has a length").len() / PAGE as u64;
                 let (mut page, mut numbers) = ([0; PAGE], Numbers::new(1));
                 for _ in 0..reads {
-                    file.read_exact_at(&mut page, numbers.next() % pages * PAGE as u64).expect("it is read");
+                    file.read_exact_at(&mut page, numbers.next() % pages * PAGE as u64)
+                        .expect("it is read");
                 }
                 black_box(page);
             }
@@ -74,7 +75,9 @@ impl Way {
             Way::Small => {
                 let mut page = [0; PAGE];
                 for entry in fs::read_dir(path).expect("a directory") {
-                    open(&entry.expect("an entry").path()).read_exact(&mut page).expect("it is read");
+                    open(&entry.expect("an entry").path())
+                        .read_exact(&mut page)
+                        .expect("it is read");
                 }
                 black_box(page);
             }
@@ -110,7 +113,9 @@ impl Numbers {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) {
-        bytes.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&self.next().to_ne_bytes()));
+        bytes
+            .chunks_exact_mut(8)
+            .for_each(|word| word.copy_from_slice(&self.next().to_ne_bytes()));
     }
 }
 
@@ -142,7 +147,12 @@ struct Site {
 
 impl Site {
     fn start(dir: PathBuf, mounts: bool) -> Self {
-        let mut site = Self { dir, mounts, in_place: false, running: None };
+        let mut site = Self {
+            dir,
+            mounts,
+            in_place: false,
+            running: None,
+        };
         site.resume();
         site
     }
@@ -183,14 +193,30 @@ impl Site {
     /// Stores a file or a directory, and returns its id.
     fn put(&self, path: &Path) -> String {
         let mut zg = self.cluster().zg();
-        let put = zg.args(["file", "put"]).arg(path).stdout(Stdio::piped()).output().expect("zg starts");
-        assert!(put.status.success(), "zg file put {} failed", path.display());
-        String::from_utf8(put.stdout).expect("an id").trim().to_owned()
+        let put = zg
+            .args(["file", "put"])
+            .arg(path)
+            .stdout(Stdio::piped())
+            .output()
+            .expect("zg starts");
+        assert!(
+            put.status.success(),
+            "zg file put {} failed",
+            path.display()
+        );
+        String::from_utf8(put.stdout)
+            .expect("an id")
+            .trim()
+            .to_owned()
     }
 
     /// Path of a complete file in a store.
     fn stored(store: &Path, id: &str) -> PathBuf {
-        store.join("files").join(&id[..2]).join(&id[2..4]).join(format!("{id}.dat"))
+        store
+            .join("files")
+            .join(&id[..2])
+            .join(&id[2..4])
+            .join(format!("{id}.dat"))
     }
 }
 
@@ -220,11 +246,18 @@ impl Holding {
         let mut submit = zg.spawn().expect("zg submit starts");
         let printed = talk.path().join("printed");
         wait_for("the job to start", || {
-            assert!(submit.try_wait().expect("it is ours").is_none(), "the job has ended");
+            assert!(
+                submit.try_wait().expect("it is ours").is_none(),
+                "the job has ended"
+            );
             printed.exists()
         });
         let inputs = fs::read_to_string(printed).expect("it is read");
-        Self { submit, talk, inputs: inputs.trim_end().into() }
+        Self {
+            submit,
+            talk,
+            inputs: inputs.trim_end().into(),
+        }
     }
 
     fn input(&self, name: &str) -> PathBuf {
@@ -251,21 +284,37 @@ impl Bindfs {
     fn start(of: &Path) -> Option<Self> {
         let at = tempfile::tempdir().expect("a directory");
         let mut bindfs = Command::new("bindfs");
-        bindfs.args(["-f", "-r", "--multithreaded", "-o", "kernel_cache,attr_timeout=3600,entry_timeout=3600"]);
+        bindfs.args([
+            "-f",
+            "-r",
+            "--multithreaded",
+            "-o",
+            "kernel_cache,attr_timeout=3600,entry_timeout=3600",
+        ]);
         let process = bindfs.arg(of).arg(at.path()).spawn().ok()?;
-        let bindfs = Self { process, of: of.to_owned(), at };
+        let bindfs = Self {
+            process,
+            of: of.to_owned(),
+            at,
+        };
         wait_for("bindfs to mount", || is_fuse(bindfs.at.path()));
         Some(bindfs)
     }
 
     fn path(&self, path: &Path) -> PathBuf {
-        self.at.path().join(path.strip_prefix(&self.of).expect("the path is below the mounted directory"))
+        self.at.path().join(
+            path.strip_prefix(&self.of)
+                .expect("the path is below the mounted directory"),
+        )
     }
 }
 
 impl Drop for Bindfs {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(self.at.path()).status();
+        let _ = Command::new("umount")
+            .arg("-l")
+            .arg(self.at.path())
+            .status();
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -295,7 +344,8 @@ fn stream(from: &Path, to: &Path) {
             // SAFETY: the file does not change while it is mapped.
             let map = unsafe { Mmap::map(&open(from)) }.expect("it can be mapped");
             let mut stream = TcpStream::connect(address).expect("it connects");
-            map.chunks(MIB).for_each(|block| stream.write_all(block).expect("the block is sent"));
+            map.chunks(MIB)
+                .for_each(|block| stream.write_all(block).expect("the block is sent"));
         });
         let (mut stream, _) = listener.accept().expect("the sender connects");
         let (mut file, mut buffer) = (File::create(to).expect("made"), vec![0; MIB]);
@@ -310,7 +360,10 @@ fn stream(from: &Path, to: &Path) {
 }
 
 fn gib_per_second(taken: Duration) -> String {
-    format!("{:.2} GiB/s", BIG as f64 / taken.as_secs_f64() / (1u64 << 30) as f64)
+    format!(
+        "{:.2} GiB/s",
+        BIG as f64 / taken.as_secs_f64() / (1u64 << 30) as f64
+    )
 }
 
 fn milliseconds(taken: Duration) -> String {
@@ -318,7 +371,10 @@ fn milliseconds(taken: Duration) -> String {
 }
 
 fn ratio(base: Rounds, other: Rounds) -> String {
-    format!("{:.2}", base.median.as_secs_f64() / other.median.as_secs_f64())
+    format!(
+        "{:.2}",
+        base.median.as_secs_f64() / other.median.as_secs_f64()
+    )
 }
 
 /// The path of one input in each of the setups that are compared.
@@ -339,24 +395,40 @@ fn warm_table(rows: &[(&str, Way, &Places, &str)]) {
         let sides = in_turns(paths.len(), |side| way.read(paths[side]));
         let own = match way {
             Way::Sequential | Way::Mapped => gib_per_second(sides[0].median),
-            Way::Random(reads) => format!("{:.2} us", sides[0].median.as_secs_f64() * 1e6 / *reads as f64),
+            Way::Random(reads) => format!(
+                "{:.2} us",
+                sides[0].median.as_secs_f64() * 1e6 / *reads as f64
+            ),
             Way::Small => {
                 let files = fs::read_dir(&places.own).expect("a directory").count();
-                format!("{:.2} us", sides[0].median.as_secs_f64() * 1e6 / files as f64)
+                format!(
+                    "{:.2} us",
+                    sides[0].median.as_secs_f64() * 1e6 / files as f64
+                )
             }
         };
-        let others: Vec<String> = sides[1..].iter().map(|side| ratio(sides[0], *side)).collect();
+        let others: Vec<String> = sides[1..]
+            .iter()
+            .map(|side| ratio(sides[0], *side))
+            .collect();
         let bindfs = others.get(2).map_or("not installed", String::as_str);
-        println!("| {what} | {own} | {} | {:.2} | {} | {bindfs} | {target} |", others[0], sides[1].spread, others[1]);
+        println!(
+            "| {what} | {own} | {} | {:.2} | {} | {bindfs} | {target} |",
+            others[0], sides[1].spread, others[1]
+        );
     }
 }
 
 fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
     let mut inputs = vec![format!("{}:big", ids[0]), format!("{}:tree", ids[1])];
     for number in 0..PLAIN_FILES {
-        inputs.push(format!("{}:plain/f{number}", dir.join(format!("plain/f{number}")).display()));
+        inputs.push(format!(
+            "{}:plain/f{number}",
+            dir.join(format!("plain/f{number}")).display()
+        ));
     }
-    let [mounted, written] = [mounting, writing].map(|site| Holding::start(site.cluster(), &inputs));
+    let [mounted, written] =
+        [mounting, writing].map(|site| Holding::start(site.cluster(), &inputs));
     let cached = Site::stored(&mounting.cache(), &ids[0]);
     Way::Sequential.read(&mounted.input("big"));
     wait_for("the whole file to be cached", || cached.exists());
@@ -367,14 +439,37 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
         mounted: mounted.input(name),
         written: written.input(name),
     };
-    let [big, tree, plain] =
-        [places(cached, "big"), places(dir.join("tree"), "tree"), places(dir.join("plain"), "plain")];
+    let [big, tree, plain] = [
+        places(cached, "big"),
+        places(dir.join("tree"), "tree"),
+        places(dir.join("plain"), "plain"),
+    ];
     warm_table(&[
-        ("1 GiB in order, 1 MiB at a time", Way::Sequential, &big, ">= 0.9"),
-        ("random 4 KiB", Way::Random(RANDOM_READS_WARM), &big, ">= 0.8"),
+        (
+            "1 GiB in order, 1 MiB at a time",
+            Way::Sequential,
+            &big,
+            ">= 0.9",
+        ),
+        (
+            "random 4 KiB",
+            Way::Random(RANDOM_READS_WARM),
+            &big,
+            ">= 0.8",
+        ),
         ("1 GiB mapped into memory", Way::Mapped, &big, ">= 0.9"),
-        ("open, read, close 4 KiB: files of a directory", Way::Small, &tree, ""),
-        ("open, read, close 4 KiB: single inputs", Way::Small, &plain, ""),
+        (
+            "open, read, close 4 KiB: files of a directory",
+            Way::Small,
+            &tree,
+            "",
+        ),
+        (
+            "open, read, close 4 KiB: single inputs",
+            Way::Small,
+            &plain,
+            "",
+        ),
     ]);
 }
 
@@ -395,14 +490,40 @@ fn read_cold(site: &mut Site, id: &str, way: Way, length: u64) -> (Option<Durati
 }
 
 fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) {
-    let columns = ["one TCP stream", "written as files, from submit", "mount, from submit", "mount, from open"];
-    println!("\n| cold | {} |\n|---|---|---|---|---|", columns.join(" | "));
+    let columns = [
+        "one TCP stream",
+        "written as files, from submit",
+        "mount, from submit",
+        "mount, from open",
+    ];
+    println!(
+        "\n| cold | {} |\n|---|---|---|---|---|",
+        columns.join(" | ")
+    );
     let rows = [
-        ("1 GiB in order, in place (target: >= 0.5 from open)", Way::Sequential, &ids[0], BIG, true),
-        ("1 GiB in order, fetched", Way::Sequential, &ids[0], BIG, false),
+        (
+            "1 GiB in order, in place (target: >= 0.5 from open)",
+            Way::Sequential,
+            &ids[0],
+            BIG,
+            true,
+        ),
+        (
+            "1 GiB in order, fetched",
+            Way::Sequential,
+            &ids[0],
+            BIG,
+            false,
+        ),
         ("1 GiB mapped, in place", Way::Mapped, &ids[0], BIG, true),
         ("1 GiB mapped, fetched", Way::Mapped, &ids[0], BIG, false),
-        ("500 random reads of 4 KiB in 1 GiB, fetched", Way::Random(RANDOM_READS_COLD), &ids[0], BIG, false),
+        (
+            "500 random reads of 4 KiB in 1 GiB, fetched",
+            Way::Random(RANDOM_READS_COLD),
+            &ids[0],
+            BIG,
+            false,
+        ),
         (
             "open, read, close 1,000 files of 4 KiB of a directory",
             Way::Small,
@@ -414,7 +535,8 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
     let (streamed, mut variation) = (dir.join("streamed"), Vec::new());
     for (what, way, id, length, in_place) in rows {
         mounting.in_place = in_place;
-        let (mut tcp, mut written, mut submitted, mut opened) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut tcp, mut written, mut submitted, mut opened) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for _ in 0..COLD_ROUNDS {
             if length == BIG {
                 rustix::fs::sync();
@@ -429,15 +551,43 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
         }
         let [written, submitted] = [written, submitted].map(Rounds::of);
         let opened = (opened.len() == COLD_ROUNDS).then(|| Rounds::of(opened));
-        let base = if tcp.is_empty() { written } else { Rounds::of(tcp.clone()) };
+        let base = if tcp.is_empty() {
+            written
+        } else {
+            Rounds::of(tcp.clone())
+        };
         let cell = |side: Rounds| format!("{} ({})", milliseconds(side.median), ratio(base, side));
-        let stream = if tcp.is_empty() { "-".to_owned() } else { cell(base) };
-        let from_open = opened.map_or("everything was fetched before the program started".to_owned(), cell);
-        println!("| {what} | {stream} | {} | {} | {from_open} |", cell(written), cell(submitted));
-        let text = |side: Rounds| format!("{} (slowest/fastest {:.2})", milliseconds(side.fastest), side.spread);
-        variation.push(format!("{what}: {}, {}", text(base), text(opened.unwrap_or(submitted))));
+        let stream = if tcp.is_empty() {
+            "-".to_owned()
+        } else {
+            cell(base)
+        };
+        let from_open = opened.map_or(
+            "everything was fetched before the program started".to_owned(),
+            cell,
+        );
+        println!(
+            "| {what} | {stream} | {} | {} | {from_open} |",
+            cell(written),
+            cell(submitted)
+        );
+        let text = |side: Rounds| {
+            format!(
+                "{} (slowest/fastest {:.2})",
+                milliseconds(side.fastest),
+                side.spread
+            )
+        };
+        variation.push(format!(
+            "{what}: {}, {}",
+            text(base),
+            text(opened.unwrap_or(submitted))
+        ));
     }
-    println!("\nFastest rounds of the first column and of the mount:\n{}", variation.join("\n"));
+    println!(
+        "\nFastest rounds of the first column and of the mount:\n{}",
+        variation.join("\n")
+    );
 }
 
 /// Returns the bytes fetched for ten reads of a large input, or `None` if everything was fetched before the program
@@ -451,7 +601,10 @@ fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
         return None;
     }
     let (file, mut block) = (open(&job.input("it")), vec![0; MIB]);
-    BLOCKS.iter().for_each(|at| file.read_exact_at(&mut block, at * MIB as u64).expect("it is read"));
+    BLOCKS.iter().for_each(|at| {
+        file.read_exact_at(&mut block, at * MIB as u64)
+            .expect("it is read")
+    });
     // Read-ahead, if any, arrives meanwhile.
     thread::sleep(Duration::from_secs(1));
     Some(taken(&site.cache()))
@@ -461,16 +614,23 @@ fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
 /// disk need not have space for it.
 fn first_byte(dir: &Path) -> Rounds {
     let huge = dir.join("huge");
-    File::create(&huge).and_then(|file| file.set_len(HUGE)).expect("made");
+    File::create(&huge)
+        .and_then(|file| file.set_len(HUGE))
+        .expect("made");
     let mut site = Site::start(dir.join("h"), true);
     site.stop();
     let storage = site.dir.join("storage1");
-    let (hash, _) = File::open(&huge).and_then(content::hash_file).expect("it is read");
+    let (hash, _) = File::open(&huge)
+        .and_then(content::hash_file)
+        .expect("it is read");
     let id = FileId::of(hash).to_string();
     let place = storage.join("files").join(&id[..2]).join(&id[2..4]);
-    fs::create_dir_all(&place).and_then(|()| fs::rename(&huge, place.join(format!("{id}.dat")))).expect("moved");
+    fs::create_dir_all(&place)
+        .and_then(|()| fs::rename(&huge, place.join(format!("{id}.dat"))))
+        .expect("moved");
     let node = fs::read_to_string(storage.join("NODE")).expect("a node's id");
-    let store = Store::open(&storage, node.trim().parse().expect("a node's id")).expect("the store is not in use");
+    let store = Store::open(&storage, node.trim().parse().expect("a node's id"))
+        .expect("the store is not in use");
     store.check(FileId::of(hash)).expect("the file is intact");
     drop(store);
     site.resume();
@@ -479,7 +639,11 @@ fn first_byte(dir: &Path) -> Rounds {
         site.make_cold();
         site.resume();
         let job = Holding::start(site.cluster(), &[format!("{id}:it")]);
-        time(|| open(&job.input("it")).read_exact(&mut [0]).expect("it is read"))
+        time(|| {
+            open(&job.input("it"))
+                .read_exact(&mut [0])
+                .expect("it is read")
+        })
     });
     Rounds::of(rounds.collect())
 }
@@ -488,7 +652,10 @@ fn main() {
     let temporary = tempfile::tempdir().expect("a directory");
     let dir = temporary.path();
     make_inputs(dir);
-    let (mut mounting, mut writing) = (Site::start(dir.join("m"), true), Site::start(dir.join("w"), false));
+    let (mut mounting, mut writing) = (
+        Site::start(dir.join("m"), true),
+        Site::start(dir.join("w"), false),
+    );
     let ids = ["big", "tree"].map(|name| {
         let id = writing.put(&dir.join(name));
         assert_eq!(mounting.put(&dir.join(name)), id);
@@ -496,15 +663,25 @@ fn main() {
     });
     {
         let job = Holding::start(mounting.cluster(), &[format!("{}:tree", ids[1])]);
-        assert!(is_fuse(&job.inputs), "the worker cannot mount inputs on this machine");
+        assert!(
+            is_fuse(&job.inputs),
+            "the worker cannot mount inputs on this machine"
+        );
     }
     // SAFETY: `sched_getscheduler` takes no pointers and only reads the scheduling policy.
     let is_first = unsafe { libc::sched_getscheduler(0) } == libc::SCHED_FIFO;
     println!(
         "scheduled {}; ratios are speeds, the first column = 1\n",
-        if is_first { "with real-time priority" } else { "as usual" }
+        if is_first {
+            "with real-time priority"
+        } else {
+            "as usual"
+        }
     );
-    let named: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
+    let named: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|word| !word.starts_with('-'))
+        .collect();
     let is_wanted = |part: &str| named.is_empty() || named.iter().any(|name| name == part);
     if is_wanted("warm") {
         warm(dir, &mounting, &writing, &ids);
@@ -524,10 +701,13 @@ fn partial(dir: &Path, mut mounting: Site, id: &str) {
     println!("\n| | result | target |\n|---|---|---|");
     let moved = ten_reads(&mut mounting, id);
     drop(mounting);
-    let printed = moved.map_or("everything, before the program started".to_owned(), |moved| {
-        format!("{:.1} MiB", moved as f64 / MIB as f64)
-    });
-    println!("| data fetched for ten reads of 1 MiB from a file of 1 GiB | {printed} | <= 20 MiB |");
+    let printed = moved.map_or(
+        "everything, before the program started".to_owned(),
+        |moved| format!("{:.1} MiB", moved as f64 / MIB as f64),
+    );
+    println!(
+        "| data fetched for ten reads of 1 MiB from a file of 1 GiB | {printed} | <= 20 MiB |"
+    );
     let printed = match moved {
         Some(_) => milliseconds(first_byte(dir).median),
         // Fetching the whole sparse file would need 10 GiB of real disk space.

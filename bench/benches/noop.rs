@@ -27,7 +27,10 @@ fn spawn_loop(chunks: usize) {
         for _ in 0..SLOTS {
             scope.spawn(|| {
                 for _ in 0..chunks / SLOTS {
-                    let status = Command::new("/bin/true").stdin(Stdio::null()).status().expect("/bin/true starts");
+                    let status = Command::new("/bin/true")
+                        .stdin(Stdio::null())
+                        .status()
+                        .expect("/bin/true starts");
                     assert!(status.success());
                 }
             });
@@ -41,10 +44,20 @@ fn main() {
     let pair = Pair::measure(|| spawn_loop(CHUNKS), || run(&cluster, CHUNKS));
     let per_second = |total: std::time::Duration| CHUNKS as f64 / total.as_secs_f64();
     println!("| | chunks/s | ratio |\n|---|---|---|");
-    println!("| bare `posix_spawn` loop, {SLOTS} threads | {:.0} | 1 |", per_second(pair.baseline));
-    println!("| `zg submit --wait` | {:.0} | {:.2} |", per_second(pair.candidate), pair.speed_ratio());
+    println!(
+        "| bare `posix_spawn` loop, {SLOTS} threads | {:.0} | 1 |",
+        per_second(pair.baseline)
+    );
+    println!(
+        "| `zg submit --wait` | {:.0} | {:.2} |",
+        per_second(pair.candidate),
+        pair.speed_ratio()
+    );
     println!("\nslowest/fastest round of `zg submit`: {:.2}", pair.spread);
     let start = Instant::now();
     run(&cluster, 1);
-    println!("a single small job: {:.1} ms", start.elapsed().as_secs_f64() * 1e3);
+    println!(
+        "a single small job: {:.1} ms",
+        start.elapsed().as_secs_f64() * 1e3
+    );
 }

@@ -42,11 +42,16 @@ fn nodes(cluster: &BenchCluster) -> Vec<NodeRecord> {
 
 /// Runs this many clients. Each submits its next job as soon as the previous one has ended.
 fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
-    let (done, busy, is_over) = (AtomicU64::new(0), Arc::new(AtomicU64::new(0)), AtomicBool::new(false));
+    let (done, busy, is_over) = (
+        AtomicU64::new(0),
+        Arc::new(AtomicU64::new(0)),
+        AtomicBool::new(false),
+    );
     let all_connected = Barrier::new(clients + 1);
     std::thread::scope(|scope| {
         for _ in 0..clients {
-            let (done, is_over, all_connected, busy) = (&done, &is_over, &all_connected, busy.clone());
+            let (done, is_over, all_connected, busy) =
+                (&done, &is_over, &all_connected, busy.clone());
             scope.spawn(move || {
                 let mut connection = connect(cluster);
                 connection.on_waiting = Some(Box::new(move |why| {
@@ -57,9 +62,16 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
                 while !is_over.load(Ordering::Relaxed) {
                     let mut draft = JobDraft::new(Vec::new());
                     (draft.spec.command.is_noop, draft.program) = (true, vec![b'#'; PROGRAM_SIZE]);
-                    connection.submit(&draft).expect("it is accepted in the end");
-                    connection.wait_job(draft.job, None, |_, _| {}).expect("it ends");
-                    done.fetch_add(u64::from(!is_over.load(Ordering::Relaxed)), Ordering::Relaxed);
+                    connection
+                        .submit(&draft)
+                        .expect("it is accepted in the end");
+                    connection
+                        .wait_job(draft.job, None, |_, _| {})
+                        .expect("it ends");
+                    done.fetch_add(
+                        u64::from(!is_over.load(Ordering::Relaxed)),
+                        Ordering::Relaxed,
+                    );
                 }
             });
         }
@@ -67,7 +79,9 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
         std::thread::sleep(LENGTH);
         is_over.store(true, Ordering::Relaxed);
     });
-    let masters = nodes(cluster).into_iter().filter(|node| node.role == Role::Master);
+    let masters = nodes(cluster)
+        .into_iter()
+        .filter(|node| node.role == Role::Master);
     let memory = masters.map(|node| memory_of(node.pid)).fold(0.0, f64::max);
     Measured {
         rate: done.load(Ordering::Relaxed) as f64 / LENGTH.as_secs_f64(),
@@ -79,15 +93,23 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
 /// Highest memory use of a process so far, in MiB.
 fn memory_of(pid: u32) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux reports it");
-    line.trim().trim_end_matches(" kB").parse::<f64>().expect("a number") / 1024.0
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .expect("Linux reports it");
+    line.trim()
+        .trim_end_matches(" kB")
+        .parse::<f64>()
+        .expect("a number")
+        / 1024.0
 }
 
 /// Lets processes run only a tenth of the time during `work`.
 fn slowed<T>(pids: &[u32], work: impl FnOnce() -> T) -> T {
     let signal = |signal| {
         for pid in pids {
-            kill_process(Pid::from_raw(*pid as i32).expect("a pid"), signal).expect("the node is running");
+            kill_process(Pid::from_raw(*pid as i32).expect("a pid"), signal)
+                .expect("the node is running");
         }
     };
     let is_over = AtomicBool::new(false);
@@ -111,14 +133,27 @@ fn main() {
     submit(&cluster, CLIENTS);
     let peak = submit(&cluster, CLIENTS);
     let listed = nodes(&cluster);
-    let follower = listed.iter().find(|node| node.role == Role::Master && !node.is_leader).expect("there are three");
-    let storage = listed.iter().find(|node| node.role == Role::Storage).expect("there are two");
-    let overload = slowed(&[follower.pid, storage.pid], || submit(&cluster, 5 * CLIENTS));
+    let follower = listed
+        .iter()
+        .find(|node| node.role == Role::Master && !node.is_leader)
+        .expect("there are three");
+    let storage = listed
+        .iter()
+        .find(|node| node.role == Role::Storage)
+        .expect("there are two");
+    let overload = slowed(&[follower.pid, storage.pid], || {
+        submit(&cluster, 5 * CLIENTS)
+    });
     println!(
         "| clients | jobs/s | ratio | target | refused as busy | memory of a master | target |\n|---|---|---|---|---|---|---|"
     );
     let memory = |measured: &Measured| format!("{:.0} MiB", measured.memory);
-    println!("| {CLIENTS} | {:.0} | 1 | | {} | {} | |", peak.rate, peak.busy, memory(&peak));
+    println!(
+        "| {CLIENTS} | {:.0} | 1 | | {} | {} | |",
+        peak.rate,
+        peak.busy,
+        memory(&peak)
+    );
     let (many, ratio) = (5 * CLIENTS, overload.rate / peak.rate);
     let target = format!("< {MEMORY_MAX_MIB} MiB");
     println!(

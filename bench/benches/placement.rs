@@ -22,8 +22,15 @@ struct PlacementCase {
     ideal: f64,
 }
 
-const ONE_WORKER: PlacementCase =
-    PlacementCase { name: "", workers: 1, cpus: 8, before: &[], pause: 0.0, timed: ("", "true"), ideal: 0.0 };
+const ONE_WORKER: PlacementCase = PlacementCase {
+    name: "",
+    workers: 1,
+    cpus: 8,
+    before: &[],
+    pause: 0.0,
+    timed: ("", "true"),
+    ideal: 0.0,
+};
 
 const CASES: [PlacementCase; 7] = [
     PlacementCase {
@@ -45,7 +52,10 @@ const CASES: [PlacementCase; 7] = [
     PlacementCase {
         name: "wide chunks, of which the first is long",
         workers: 2,
-        timed: ("--array 1-12 --cpus 8", "if [ $ZG_CHUNK = 1 ]; then sleep 12; else sleep 1; fi"),
+        timed: (
+            "--array 1-12 --cpus 8",
+            "if [ $ZG_CHUNK = 1 ]; then sleep 12; else sleep 1; fi",
+        ),
         ideal: 12.0,
         ..ONE_WORKER
     },
@@ -82,21 +92,52 @@ const CASES: [PlacementCase; 7] = [
 ];
 
 fn submit(mut zg: Command, options: &str, script: &str) {
-    zg.args(["submit", "--no-input"]).args(options.split_whitespace()).args(["--", "sh", "-c", script]);
-    assert!(zg.stderr(Stdio::inherit()).status().expect("zg starts").success(), "{options} {script}");
+    zg.args(["submit", "--no-input"])
+        .args(options.split_whitespace())
+        .args(["--", "sh", "-c", script]);
+    assert!(
+        zg.stderr(Stdio::inherit())
+            .status()
+            .expect("zg starts")
+            .success(),
+        "{options} {script}"
+    );
 }
 
 fn main() {
     println!("| case | ideal | measured | over the ideal |\n|---|---|---|---|");
-    for PlacementCase { name, workers, cpus, before, pause, timed: (options, script), ideal } in CASES {
+    for PlacementCase {
+        name,
+        workers,
+        cpus,
+        before,
+        pause,
+        timed: (options, script),
+        ideal,
+    } in CASES
+    {
         let (workers, cpus) = (workers.to_string(), cpus.to_string());
-        let cluster = BenchCluster::start(&["--workers", &workers, "--cpus", &cpus, "--mem", "16G", "--no-gateway"]);
+        let cluster = BenchCluster::start(&[
+            "--workers",
+            &workers,
+            "--cpus",
+            &cpus,
+            "--mem",
+            "16G",
+            "--no-gateway",
+        ]);
         // A worker counts as up shortly before the load balancer has its credit.
         std::thread::sleep(Duration::from_secs(2));
-        before.iter().for_each(|(options, script)| submit(cluster.zg(), options, script));
+        before
+            .iter()
+            .for_each(|(options, script)| submit(cluster.zg(), options, script));
         std::thread::sleep(Duration::from_secs_f64(pause));
-        let took = time(|| submit(cluster.zg(), &format!("--wait {options}"), script)).as_secs_f64();
-        println!("| {name} | {ideal} s | {took:.2} s | {:.2} s |", took - ideal);
+        let took =
+            time(|| submit(cluster.zg(), &format!("--wait {options}"), script)).as_secs_f64();
+        println!(
+            "| {name} | {ideal} s | {took:.2} s | {:.2} s |",
+            took - ideal
+        );
         assert!(cluster.zg().args(["job", "cancel", "all"]).status().is_ok());
     }
 }

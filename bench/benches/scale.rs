@@ -52,7 +52,13 @@ fn a_job(random: &mut Random) -> WorkloadJob {
 }
 
 fn measure(workers: usize) -> ScaleCosts {
-    let hardware = vec![Hardware { memory: 256 * GIB, ..Hardware::with_cpus(64) }; workers];
+    let hardware = vec![
+        Hardware {
+            memory: 256 * GIB,
+            ..Hardware::with_cpus(64)
+        };
+        workers
+    ];
     let mut cluster = VirtualCluster::start(&hardware, SECOND);
     let mut random = Random::new(1);
     (0..ACCOUNTS as usize).for_each(|number| cluster.add_account(numbered_account(number)));
@@ -70,7 +76,11 @@ fn measure(workers: usize) -> ScaleCosts {
         cluster.run_for(SECOND);
         seconds += 1;
     }
-    let (steady, master, starts) = (cluster.balancer_times, cluster.master_times, cluster.starts.len() as u32);
+    let (steady, master, starts) = (
+        cluster.balancer_times,
+        cluster.master_times,
+        cluster.starts.len() as u32,
+    );
     let steps_per_start = (cluster.balancer.steps() - steps) as f64 / f64::from(starts);
 
     cluster.restart_balancer();
@@ -98,14 +108,28 @@ fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
     let x = |workers: usize| 70.0 + 180.0 * ((workers as f64).log10() - 2.0);
     let y = |time: Duration| 270.0 - 40.0 * (time.as_secs_f64().log10() + 5.0);
     let mut svg = String::new();
-    writeln!(svg, r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 560 320" font-family="sans-serif">"#)?;
-    writeln!(svg, r#"<rect width="560" height="320" fill="white"/><g font-size="13">"#)?;
+    writeln!(
+        svg,
+        r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 560 320" font-family="sans-serif">"#
+    )?;
+    writeln!(
+        svg,
+        r#"<rect width="560" height="320" fill="white"/><g font-size="13">"#
+    )?;
     for time in (1..=7).map(|power| Duration::from_micros(10u64.pow(power))) {
         writeln!(svg, r##"<path d="M70 {:.0}H430" stroke="#ddd"/>"##, y(time))?;
-        writeln!(svg, r#"<text x="62" y="{:.0}" text-anchor="end">{time:?}</text>"#, y(time) + 4.0)?;
+        writeln!(
+            svg,
+            r#"<text x="62" y="{:.0}" text-anchor="end">{time:?}</text>"#,
+            y(time) + 4.0
+        )?;
     }
     for workers in WORKERS {
-        writeln!(svg, r#"<text x="{:.0}" y="300" text-anchor="middle">{workers} workers</text>"#, x(workers))?;
+        writeln!(
+            svg,
+            r#"<text x="{:.0}" y="300" text-anchor="middle">{workers} workers</text>"#,
+            x(workers)
+        )?;
     }
     let lines: [(_, _, CostTime); 4] = [
         ("a start", "#1b7837", |costs| costs.start),
@@ -117,9 +141,15 @@ fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
     for (name, color, time) in lines {
         let point = |(workers, costs)| format!("{:.0},{:.0} ", x(workers), y(time(costs)));
         let points: String = WORKERS.into_iter().zip(costs).map(point).collect();
-        writeln!(svg, r#"<polyline points="{points}" fill="none" stroke="{color}" stroke-width="2"/>"#)?;
+        writeln!(
+            svg,
+            r#"<polyline points="{points}" fill="none" stroke="{color}" stroke-width="2"/>"#
+        )?;
         label_y = (y(time(&costs[costs.len() - 1])) + 4.0).min(label_y - 14.0);
-        writeln!(svg, r#"<text x="438" y="{label_y:.0}" fill="{color}">{name}</text>"#)?;
+        writeln!(
+            svg,
+            r#"<text x="438" y="{label_y:.0}" fill="{color}">{name}</text>"#
+        )?;
     }
     Ok(svg + "</g></svg>\n")
 }
@@ -132,7 +162,16 @@ fn main() {
     let mut all = Vec::<ScaleCosts>::new();
     for workers in WORKERS {
         let costs = measure(workers);
-        let ScaleCosts { steps_per_start, start, turn, busy, master_turn, master_busy, snapshot, take_over } = costs;
+        let ScaleCosts {
+            steps_per_start,
+            start,
+            turn,
+            busy,
+            master_turn,
+            master_busy,
+            snapshot,
+            take_over,
+        } = costs;
         let ratio = steps_per_start / all.first().unwrap_or(&costs).steps_per_start;
         println!(
             "| {workers} | {steps_per_start:.0} | {ratio:.2} | {start:.0?} | {turn:.1?} | {busy:.0?} | {snapshot:.1?} | \
@@ -141,5 +180,6 @@ fn main() {
         all.push(costs);
     }
     let svg = plot(&all).expect("a string accepts all text");
-    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/scale.svg"), svg).expect("the plot is written");
+    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/scale.svg"), svg)
+        .expect("the plot is written");
 }

@@ -19,7 +19,11 @@ const SIZE: usize = 128 << 20;
 /// Name, address and encryption. `DIR` stands for the node's directory.
 const SOCKETS: [(&str, &str, &str); 3] = [
     ("encrypted TCP", "tcp://127.0.0.1:0", "on"),
-    ("unencrypted TCP (`bulk_encryption = \"off\"`)", "tcp://127.0.0.1:0", "off"),
+    (
+        "unencrypted TCP (`bulk_encryption = \"off\"`)",
+        "tcp://127.0.0.1:0",
+        "off",
+    ),
     ("Unix socket", "ipc://DIR/bulk", "on"),
 ];
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -33,9 +37,13 @@ impl Storage {
     /// Starts a storage node with this bulk socket, and connects to it.
     fn start(dir: &Path, address: &str, encryption: &str) -> Self {
         let (server, client) = (NodeId::random(), NodeId::random());
-        let own = Certificate::new().with("role", Role::Storage).with("node", server);
+        let own = Certificate::new()
+            .with("role", Role::Storage)
+            .with("node", server);
         own.save_secret(dir.join("own.key_secret")).expect("saved");
-        let its = Certificate::new().with("role", Role::Client).with("node", client);
+        let its = Certificate::new()
+            .with("role", Role::Client)
+            .with("node", client);
         std::fs::create_dir(dir.join("keys")).expect("made");
         its.save_public(dir.join("keys/client.key")).expect("saved");
         let receipt_key = content::new_receipt_key().expect("random bytes");
@@ -47,12 +55,20 @@ impl Storage {
         );
         std::fs::write(dir.join("s.toml"), settings).expect("written");
         let mut command = Command::new(binaries().join("zg-storage"));
-        let mut process = command.arg(dir.join("s.toml")).stdout(Stdio::piped()).spawn().expect("it starts");
+        let mut process = command
+            .arg(dir.join("s.toml"))
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("it starts");
         let mut line = String::new();
         BufReader::new(process.stdout.take().expect("piped"))
             .read_line(&mut line)
             .expect("the node reports its addresses");
-        let bulk = line.trim().rsplit(' ').next().expect("it reports two addresses");
+        let bulk = line
+            .trim()
+            .rsplit(' ')
+            .next()
+            .expect("it reports two addresses");
         let address = HolderAddress {
             endpoint: content::bulk_address(&receipt_key, client, bulk),
             key: Some(own.public),
@@ -60,17 +76,23 @@ impl Storage {
             class: PeerClass::Bulk,
             is_drained: false,
         };
-        let holder = Holder::connect(client, BootNonce::new(1, 1), its, &address).expect("an endpoint");
+        let holder =
+            Holder::connect(client, BootNonce::new(1, 1), its, &address).expect("an endpoint");
         Self { process, holder }
     }
 
     fn fetch(&mut self, hash: Hash) {
         let download = |node, request| Download::of_file(node, request, hash, SIZE as u64);
-        self.holder.fetch(download, PATIENCE, &mut |_| Ok(())).expect("it is there");
+        self.holder
+            .fetch(download, PATIENCE, &mut |_| Ok(()))
+            .expect("it is there");
     }
 
     fn put(&mut self, bytes: Vec<u8>) -> Hash {
-        self.holder.put(&mut Source::of_bytes(bytes), FileClass::Input, PATIENCE).expect("there is room").hash
+        self.holder
+            .put(&mut Source::of_bytes(bytes), FileClass::Input, PATIENCE)
+            .expect("there is room")
+            .hash
     }
 }
 
@@ -97,7 +119,10 @@ fn main() {
         fresh[..8].copy_from_slice(&number.to_le_bytes());
         storages[side].put(fresh.clone());
     });
-    let files: Vec<Hash> = storages.iter_mut().map(|storage| storage.put(vec![1; SIZE])).collect();
+    let files: Vec<Hash> = storages
+        .iter_mut()
+        .map(|storage| storage.put(vec![1; SIZE]))
+        .collect();
     let fetches = in_turns(SOCKETS.len(), |side| storages[side].fetch(files[side]));
     println!("| socket | download | ratio | upload | ratio |\n|---|---|---|---|---|");
     let speed = |rounds: &Rounds| SIZE as f64 / 1e6 / rounds.median.as_secs_f64();

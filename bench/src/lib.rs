@@ -31,7 +31,11 @@ impl Pair {
     /// Runs both in turn. Each call must do the same amount of work.
     pub fn measure(mut baseline: impl FnMut(), mut candidate: impl FnMut()) -> Self {
         let sides = in_turns(2, |side| if side == 0 { baseline() } else { candidate() });
-        Self { baseline: sides[0].median, candidate: sides[1].median, spread: sides[1].spread }
+        Self {
+            baseline: sides[0].median,
+            candidate: sides[1].median,
+            spread: sides[1].spread,
+        }
     }
 
     /// The candidate's speed relative to the baseline: above 1 is faster.
@@ -55,7 +59,11 @@ impl Rounds {
         rounds.sort();
         let (fastest, slowest) = (rounds[0], rounds[rounds.len() - 1]);
         let spread = slowest.as_secs_f64() / fastest.as_secs_f64();
-        Self { median: rounds[rounds.len() / 2], fastest, spread }
+        Self {
+            median: rounds[rounds.len() / 2],
+            fastest,
+            spread,
+        }
     }
 }
 
@@ -78,7 +86,10 @@ pub fn in_turns(sides: usize, mut work: impl FnMut(usize)) -> Vec<Rounds> {
 pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_so() {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
+        assert!(
+            start.elapsed() < Duration::from_secs(60),
+            "timed out waiting for {what}"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -68,15 +68,28 @@ pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart
         starts: Vec::new(),
         now: Instant(0),
     };
-    let mut arrivals = jobs.iter().map(|job| Instant(0) + job.arrival).enumerate().peekable();
+    let mut arrivals = jobs
+        .iter()
+        .map(|job| Instant(0) + job.arrival)
+        .enumerate()
+        .peekable();
     loop {
-        let next = [arrivals.peek().map(|(_, at)| *at), reference.ends.keys().next().map(|(at, _)| *at)];
-        let Some(now) = next.into_iter().flatten().min() else { return reference.starts };
+        let next = [
+            arrivals.peek().map(|(_, at)| *at),
+            reference.ends.keys().next().map(|(at, _)| *at),
+        ];
+        let Some(now) = next.into_iter().flatten().min() else {
+            return reference.starts;
+        };
         reference.now = now;
         while let Some((job, _)) = arrivals.next_if(|(_, at)| *at <= now) {
             reference.queue.push_back((job, jobs[job].chunks));
         }
-        while let Some(run) = reference.ends.first_entry().filter(|run| run.key().0 <= now) {
+        while let Some(run) = reference
+            .ends
+            .first_entry()
+            .filter(|run| run.key().0 <= now)
+        {
             let ((_, number), (worker, limit_at)) = run.remove_entry();
             let worker = &mut reference.workers[worker];
             worker.runs.remove(&(limit_at, number));
@@ -93,13 +106,25 @@ impl Reference<'_> {
         let mut too_large = BTreeSet::new();
         for (job, mut count) in std::mem::take(&mut self.queue) {
             while count > 0 && !too_large.contains(&self.shapes[job]) {
-                let mut with_room = (0..self.workers.len()).filter(|at| self.has_room(job, *at)).peekable();
-                if with_room.peek().is_none() && self.shapes[job].requirements.gpus_milli.is_multiple_of(1_000) {
+                let mut with_room = (0..self.workers.len())
+                    .filter(|at| self.has_room(job, *at))
+                    .peekable();
+                if with_room.peek().is_none()
+                    && self.shapes[job]
+                        .requirements
+                        .gpus_milli
+                        .is_multiple_of(1_000)
+                {
                     too_large.insert(self.shapes[job].clone());
                 }
-                let allowed = with_room.filter(|worker| !self.delays(job, *worker, shadow.as_ref()));
+                let allowed =
+                    with_room.filter(|worker| !self.delays(job, *worker, shadow.as_ref()));
                 let free = |worker: &usize| &self.workers[*worker].room.free;
-                let Some(worker) = allowed.min_by_key(|it| (free(it).gpus_milli, free(it).cpus_milli)) else { break };
+                let Some(worker) =
+                    allowed.min_by_key(|it| (free(it).gpus_milli, free(it).cpus_milli))
+                else {
+                    break;
+                };
                 self.start(job, worker);
                 count -= 1;
             }
@@ -119,11 +144,15 @@ impl Reference<'_> {
     }
 
     fn limit_at(&self, job: usize) -> Instant {
-        self.jobs[job].time_limit.map_or(NEVER, |limit| self.now + limit.max(Duration::from_micros(1)))
+        self.jobs[job].time_limit.map_or(NEVER, |limit| {
+            self.now + limit.max(Duration::from_micros(1))
+        })
     }
 
     fn delays(&self, job: usize, worker: usize, shadow: Option<&Shadow>) -> bool {
-        let Some(shadow) = shadow.filter(|shadow| shadow.worker == worker) else { return false };
+        let Some(shadow) = shadow.filter(|shadow| shadow.worker == worker) else {
+            return false;
+        };
         if shadow.at == NEVER {
             return true;
         }
@@ -135,7 +164,11 @@ impl Reference<'_> {
     fn reserve(&self, job: usize) -> Option<Shadow> {
         let shadow = |(worker, known): (usize, &ReferenceWorker)| {
             let need = self.need(job, worker);
-            let mut ends = known.runs.keys().map(|(end, _)| *end).filter(|_| known.kind.total.covers(&need.resources));
+            let mut ends = known
+                .runs
+                .keys()
+                .map(|(end, _)| *end)
+                .filter(|_| known.kind.total.covers(&need.resources));
             let at = ends.find(|end| known.room_at(*end).count_of(&need) > 0)?;
             Some(Shadow { worker, at, need })
         };
@@ -144,12 +177,19 @@ impl Reference<'_> {
     }
 
     fn start(&mut self, job: usize, position: usize) {
-        let (need, limit_at, number) = (self.need(job, position), self.limit_at(job), self.starts.len());
+        let (need, limit_at, number) = (
+            self.need(job, position),
+            self.limit_at(job),
+            self.starts.len(),
+        );
         let worker = &mut self.workers[position];
         let devices = worker.room.choose_devices(&need);
         worker.room.take_on(&need, &devices);
         worker.runs.insert((limit_at, number), (need, devices));
-        self.ends.insert((self.now + self.jobs[job].run_time(), number), (position, limit_at));
+        self.ends.insert(
+            (self.now + self.jobs[job].run_time(), number),
+            (position, limit_at),
+        );
         self.starts.push(ProgramStart { job, at: self.now });
     }
 }

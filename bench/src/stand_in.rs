@@ -17,9 +17,17 @@ pub struct StandIn {
 impl StandIn {
     pub fn new(config: CoreConfig, now: Instant) -> Self {
         // There is no output to save.
-        let config = CoreConfig { save_interval: Duration::from_secs(1 << 32), ..config };
+        let config = CoreConfig {
+            save_interval: Duration::from_secs(1 << 32),
+            ..config
+        };
         let core = Worker::new(config, now);
-        Self { core, durations: BTreeMap::new(), runs: BTreeMap::new(), ends: BTreeSet::new() }
+        Self {
+            core,
+            durations: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            ends: BTreeSet::new(),
+        }
     }
 
     /// Handles an event, and appends all actions of the core. Those about programs are performed already.
@@ -30,13 +38,25 @@ impl StandIn {
             next += 1;
             match *action {
                 Action::AddJob { ref details } => {
-                    let seconds = wire::bytes_text(&details.spec.command.arguments[1]).parse().expect("seconds");
-                    self.durations.insert(details.id, Duration::from_secs_f64(seconds));
+                    let seconds = wire::bytes_text(&details.spec.command.arguments[1])
+                        .parse()
+                        .expect("seconds");
+                    self.durations
+                        .insert(details.id, Duration::from_secs_f64(seconds));
                 }
                 Action::RemoveJob { job } => drop(self.durations.remove(&job)),
-                Action::Start { run, job, .. } => self.set_end(run, now, now + self.durations[&job]),
+                Action::Start { run, job, .. } => {
+                    self.set_end(run, now, now + self.durations[&job])
+                }
                 Action::Terminate { run, .. } => self.set_end(run, self.runs[&run].0, now),
-                Action::Collect { run, .. } => self.core.step(Event::Collected { run, is_kept: false }, now, actions),
+                Action::Collect { run, .. } => self.core.step(
+                    Event::Collected {
+                        run,
+                        is_kept: false,
+                    },
+                    now,
+                    actions,
+                ),
                 _ => {}
             }
         }
@@ -54,13 +74,29 @@ impl StandIn {
         while let Some((end, run)) = self.ends.first().copied().filter(|(end, _)| *end <= now) {
             self.ends.pop_first();
             let (start, _) = self.runs.remove(&run).expect("it has started");
-            let usage = Usage { duration_us: end.since(start).as_micros() as u64, ..Usage::default() };
-            self.step(Event::Exited { run, end: RunEnd::Code(0), usage, at }, now, actions);
+            let usage = Usage {
+                duration_us: end.since(start).as_micros() as u64,
+                ..Usage::default()
+            };
+            self.step(
+                Event::Exited {
+                    run,
+                    end: RunEnd::Code(0),
+                    usage,
+                    at,
+                },
+                now,
+                actions,
+            );
         }
         self.step(Event::Tick { at }, now, actions);
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.core.next_deadline().into_iter().chain(self.ends.first().map(|(end, _)| *end)).min()
+        self.core
+            .next_deadline()
+            .into_iter()
+            .chain(self.ends.first().map(|(end, _)| *end))
+            .min()
     }
 }

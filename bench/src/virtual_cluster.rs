@@ -9,8 +9,8 @@ use sim::client::tenants;
 use sim::hardware::Hardware;
 use wire::job::JobBody;
 use wire::{
-    AccountId, BootNonce, ChangeAccess, ClientKey, Duration, FixedPart, Instant, JobId, MasterAddress, NodeId, PeerId,
-    Record, Role, SubmitJob, ToClient, WallTime,
+    AccountId, BootNonce, ChangeAccess, ClientKey, Duration, FixedPart, Instant, JobId,
+    MasterAddress, NodeId, PeerId, Record, Role, SubmitJob, ToClient, WallTime,
 };
 use worker::core::ServerAddress;
 
@@ -86,7 +86,13 @@ fn key_of(process: PeerId) -> ClientKey {
 }
 
 fn masters() -> Vec<(PeerId, MasterAddress)> {
-    vec![(MASTER, MasterAddress { endpoint: "master".into(), key: key_of(MASTER) })]
+    vec![(
+        MASTER,
+        MasterAddress {
+            endpoint: "master".into(),
+            key: key_of(MASTER),
+        },
+    )]
 }
 
 fn a_balancer(boots: u32, heartbeat_interval: Duration, now: Instant) -> LoadBalancer {
@@ -135,7 +141,8 @@ impl VirtualCluster {
             master_times: TurnTimes::default(),
             balancer_times: TurnTimes::default(),
             refusals: Vec::new(),
-            master: master::core::Core::new(config, Default::default(), now).expect("an empty log is valid"),
+            master: master::core::Core::new(config, Default::default(), now)
+                .expect("an empty log is valid"),
             workers: Vec::new(),
             heartbeat_interval,
             balancer_boots: 1,
@@ -167,12 +174,21 @@ impl VirtualCluster {
             memory: machine.memory,
             offer: machine.offer.clone(),
             masters: masters(),
-            load_balancers: vec![ServerAddress { endpoint: "balancer".into(), key: None }],
+            load_balancers: vec![ServerAddress {
+                endpoint: "balancer".into(),
+                key: None,
+            }],
             heartbeat_interval: self.heartbeat_interval,
             ..worker::core::CoreConfig::new(node_of(process), BootNonce::new(1, 0), machine.cpus)
         };
         self.workers.push(StandIn::new(config, self.now));
-        self.worker_turn(process, [worker::core::Event::Connected { peer: BALANCER, endpoint: "balancer" }]);
+        self.worker_turn(
+            process,
+            [worker::core::Event::Connected {
+                peer: BALANCER,
+                endpoint: "balancer",
+            }],
+        );
     }
 
     pub fn knows_all_workers(&self) -> bool {
@@ -193,8 +209,16 @@ impl VirtualCluster {
         if self.accounts.insert(account) {
             for change in tenants::creation(account) {
                 self.requests += 1;
-                let fixed = ChangeAccess { request: self.requests, ..ChangeAccess::DEFAULT };
-                self.send(CLIENT, MASTER, ClientKey::default(), fixed.frame(node_of(CLIENT), &change.to_record()));
+                let fixed = ChangeAccess {
+                    request: self.requests,
+                    ..ChangeAccess::DEFAULT
+                };
+                self.send(
+                    CLIENT,
+                    MASTER,
+                    ClientKey::default(),
+                    fixed.frame(node_of(CLIENT), &change.to_record()),
+                );
                 self.run_for(LATENCY * 4);
             }
         }
@@ -204,9 +228,17 @@ impl VirtualCluster {
     pub fn submit(&mut self, job: &WorkloadJob) {
         self.requests += 1;
         // A uuid of version 7, whose last bytes are the position of the job.
-        let job_uuid = JobId::from_halves((self.wall().0 / 1_000) << 16 | 7 << 12, 1 << 63 | self.submitted as u64);
+        let job_uuid = JobId::from_halves(
+            (self.wall().0 / 1_000) << 16 | 7 << 12,
+            1 << 63 | self.submitted as u64,
+        );
         self.submitted += 1;
-        let fixed = SubmitJob { job_uuid, request: self.requests, chunk_count: job.chunks, ..SubmitJob::DEFAULT };
+        let fixed = SubmitJob {
+            job_uuid,
+            request: self.requests,
+            chunk_count: job.chunks,
+            ..SubmitJob::DEFAULT
+        };
         let frame = fixed.frame(node_of(CLIENT), &JobBody::encode(b"", &[], &job.spec()));
         self.send(CLIENT, MASTER, tenants::key_of(job.account), frame);
     }
@@ -231,30 +263,47 @@ impl VirtualCluster {
 
     fn next_time(&self) -> Instant {
         let wake = self.wakes.first().expect("every core has a timer").0;
-        self.letters.front().map_or(wake, |letter| letter.at.min(wake)).max(self.now)
+        self.letters
+            .front()
+            .map_or(wake, |letter| letter.at.min(wake))
+            .max(self.now)
     }
 
     /// Runs one turn of one process. It takes the messages for it that arrive next.
     fn step(&mut self) {
         self.now = self.next_time();
         let now = self.now;
-        let arrived = self.letters.front().filter(|letter| letter.at <= now).map(|letter| letter.to);
-        let process = arrived.unwrap_or_else(|| self.wakes.first().expect("every core has a timer").1);
+        let arrived = self
+            .letters
+            .front()
+            .filter(|letter| letter.at <= now)
+            .map(|letter| letter.to);
+        let process =
+            arrived.unwrap_or_else(|| self.wakes.first().expect("every core has a timer").1);
         let mut letters = Vec::new();
         while letters.len() < EVENTS_PER_TURN_MAX
-            && let Some(letter) = self.letters.pop_front_if(|letter| letter.at <= now && letter.to == process)
+            && let Some(letter) = self
+                .letters
+                .pop_front_if(|letter| letter.at <= now && letter.to == process)
         {
             letters.push(letter);
         }
         match process {
             MASTER => self.master_turn(&letters),
             BALANCER => self.balancer_turn(&letters),
-            CLIENT => self.refusals.extend(letters.iter().filter_map(|letter| match ToClient::decode(&letter.frame) {
-                Ok(ToClient::Error(_, detail)) => Some(wire::bytes_text(detail)),
-                _ => None,
-            })),
+            CLIENT => {
+                self.refusals.extend(letters.iter().filter_map(|letter| {
+                    match ToClient::decode(&letter.frame) {
+                        Ok(ToClient::Error(_, detail)) => Some(wire::bytes_text(detail)),
+                        _ => None,
+                    }
+                }))
+            }
             _ => {
-                let events = letters.iter().map(|it| worker::core::Event::Received { from: it.from, frame: &it.frame });
+                let events = letters.iter().map(|it| worker::core::Event::Received {
+                    from: it.from,
+                    frame: &it.frame,
+                });
                 self.worker_turn(process, events);
             }
         }
@@ -264,14 +313,22 @@ impl VirtualCluster {
         use master::core::{Action, Event};
         let (now, wall, mut actions) = (self.now, self.wall(), Vec::new());
         let messages = crate::time(|| {
-            for VirtualMessage { from, key, frame, .. } in letters {
+            for VirtualMessage {
+                from, key, frame, ..
+            } in letters
+            {
                 let role = match *from {
                     BALANCER => Role::LoadBalancer,
                     CLIENT => Role::Client,
                     _ => Role::Worker,
                 };
                 self.master.step(
-                    Event::Received { from: *from, role: Some(role), key: *key, frame },
+                    Event::Received {
+                        from: *from,
+                        role: Some(role),
+                        key: *key,
+                        frame,
+                    },
                     now,
                     wall,
                     &mut actions,
@@ -287,7 +344,9 @@ impl VirtualCluster {
                         self.send(MASTER, to, ClientKey::default(), frame);
                         continue;
                     }
-                    Action::Persist(persist) => Event::Persisted { ticket: persist.ticket },
+                    Action::Persist(persist) => Event::Persisted {
+                        ticket: persist.ticket,
+                    },
                     Action::SaveSnapshot { ticket, .. } => Event::SnapshotSaved { ticket },
                     _ => continue,
                 };
@@ -304,7 +363,8 @@ impl VirtualCluster {
         let (now, mut actions) = (self.now, Vec::new());
         let messages = crate::time(|| {
             for VirtualMessage { from, frame, .. } in letters {
-                self.balancer.step(Event::Received { from: *from, frame }, now, &mut actions);
+                self.balancer
+                    .step(Event::Received { from: *from, frame }, now, &mut actions);
             }
         });
         let tick = crate::time(|| self.balancer.step(Event::Tick, now, &mut actions));
@@ -317,11 +377,17 @@ impl VirtualCluster {
         self.set_wake(BALANCER, self.balancer.next_deadline());
     }
 
-    fn worker_turn<'a>(&mut self, process: PeerId, events: impl IntoIterator<Item = worker::core::Event<'a>>) {
+    fn worker_turn<'a>(
+        &mut self,
+        process: PeerId,
+        events: impl IntoIterator<Item = worker::core::Event<'a>>,
+    ) {
         use worker::core::Action;
         let (now, wall, mut actions) = (self.now, self.wall(), Vec::new());
         let worker = &mut self.workers[(process.0 - FIRST_WORKER) as usize];
-        events.into_iter().for_each(|event| worker.step(event, now, &mut actions));
+        events
+            .into_iter()
+            .for_each(|event| worker.step(event, now, &mut actions));
         worker.tick(now, wall, &mut actions);
         let deadline = worker.next_deadline();
         self.set_wake(process, deadline);
@@ -329,8 +395,12 @@ impl VirtualCluster {
             match action {
                 Action::Send { to, frame } => self.send(process, to, ClientKey::default(), frame),
                 Action::Start { job, .. } => {
-                    let position = u32::from_be_bytes(*job.0.last_chunk().expect("a uuid is longer"));
-                    self.starts.push(ProgramStart { job: position as usize, at: now });
+                    let position =
+                        u32::from_be_bytes(*job.0.last_chunk().expect("a uuid is longer"));
+                    self.starts.push(ProgramStart {
+                        job: position as usize,
+                        at: now,
+                    });
                 }
                 _ => {}
             }
@@ -338,7 +408,13 @@ impl VirtualCluster {
     }
 
     fn send(&mut self, from: PeerId, to: PeerId, key: ClientKey, frame: Vec<u8>) {
-        self.letters.push_back(VirtualMessage { at: self.now + LATENCY, from, to, key, frame });
+        self.letters.push_back(VirtualMessage {
+            at: self.now + LATENCY,
+            from,
+            to,
+            key,
+            frame,
+        });
     }
 
     fn set_wake(&mut self, process: PeerId, at: Option<Instant>) {

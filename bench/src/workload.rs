@@ -45,31 +45,53 @@ impl WorkloadJob {
 
 /// The account with this number.
 pub fn numbered_account(number: usize) -> AccountId {
-    let letters: String = number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
-    format!("user.{letters}").parse().expect("it is a valid name")
+    let letters: String = number
+        .to_string()
+        .bytes()
+        .map(|digit| char::from(digit - b'0' + b'a'))
+        .collect();
+    format!("user.{letters}")
+        .parse()
+        .expect("it is a valid name")
 }
 
 /// Reads rows of arrival (s), account, chunks, CPUs, memory (MiB), GPUs, duration (s) and time limit (s), and returns
 /// them by arrival. Memory and time limit may be empty or 0.
 pub fn read_jobs(path: &Path) -> Result<Vec<WorkloadJob>, String> {
     let mut accounts = Vec::<String>::new();
-    let mut jobs = read_rows(path, |[arrival, account, chunks, cpus, memory, gpus, duration, time_limit]| {
-        let position = accounts.iter().position(|known| known == account).unwrap_or_else(|| {
-            accounts.push(account.to_owned());
-            accounts.len() - 1
-        });
-        let above_zero = |text| number(text).map(|number| Some(number).filter(|number| *number > 0.0));
-        Ok(WorkloadJob {
-            arrival: Duration::from_secs_f64(number(arrival)?),
-            account: numbered_account(position),
-            chunks: (number(chunks)? as u32).max(1),
-            cpus_milli: ((number(cpus)? * 1e3).round() as u32).max(1),
-            memory: above_zero(memory)?.map(|mib| (mib * MIB) as u64),
-            gpus_milli: (number(gpus)? * 1e3).round() as u64,
-            duration: Duration::from_secs_f64(number(duration)?),
-            time_limit: above_zero(time_limit)?.map(Duration::from_secs_f64),
-        })
-    })?;
+    let mut jobs = read_rows(
+        path,
+        |[
+            arrival,
+            account,
+            chunks,
+            cpus,
+            memory,
+            gpus,
+            duration,
+            time_limit,
+        ]| {
+            let position = accounts
+                .iter()
+                .position(|known| known == account)
+                .unwrap_or_else(|| {
+                    accounts.push(account.to_owned());
+                    accounts.len() - 1
+                });
+            let above_zero =
+                |text| number(text).map(|number| Some(number).filter(|number| *number > 0.0));
+            Ok(WorkloadJob {
+                arrival: Duration::from_secs_f64(number(arrival)?),
+                account: numbered_account(position),
+                chunks: (number(chunks)? as u32).max(1),
+                cpus_milli: ((number(cpus)? * 1e3).round() as u32).max(1),
+                memory: above_zero(memory)?.map(|mib| (mib * MIB) as u64),
+                gpus_milli: (number(gpus)? * 1e3).round() as u64,
+                duration: Duration::from_secs_f64(number(duration)?),
+                time_limit: above_zero(time_limit)?.map(Duration::from_secs_f64),
+            })
+        },
+    )?;
     jobs.sort_by_key(|job| job.arrival);
     Ok(jobs)
 }
@@ -86,8 +108,14 @@ pub fn read_workers(path: &Path) -> Result<Vec<Hardware>, String> {
 }
 
 fn number(text: &str) -> Result<f64, String> {
-    let number = if text.is_empty() { Some(0.0) } else { text.parse().ok() };
-    number.filter(|number: &f64| (0.0..1e15).contains(number)).ok_or_else(|| format!("'{text}' is not an amount"))
+    let number = if text.is_empty() {
+        Some(0.0)
+    } else {
+        text.parse().ok()
+    };
+    number
+        .filter(|number: &f64| (0.0..1e15).contains(number))
+        .ok_or_else(|| format!("'{text}' is not an amount"))
 }
 
 /// Reads a file with `N` columns. The first row may be a header.
@@ -96,13 +124,22 @@ fn read_rows<const N: usize, T>(
     mut read: impl FnMut([&str; N]) -> Result<T, String>,
 ) -> Result<Vec<T>, String> {
     let mut options = csv::ReaderBuilder::new();
-    let reader = options.has_headers(false).trim(csv::Trim::All).comment(Some(b'#')).from_path(path);
+    let reader = options
+        .has_headers(false)
+        .trim(csv::Trim::All)
+        .comment(Some(b'#'))
+        .from_path(path);
     let mut rows = Vec::new();
-    for (row, record) in (1..).zip(reader.map_err(|error| format!("{}: {error}", path.display()))?.records()) {
+    for (row, record) in (1..).zip(
+        reader
+            .map_err(|error| format!("{}: {error}", path.display()))?
+            .records(),
+    ) {
         let wrong = |why: String| format!("{}, row {row}: {why}", path.display());
         let record = record.map_err(|error| wrong(error.to_string()))?;
         let fields: Result<[&str; N], _> = record.iter().collect::<Vec<_>>().try_into();
-        let fields = fields.map_err(|_| wrong(format!("{} columns instead of {N}", record.len())))?;
+        let fields =
+            fields.map_err(|_| wrong(format!("{} columns instead of {N}", record.len())))?;
         if row > 1 || number(fields[0]).is_ok() {
             rows.push(read(fields).map_err(wrong)?);
         }

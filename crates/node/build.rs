@@ -13,10 +13,15 @@ fn compile_libzmq() {
     // Without these, libzmq opens its descriptors without close-on-exec, and every child process inherits them.
     const CLOSE_ON_EXEC: &str = "-DZMQ_HAVE_SOCK_CLOEXEC -DHAVE_ACCEPT4 -DZMQ_HAVE_EVENTFD -DZMQ_HAVE_EVENTFD_CLOEXEC \
                                  -DZMQ_IOTHREAD_POLLER_USE_EPOLL_CLOEXEC -DZMQ_HAVE_O_CLOEXEC";
-    let flags = format!("{} {CLOSE_ON_EXEC}", std::env::var("CXXFLAGS").unwrap_or_default());
+    let flags = format!(
+        "{} {CLOSE_ON_EXEC}",
+        std::env::var("CXXFLAGS").unwrap_or_default()
+    );
     // SAFETY: this process has no other thread yet.
     unsafe { std::env::set_var("CXXFLAGS", flags) };
     let dir = |name| std::env::var(name).expect("libsodium-sys-stable sets it");
     let sodium = zeromq_src::LibLocation::new(dir("DEP_SODIUM_LIB"), dir("DEP_SODIUM_INCLUDE"));
-    zeromq_src::Build::new().with_libsodium(Some(sodium)).build();
+    zeromq_src::Build::new()
+        .with_libsodium(Some(sodium))
+        .build();
 }

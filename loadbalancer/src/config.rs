@@ -50,16 +50,25 @@ pub struct Config {
 #[serde(deny_unknown_fields, default)]
 pub struct Timings {
     /// Time between heartbeats to the masters.
-    #[serde(rename = "heartbeat_interval_ms", deserialize_with = "node::settings::milliseconds")]
+    #[serde(
+        rename = "heartbeat_interval_ms",
+        deserialize_with = "node::settings::milliseconds"
+    )]
     pub heartbeat_interval: Duration,
     /// A worker that has been silent for this long counts as lost.
     #[serde(rename = "grace_ms", deserialize_with = "node::settings::milliseconds")]
     pub grace: Duration,
     /// Time until an unanswered command is sent again. It doubles each time.
-    #[serde(rename = "resend_wait_ms", deserialize_with = "node::settings::milliseconds")]
+    #[serde(
+        rename = "resend_wait_ms",
+        deserialize_with = "node::settings::milliseconds"
+    )]
     pub resend_wait: Duration,
     /// Longest pause between the chunks of a job that only fails on a worker.
-    #[serde(rename = "pause_max_ms", deserialize_with = "node::settings::milliseconds")]
+    #[serde(
+        rename = "pause_max_ms",
+        deserialize_with = "node::settings::milliseconds"
+    )]
     pub pause_max: Duration,
 }
 
@@ -86,7 +95,10 @@ impl Config {
         let mut config: Self = node::settings::load(path)?;
         config.masters = node::settings::masters(config.masters)?;
         let required = [&mut config.dir, &mut config.certificate];
-        node::settings::resolve(path, required.into_iter().chain(&mut config.certificates_dir));
+        node::settings::resolve(
+            path,
+            required.into_iter().chain(&mut config.certificates_dir),
+        );
         Ok(config)
     }
 }

@@ -12,5 +12,7 @@ pub mod shell;
 
 /// Runs `zg-loadbalancer` or `zg loadbalancer` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    node::program::main(wire::Role::LoadBalancer, arguments, |path| shell::run(&config::Config::load(path)?))
+    node::program::main(wire::Role::LoadBalancer, arguments, |path| {
+        shell::run(&config::Config::load(path)?)
+    })
 }

@@ -3,7 +3,9 @@
 use std::error::Error;
 
 use node::metrics::{About, Exporter};
-use node::{Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
+use node::{
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal,
+};
 use wire::{Duration, Instant, Role};
 
 use crate::config::Config;
@@ -26,15 +28,25 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let certificate = Certificate::load(&config.certificate)?;
     let public_key = certificate.public;
     let mut endpoint = Endpoint::open(EndpointConfig {
-        binds: vec![Bind { address: config.bind.clone(), class: PeerClass::Control }],
+        binds: vec![Bind {
+            address: config.bind.clone(),
+            class: PeerClass::Control,
+        }],
         certificates_dir: config.certificates_dir.clone(),
         ..EndpointConfig::new(identity.node, identity.boot, certificate)
     })?;
     let stop = signal::Stop::install(&endpoint.bell());
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-    let about = About { role: Role::LoadBalancer, name: config.name.clone(), dir: config.dir.clone() };
+    let about = About {
+        role: Role::LoadBalancer,
+        name: config.name.clone(),
+        dir: config.dir.clone(),
+    };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
-    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let announcer = Announcer::new(
+        config.address.as_deref(),
+        config.masters.iter().map(|master| &*master.endpoint),
+    );
     let control = announcer.endpoint(config.endpoint.as_deref(), &endpoint.bound()[0]);
     tracing::info!(node = %identity.node, boot = ?identity.boot, dir = %config.dir.display(), "load balancer is up");
     println!("ready: {control}");
@@ -60,7 +72,14 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             messages.extend(frames.into_iter().next().map(|frame| (from, frame)))
         });
         for (from, frame) in messages.drain(..) {
-            load_balancer.step(Event::Received { from, frame: &frame }, now, &mut actions);
+            load_balancer.step(
+                Event::Received {
+                    from,
+                    frame: &frame,
+                },
+                now,
+                &mut actions,
+            );
         }
         load_balancer.step(Event::Tick, now, &mut actions);
         while !actions.is_empty() {
@@ -81,17 +100,34 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 /// Performs an action, and reports its result to the core.
-fn perform(endpoint: &mut Endpoint, action: Action, core: &mut LoadBalancer, now: Instant, actions: &mut Vec<Action>) {
+fn perform(
+    endpoint: &mut Endpoint,
+    action: Action,
+    core: &mut LoadBalancer,
+    now: Instant,
+    actions: &mut Vec<Action>,
+) {
     match action {
         Action::Send { to, frame } => match endpoint.send(to, frame) {
             Ok(()) => {}
-            Err(node::SendError::Unreachable) => core.step(Event::PeerGone { peer: to }, now, actions),
+            Err(node::SendError::Unreachable) => {
+                core.step(Event::PeerGone { peer: to }, now, actions)
+            }
             // The core repeats important messages until they are answered.
-            Err(node::SendError::Full) => tracing::debug!(?to, "dropped a message: the peer's queue is full"),
+            Err(node::SendError::Full) => {
+                tracing::debug!(?to, "dropped a message: the peer's queue is full")
+            }
         },
         Action::Connect { address } => {
             if let Some(peer) = endpoint.connect_master(&address) {
-                core.step(Event::Connecting { peer, address: &address }, now, actions);
+                core.step(
+                    Event::Connecting {
+                        peer,
+                        address: &address,
+                    },
+                    now,
+                    actions,
+                );
             }
         }
         Action::Disconnect { peer } => endpoint.disconnect(peer),

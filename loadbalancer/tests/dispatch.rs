@@ -4,7 +4,9 @@ use crate::scenario::*;
 use loadbalancer::core::Event;
 use wire::credit::JobCredit;
 use wire::event::LogEvent;
-use wire::job::{ChunkLimits, Dependency, Input, JobControl, JobInputs, JobSpec, Service, StartRules};
+use wire::job::{
+    ChunkLimits, Dependency, Input, JobControl, JobInputs, JobSpec, Service, StartRules,
+};
 use wire::{ArraySpec, ChunkState, DependencyKind, Instant, JobState, Resources, WallTime};
 
 #[test]
@@ -12,8 +14,14 @@ fn the_jobs_body_is_sent_only_with_the_first_assignment() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.join(&mut one);
-    assert_eq!(balancer.submit(j(1), 10), ["w1: assign #1 j1 0+4 attempt 1 with body"]);
-    assert_eq!(balancer.accept(&mut one, 1, 2, j(1), r(0, 4)), ["w1: assign #2 j1 4+2 attempt 1"]);
+    assert_eq!(
+        balancer.submit(j(1), 10),
+        ["w1: assign #1 j1 0+4 attempt 1 with body"]
+    );
+    assert_eq!(
+        balancer.accept(&mut one, 1, 2, j(1), r(0, 4)),
+        ["w1: assign #2 j1 4+2 attempt 1"]
+    );
 }
 
 #[test]
@@ -21,7 +29,10 @@ fn assignments_never_exceed_the_credit() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.join(&mut one);
-    assert_eq!(balancer.submit(j(1), 10), ["w1: assign #1 j1 0+4 attempt 1 with body"]);
+    assert_eq!(
+        balancer.submit(j(1), 10),
+        ["w1: assign #1 j1 0+4 attempt 1 with body"]
+    );
     // The worker reported this credit before it had processed the assignment.
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
     one.seen = 1;
@@ -38,7 +49,10 @@ fn the_worker_with_the_least_room_that_fits_goes_first() {
     balancer.join(&mut two);
     assert_eq!(
         balancer.submit(j(1), 3),
-        ["w2: assign #1 j1 0+2 attempt 1 with body", "w1: assign #1 j1 2+1 attempt 1 with body"]
+        [
+            "w2: assign #1 j1 0+2 attempt 1 with body",
+            "w1: assign #1 j1 2+1 attempt 1 with body"
+        ]
     );
 }
 
@@ -48,9 +62,21 @@ fn running_short_chunks() -> (Scenario, Worker) {
     let mut one = Worker::number(1);
     balancer.join(&mut one);
     balancer.submit(j(1), 1_000);
-    let held = Resources { cpus_milli: 4_000, ..Resources::default() };
-    one.jobs = vec![JobCredit { job: j(1), holding: 4, held, ..JobCredit::default() }];
-    assert_eq!(balancer.accept(&mut one, 1, 0, j(1), r(0, 4)), [""; 0], "no chunk has been measured");
+    let held = Resources {
+        cpus_milli: 4_000,
+        ..Resources::default()
+    };
+    one.jobs = vec![JobCredit {
+        job: j(1),
+        holding: 4,
+        held,
+        ..JobCredit::default()
+    }];
+    assert_eq!(
+        balancer.accept(&mut one, 1, 0, j(1), r(0, 4)),
+        [""; 0],
+        "no chunk has been measured"
+    );
     (one.jobs[0].chunk_time_us, one.jobs[0].has_succeeded) = (Some(10_000), true);
     (balancer, one)
 }
@@ -58,8 +84,16 @@ fn running_short_chunks() -> (Scenario, Worker) {
 #[test]
 fn a_tenth_of_a_second_of_short_chunks_is_prefetched_and_taken_back_after_a_second() {
     let (mut balancer, mut one) = running_short_chunks();
-    assert_eq!(balancer.heartbeat(&one), ["w1: assign #2 j1 4+40 attempt 1 behind 4"]);
-    one.jobs[0] = JobCredit { prefetched: 40, queued_at: Some(Instant(0)), chunk_time_us: None, ..one.jobs[0].clone() };
+    assert_eq!(
+        balancer.heartbeat(&one),
+        ["w1: assign #2 j1 4+40 attempt 1 behind 4"]
+    );
+    one.jobs[0] = JobCredit {
+        prefetched: 40,
+        queued_at: Some(Instant(0)),
+        chunk_time_us: None,
+        ..one.jobs[0].clone()
+    };
     assert_eq!(balancer.accept(&mut one, 2, 0, j(1), r(4, 40)), [""; 0]);
     assert_eq!(balancer.wait(ms(990)), [""; 0]);
     assert_eq!(balancer.wait(ms(20)), ["w1: retract #3 j1 0+44"]);
@@ -84,18 +118,34 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
         balancer.submit_with(
             j(3),
             1,
-            &JobSpec { start: StartRules { priority: 5, ..StartRules::default() }, ..JobSpec::default() }
+            &JobSpec {
+                start: StartRules {
+                    priority: 5,
+                    ..StartRules::default()
+                },
+                ..JobSpec::default()
+            }
         ),
         [""; 0]
     );
     one.credit = 2;
     assert_eq!(
         balancer.heartbeat(&one),
-        ["w1: assign #1 j3 0+1 attempt 1 with body", "w1: assign #2 j1 0+1 attempt 1 with body"]
+        [
+            "w1: assign #1 j3 0+1 attempt 1 with body",
+            "w1: assign #2 j1 0+1 attempt 1 with body"
+        ]
     );
-    one.jobs = vec![JobCredit { job: j(1), holding: 1, ..JobCredit::default() }];
+    one.jobs = vec![JobCredit {
+        job: j(1),
+        holding: 1,
+        ..JobCredit::default()
+    }];
     (one.seen, one.credit) = (2, 1);
-    assert_eq!(balancer.heartbeat(&one), ["w1: assign #3 j2 0+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.heartbeat(&one),
+        ["w1: assign #3 j2 0+1 attempt 1 with body"]
+    );
 }
 
 #[test]
@@ -108,7 +158,13 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
         balancer.submit_with(
             j(1),
             1,
-            &JobSpec { limits: ChunkLimits { cpus_milli: 4_000, ..ChunkLimits::default() }, ..JobSpec::default() }
+            &JobSpec {
+                limits: ChunkLimits {
+                    cpus_milli: 4_000,
+                    ..ChunkLimits::default()
+                },
+                ..JobSpec::default()
+            }
         ),
         [""; 0]
     );
@@ -116,25 +172,54 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
         balancer.submit_with(
             j(2),
             1,
-            &JobSpec { limits: ChunkLimits { memory: Some(1 << 40), ..ChunkLimits::default() }, ..JobSpec::default() }
+            &JobSpec {
+                limits: ChunkLimits {
+                    memory: Some(1 << 40),
+                    ..ChunkLimits::default()
+                },
+                ..JobSpec::default()
+            }
         ),
         [""; 0]
     );
     assert_eq!(
         balancer.join(&mut large),
-        ["w2: request inventory epoch 1", "w2: assign #1 j1 0+1 attempt 1 with body"]
+        [
+            "w2: request inventory epoch 1",
+            "w2: assign #1 j1 0+1 attempt 1 with body"
+        ]
     );
 }
 
 #[test]
 fn a_job_in_an_image_waits_for_a_worker_that_runs_containers() {
-    let inputs = JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() };
+    let inputs = JobInputs {
+        image: Some(0),
+        files: vec![Input::default()],
+        ..JobInputs::default()
+    };
     let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
     plain.lacks_containers = true;
     let mut balancer = a_load_balancer();
     balancer.join(&mut plain);
-    assert_eq!(balancer.submit_with(j(1), 1, &JobSpec { inputs, ..JobSpec::default() }), [""; 0]);
-    assert_eq!(balancer.join(&mut able), ["w2: request inventory epoch 1", "w2: assign #1 j1 0+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.submit_with(
+            j(1),
+            1,
+            &JobSpec {
+                inputs,
+                ..JobSpec::default()
+            }
+        ),
+        [""; 0]
+    );
+    assert_eq!(
+        balancer.join(&mut able),
+        [
+            "w2: request inventory epoch 1",
+            "w2: assign #1 j1 0+1 attempt 1 with body"
+        ]
+    );
 }
 
 #[test]
@@ -146,13 +231,26 @@ fn the_limit_of_running_chunks_applies_to_all_workers_together() {
     balancer.join(&mut two);
     let array = ArraySpec::parse("0-9%3").expect("an array");
     assert_eq!(
-        balancer.submit_with(j(1), 10, &JobSpec { array, ..JobSpec::default() }),
-        ["w1: assign #1 j1 0+2 attempt 1 with body", "w2: assign #1 j1 2+1 attempt 1 with body"]
+        balancer.submit_with(
+            j(1),
+            10,
+            &JobSpec {
+                array,
+                ..JobSpec::default()
+            }
+        ),
+        [
+            "w1: assign #1 j1 0+2 attempt 1 with body",
+            "w2: assign #1 j1 2+1 attempt 1 with body"
+        ]
     );
     (one.seen, two.seen) = (1, 1);
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
     assert_eq!(balancer.heartbeat(&two), [""; 0]);
-    assert_eq!(balancer.end(j(1), r(0, 1), ChunkState::Finished), ["w1: assign #2 j1 3+1 attempt 1"]);
+    assert_eq!(
+        balancer.end(j(1), r(0, 1), ChunkState::Finished),
+        ["w1: assign #2 j1 3+1 attempt 1"]
+    );
 }
 
 #[test]
@@ -164,8 +262,14 @@ fn silent_disconnected_and_draining_workers_get_no_new_chunks() {
     assert_eq!(balancer.submit(j(1), 1), [""; 0]);
     assert_eq!(balancer.step(Event::PeerGone { peer: one.peer }), [""; 0]);
     assert_eq!(balancer.tick(), [""; 0]);
-    assert_eq!(balancer.heartbeat(&one), ["w1: assign #1 j1 0+1 attempt 1 with body"]);
-    assert_eq!(balancer.submit(j(2), 1), ["w1: assign #2 j2 0+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.heartbeat(&one),
+        ["w1: assign #1 j1 0+1 attempt 1 with body"]
+    );
+    assert_eq!(
+        balancer.submit(j(2), 1),
+        ["w1: assign #2 j2 0+1 attempt 1 with body"]
+    );
     balancer.log(&[one.draining()]);
     assert_eq!(balancer.submit(j(3), 1), [""; 0]);
 }
@@ -183,7 +287,13 @@ fn chunks_that_a_draining_worker_has_not_started_go_to_others() {
     (one.seen, one.credit) = (2, 9);
     let answer = one.retract_answer(2, j(1), r(0, 3), &[running(j(1), r(0, 1), 1)]);
     assert_eq!(balancer.receives(one.peer, &answer), [""; 0]);
-    assert_eq!(balancer.join(&mut two), ["w2: request inventory epoch 1", "w2: assign #1 j1 1+2 attempt 1 with body"]);
+    assert_eq!(
+        balancer.join(&mut two),
+        [
+            "w2: request inventory epoch 1",
+            "w2: assign #1 j1 1+2 attempt 1 with body"
+        ]
+    );
 }
 
 #[test]
@@ -207,10 +317,19 @@ fn a_changed_time_limit_reaches_the_workers_that_hold_chunks() {
     balancer.join(&mut two);
     let limit = |time_limit_ms| LogEvent::JobChanged {
         job: j(1),
-        control: JobControl { time_limit_ms, ..JobControl::default() },
+        control: JobControl {
+            time_limit_ms,
+            ..JobControl::default()
+        },
     };
-    assert_eq!(balancer.log(&[limit(Some(5_000))]), ["w1: assign #2 nothing, time limit 5000 ms"]);
-    assert_eq!(balancer.log(&[limit(None)]), ["w1: assign #3 nothing, no time limit"]);
+    assert_eq!(
+        balancer.log(&[limit(Some(5_000))]),
+        ["w1: assign #2 nothing, time limit 5000 ms"]
+    );
+    assert_eq!(
+        balancer.log(&[limit(None)]),
+        ["w1: assign #3 nothing, no time limit"]
+    );
 }
 
 #[test]
@@ -234,14 +353,26 @@ fn a_job_with_dependencies_starts_only_released_chunks() {
         balancer.submit_with(
             j(1),
             10,
-            &JobSpec { start: StartRules { after, ..StartRules::default() }, ..JobSpec::default() }
+            &JobSpec {
+                start: StartRules {
+                    after,
+                    ..StartRules::default()
+                },
+                ..JobSpec::default()
+            }
         ),
         [""; 0]
     );
-    let released = LogEvent::ChunksReleased { job: j(1), ranges: vec![r(2, 1), r(7, 1)] };
+    let released = LogEvent::ChunksReleased {
+        job: j(1),
+        ranges: vec![r(2, 1), r(7, 1)],
+    };
     assert_eq!(
         balancer.log(&[released]),
-        ["w1: assign #1 j1 2+1 attempt 1 with body", "w1: assign #2 j1 7+1 attempt 1"]
+        [
+            "w1: assign #1 j1 2+1 attempt 1 with body",
+            "w1: assign #2 j1 7+1 attempt 1"
+        ]
     );
 }
 
@@ -252,16 +383,32 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     balancer.join(&mut one);
     balancer.submit(j(1), 10);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 4));
-    balancer.receives(one.peer, &one.heartbeat_running(&[running(j(1), r(0, 2), 1)]));
+    balancer.receives(
+        one.peer,
+        &one.heartbeat_running(&[running(j(1), r(0, 2), 1)]),
+    );
     let change = |control| LogEvent::JobChanged { job: j(1), control };
-    let held = change(JobControl { is_held: true, ..JobControl::default() });
+    let held = change(JobControl {
+        is_held: true,
+        ..JobControl::default()
+    });
     assert_eq!(balancer.log(&[held]), ["w1: retract #2 j1 0+4"]);
     assert_eq!(balancer.wait_with(ms(101), &[&one]), [""; 0]);
     one.credit = 9;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
-    let postponed = change(JobControl { begin_at: Some(WallTime(5)), ..JobControl::default() });
-    assert_eq!(balancer.log(&[postponed]), [""; 0], "its begin time has not come yet");
-    assert_eq!(balancer.log(&[change(JobControl::default())]), ["w1: assign #3 j1 4+6 attempt 1"]);
+    let postponed = change(JobControl {
+        begin_at: Some(WallTime(5)),
+        ..JobControl::default()
+    });
+    assert_eq!(
+        balancer.log(&[postponed]),
+        [""; 0],
+        "its begin time has not come yet"
+    );
+    assert_eq!(
+        balancer.log(&[change(JobControl::default())]),
+        ["w1: assign #3 j1 4+6 attempt 1"]
+    );
 }
 
 /// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then records, each as an
@@ -273,9 +420,23 @@ fn after_a_failure(waits: &[(u32, u64)]) -> (Scenario, Worker) {
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 2));
     let ranges = || vec![r(0, 1)];
-    let freed = LogEvent::HolderFreed { job: j(1), worker: w(1), boot: one.boot, attempt_max: 1, ranges: ranges() };
-    let waiting = |&(attempt, wait_ms): &_| LogEvent::ChunksWaiting { job: j(1), attempt, wait_ms, ranges: ranges() };
-    assert_eq!(balancer.log(&[vec![freed], waits.iter().map(waiting).collect()].concat()), [""; 0]);
+    let freed = LogEvent::HolderFreed {
+        job: j(1),
+        worker: w(1),
+        boot: one.boot,
+        attempt_max: 1,
+        ranges: ranges(),
+    };
+    let waiting = |&(attempt, wait_ms): &_| LogEvent::ChunksWaiting {
+        job: j(1),
+        attempt,
+        wait_ms,
+        ranges: ranges(),
+    };
+    assert_eq!(
+        balancer.log(&[vec![freed], waits.iter().map(waiting).collect()].concat()),
+        [""; 0]
+    );
     one.credit = 3;
     (balancer, one)
 }
@@ -285,7 +446,10 @@ fn a_failed_chunk_waits_before_it_starts_again() {
     let (mut balancer, one) = after_a_failure(&[(2, 1_000)]);
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
     assert_eq!(balancer.wait_with(ms(900), &[&one]), [""; 0]);
-    assert_eq!(balancer.wait_with(ms(200), &[&one]), ["w1: assign #2 j1 0+1 attempt 2"]);
+    assert_eq!(
+        balancer.wait_with(ms(200), &[&one]),
+        ["w1: assign #2 j1 0+1 attempt 2"]
+    );
 }
 
 #[test]
@@ -305,7 +469,10 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     balancer.join(&mut two);
     let mut own = two.record();
     own.account = "ann".parse().ok();
-    assert_eq!(balancer.log(&[LogEvent::NodeRegistered { node: own }]), [""; 0]);
+    assert_eq!(
+        balancer.log(&[LogEvent::NodeRegistered { node: own }]),
+        [""; 0]
+    );
     assert_eq!(balancer.submit(j(1), 4), [""; 0]);
     assert_eq!(
         balancer.log(&[LogEvent::JobPlaced {
@@ -320,9 +487,15 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     (one.credit, two.credit) = (8, 8);
     assert_eq!(
         balancer.heartbeat(&one),
-        ["w1: assign #1 j2 0+1 attempt 1 with body", "w1: assign #2 j2 1+3 attempt 1"]
+        [
+            "w1: assign #1 j2 0+1 attempt 1 with body",
+            "w1: assign #2 j2 1+3 attempt 1"
+        ]
     );
-    assert_eq!(balancer.heartbeat(&two), ["w2: assign #1 j1 0+4 attempt 1 with body"]);
+    assert_eq!(
+        balancer.heartbeat(&two),
+        ["w2: assign #1 j1 0+4 attempt 1 with body"]
+    );
 }
 
 #[test]
@@ -330,24 +503,52 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.join(&mut one);
-    assert_eq!(balancer.submit(j(1), 8), ["w1: assign #1 j1 0+4 attempt 1 with body"]);
+    assert_eq!(
+        balancer.submit(j(1), 8),
+        ["w1: assign #1 j1 0+4 attempt 1 with body"]
+    );
     balancer.accept(&mut one, 1, 4, j(1), r(0, 4));
     assert_eq!(balancer.submit(j(2), 1), [""; 0]);
     // The other job's unstarted chunks are retracted.
-    let placed = || LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true, admitted: Vec::new() };
+    let placed = || LogEvent::JobPlaced {
+        job: j(2),
+        nodes: vec![w(1)],
+        is_exclusive: true,
+        admitted: Vec::new(),
+    };
     assert_eq!(balancer.log(&[placed()]), ["w1: retract #3 j1 0+8"]);
     // A newly started load balancer gets the exclusive placement from a snapshot.
-    let (first, second) = (submit(j(1), 8, &JobSpec::default()), submit(j(2), 1, &JobSpec::default()));
+    let (first, second) = (
+        submit(j(1), 8, &JobSpec::default()),
+        submit(j(2), 1, &JobSpec::default()),
+    );
     let mut balancer = a_load_balancer();
     balancer.join(&mut one);
-    let snapshot = [one.registered(), job_snapshot(&first), job_snapshot(&second), placed()];
-    assert!(balancer.snapshot(&snapshot).contains(&"w1: assign #2 j2 0+1 attempt 1 with body".into()));
+    let snapshot = [
+        one.registered(),
+        job_snapshot(&first),
+        job_snapshot(&second),
+        placed(),
+    ];
+    assert!(
+        balancer
+            .snapshot(&snapshot)
+            .contains(&"w1: assign #2 j2 0+1 attempt 1 with body".into())
+    );
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     assert_eq!(balancer.accept(&mut one, 2, 4, j(2), r(0, 1)), [""; 0]);
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
     assert_eq!(balancer.end(j(2), r(0, 1), ChunkState::Finished), [""; 0]);
-    let ended = LogEvent::JobEnded { job: j(2), state: JobState::Finished, at: WallTime(1) };
-    assert_eq!(balancer.log(&[ended]), ["w1: assign #3 j1 0+4 attempt 1 with body"], "others may use the node again");
+    let ended = LogEvent::JobEnded {
+        job: j(2),
+        state: JobState::Finished,
+        at: WallTime(1),
+    };
+    assert_eq!(
+        balancer.log(&[ended]),
+        ["w1: assign #3 j1 0+4 attempt 1 with body"],
+        "others may use the node again"
+    );
 }
 
 #[test]
@@ -363,24 +564,57 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
         volumes: Vec::new(),
         secrets: [].into(),
     };
-    let reserved =
-        JobSpec { limits: ChunkLimits { cpus_milli: 1_500, ..ChunkLimits::default() }, ..JobSpec::default() };
+    let reserved = JobSpec {
+        limits: ChunkLimits {
+            cpus_milli: 1_500,
+            ..ChunkLimits::default()
+        },
+        ..JobSpec::default()
+    };
     balancer.submit_service(j(1), &reserved, service);
-    balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(1)], is_exclusive: false, admitted: Vec::new() }]);
+    balancer.log(&[LogEvent::JobPlaced {
+        job: j(1),
+        nodes: vec![w(1)],
+        is_exclusive: false,
+        admitted: Vec::new(),
+    }]);
     balancer.submit_with(
         j(2),
         1,
-        &JobSpec { limits: ChunkLimits { cpus_milli: 1_000, ..ChunkLimits::default() }, ..JobSpec::default() },
+        &JobSpec {
+            limits: ChunkLimits {
+                cpus_milli: 1_000,
+                ..ChunkLimits::default()
+            },
+            ..JobSpec::default()
+        },
     );
     balancer.submit_with(
         j(3),
         2,
-        &JobSpec { limits: ChunkLimits { cpus_milli: 500, ..ChunkLimits::default() }, ..JobSpec::default() },
+        &JobSpec {
+            limits: ChunkLimits {
+                cpus_milli: 500,
+                ..ChunkLimits::default()
+            },
+            ..JobSpec::default()
+        },
     );
-    balancer.log(&[LogEvent::ChunksWaiting { job: j(1), attempt: 2, wait_ms: 1_000, ranges: vec![r(0, 1)] }]);
+    balancer.log(&[LogEvent::ChunksWaiting {
+        job: j(1),
+        attempt: 2,
+        wait_ms: 1_000,
+        ranges: vec![r(0, 1)],
+    }]);
     // The worker has just started, and its container waits after a failure.
     // Only one chunk of job 3 fits beside the container.
-    assert_eq!(balancer.join(&mut one), ["w1: request inventory epoch 1", "w1: assign #1 j3 0+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.join(&mut one),
+        [
+            "w1: request inventory epoch 1",
+            "w1: assign #1 j3 0+1 attempt 1 with body"
+        ]
+    );
     let mut lines = balancer.wait_with(ms(1_100), &[&one]);
     lines.retain(|line| !line.contains("#1"));
     assert_eq!(lines, ["w1: assign #2 j1 0+1 attempt 2 with body"]);

@@ -5,8 +5,8 @@ use wire::credit::JobCredit;
 use wire::event::{JobOwner, LogEvent};
 use wire::job::{CHUNK_FILES_PATH, Dependency, Input, JobBody, JobSpec, ResultInput};
 use wire::{
-    ArraySpec, ChunkRange, ChunkState, DependencyKind, FileId, FixedPart, JobId, JobState, Resources, SubmitJob,
-    WallTime,
+    ArraySpec, ChunkRange, ChunkState, DependencyKind, FileId, FixedPart, JobId, JobState,
+    Resources, SubmitJob, WallTime,
 };
 
 const MIB: u64 = 1 << 20;
@@ -19,7 +19,13 @@ struct JobBuilder {
 
 fn a_job(array: &str) -> JobBuilder {
     let array = ArraySpec::parse(array).expect("valid");
-    JobBuilder { spec: JobSpec { array, ..JobSpec::of_command(["true"]) }, files: Vec::new() }
+    JobBuilder {
+        spec: JobSpec {
+            array,
+            ..JobSpec::of_command(["true"])
+        },
+        files: Vec::new(),
+    }
 }
 
 impl JobBuilder {
@@ -30,12 +36,30 @@ impl JobBuilder {
     }
 
     fn with_file(self, file: u8, file_length: u64) -> Self {
-        self.with_input(file, Input { file_length, path: vec![b'a' + file], ..Input::default() })
+        self.with_input(
+            file,
+            Input {
+                file_length,
+                path: vec![b'a' + file],
+                ..Input::default()
+            },
+        )
     }
 
     fn with_tree(self, file: u8, path: &[u8], length: u64) -> Self {
-        let tree = Input { file_length: 100, is_tree: true, parts_length: Some(length), ..Input::default() };
-        self.with_input(file, Input { path: path.to_vec(), ..tree })
+        let tree = Input {
+            file_length: 100,
+            is_tree: true,
+            parts_length: Some(length),
+            ..Input::default()
+        };
+        self.with_input(
+            file,
+            Input {
+                path: path.to_vec(),
+                ..tree
+            },
+        )
     }
 
     /// Each chunk has a file of its own.
@@ -58,7 +82,10 @@ impl JobBuilder {
     }
 
     fn after_each(mut self, job: JobId) -> Self {
-        self.spec.start.after.push(Dependency::on(DependencyKind::Each, job));
+        self.spec
+            .start
+            .after
+            .push(Dependency::on(DependencyKind::Each, job));
         self.reading(job)
     }
 }
@@ -84,8 +111,13 @@ impl Cluster {
     fn accept(&mut self, lines: Vec<String>) -> Vec<String> {
         let mut assigned = Vec::new();
         for line in lines {
-            let words: Vec<&str> = line.split([' ', ':', '#']).filter(|word| !word.is_empty()).collect();
-            let [name, "assign", sequence, job, range, ..] = words[..] else { continue };
+            let words: Vec<&str> = line
+                .split([' ', ':', '#'])
+                .filter(|word| !word.is_empty())
+                .collect();
+            let [name, "assign", sequence, job, range, ..] = words[..] else {
+                continue;
+            };
             let number: usize = name.trim_start_matches('w').parse().expect("a worker");
             self.workers[number - 1].seen = sequence.parse().expect("a number");
             self.workers[number - 1].credit = 0;
@@ -96,10 +128,20 @@ impl Cluster {
 
     fn submit(&mut self, job: JobId, JobBuilder { spec, files }: JobBuilder) -> Vec<String> {
         let (chunk_count, num_input_files) = (spec.array.count() as u32, files.len() as u64);
-        let fixed = SubmitJob { job_uuid: job, chunk_count, num_input_files, ..SubmitJob::DEFAULT };
+        let fixed = SubmitJob {
+            job_uuid: job,
+            chunk_count,
+            num_input_files,
+            ..SubmitJob::DEFAULT
+        };
         let frame = fixed.frame(US, &JobBody::encode(b"", &files, &spec)).into();
         let (number, owner) = (self.balancer.index(), JobOwner::default());
-        self.log(LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame })
+        self.log(LogEvent::JobAccepted {
+            number,
+            submitted_at: WallTime(0),
+            owner,
+            frame,
+        })
     }
 
     fn log(&mut self, event: LogEvent<'_>) -> Vec<String> {
@@ -115,26 +157,50 @@ impl Cluster {
 
     /// Frees one CPU on each of these workers in turn.
     fn free(&mut self, workers: &[usize]) -> Vec<String> {
-        workers.iter().flat_map(|worker| self.set_free_cpus(*worker, 1)).collect()
+        workers
+            .iter()
+            .flat_map(|worker| self.set_free_cpus(*worker, 1))
+            .collect()
     }
 
     /// Runs a job to its end, each chunk on the worker that is listed for it.
     fn run(&mut self, job: JobId, builder: JobBuilder, workers: &[usize]) {
         self.submit(job, builder);
         assert_eq!(self.free(workers).len(), workers.len());
-        self.balancer.end(job, r(0, workers.len() as u32), ChunkState::Finished);
-        self.log(LogEvent::JobEnded { job, state: JobState::Finished, at: WallTime(0) });
+        self.balancer
+            .end(job, r(0, workers.len() as u32), ChunkState::Finished);
+        self.log(LogEvent::JobEnded {
+            job,
+            state: JobState::Finished,
+            at: WallTime(0),
+        });
     }
 
     fn release(&mut self, job: JobId, range: ChunkRange) -> Vec<String> {
-        self.log(LogEvent::ChunksReleased { job, ranges: vec![range] })
+        self.log(LogEvent::ChunksReleased {
+            job,
+            ranges: vec![range],
+        })
     }
 
     fn fail(&mut self, worker: usize, job: JobId, chunk: u32) -> Vec<String> {
-        let Worker { node: worker, boot, .. } = self.workers[worker - 1];
+        let Worker {
+            node: worker, boot, ..
+        } = self.workers[worker - 1];
         let lines = self.balancer.log(&[
-            LogEvent::HolderFreed { job, worker, boot, attempt_max: 1, ranges: vec![r(chunk, 1)] },
-            LogEvent::ChunksWaiting { job, attempt: 2, wait_ms: 0, ranges: vec![r(chunk, 1)] },
+            LogEvent::HolderFreed {
+                job,
+                worker,
+                boot,
+                attempt_max: 1,
+                ranges: vec![r(chunk, 1)],
+            },
+            LogEvent::ChunksWaiting {
+                job,
+                attempt: 2,
+                wait_ms: 0,
+                ranges: vec![r(chunk, 1)],
+            },
         ]);
         self.accept(lines)
     }
@@ -152,15 +218,24 @@ fn worker_after(first: JobBuilder, second: JobBuilder) -> Vec<String> {
 #[test]
 fn more_than_a_mebibyte_of_data_outweighs_the_better_fit() {
     let reading = |length| a_job("0").with_file(1, length);
-    assert_eq!(worker_after(reading(MIB + 1), reading(MIB + 1)), ["w2 j2 0+1"]);
+    assert_eq!(
+        worker_after(reading(MIB + 1), reading(MIB + 1)),
+        ["w2 j2 0+1"]
+    );
     assert_eq!(worker_after(reading(MIB), reading(MIB)), ["w1 j2 0+1"]);
-    assert_eq!(worker_after(reading(8 * MIB), a_job("0").with_file(2, 8 * MIB)), ["w1 j2 0+1"]);
+    assert_eq!(
+        worker_after(reading(8 * MIB), a_job("0").with_file(2, 8 * MIB)),
+        ["w1 j2 0+1"]
+    );
 }
 
 #[test]
 fn a_tree_counts_with_its_contents() {
     let in_environment = || a_job("0").with_tree(1, b"venv", 500 * MIB);
-    assert_eq!(worker_after(in_environment(), in_environment()), ["w2 j2 0+1"]);
+    assert_eq!(
+        worker_after(in_environment(), in_environment()),
+        ["w2 j2 0+1"]
+    );
 }
 
 #[test]
@@ -171,7 +246,10 @@ fn the_worker_that_lacks_the_fewest_bytes_wins_unless_the_difference_is_small() 
         cluster.run(j(2), a_job("0").with_file(2, length), &[2]);
         cluster.set_free_cpus(1, 1);
         cluster.set_free_cpus(2, 4);
-        assert_eq!(cluster.submit(j(3), a_job("0").with_file(1, 8 * MIB).with_file(2, length)), [expected]);
+        assert_eq!(
+            cluster.submit(j(3), a_job("0").with_file(1, 8 * MIB).with_file(2, length)),
+            [expected]
+        );
     }
 }
 
@@ -197,9 +275,18 @@ fn a_worker_first_gets_the_chunks_that_it_had() {
     for array in ["0-5", "10-20:2"] {
         let mut cluster = a_cluster(2);
         cluster.run(j(1), a_job(array).with_chunk_files(), &[1, 2, 2, 1, 2, 1]);
-        cluster.submit(j(2), a_job(array).with_chunk_files().with_file(1, 900 * MIB));
-        assert_eq!(cluster.free(&[2, 2, 2]), ["w2 j2 1+1", "w2 j2 2+1", "w2 j2 4+1"]);
-        assert_eq!(cluster.set_free_cpus(1, 3), ["w1 j2 0+1", "w1 j2 3+1", "w1 j2 5+1"]);
+        cluster.submit(
+            j(2),
+            a_job(array).with_chunk_files().with_file(1, 900 * MIB),
+        );
+        assert_eq!(
+            cluster.free(&[2, 2, 2]),
+            ["w2 j2 1+1", "w2 j2 2+1", "w2 j2 4+1"]
+        );
+        assert_eq!(
+            cluster.set_free_cpus(1, 3),
+            ["w1 j2 0+1", "w1 j2 3+1", "w1 j2 5+1"]
+        );
     }
 }
 
@@ -210,7 +297,10 @@ fn a_worker_without_chunks_of_its_own_takes_new_ones_and_then_those_of_the_slowe
     cluster.submit(j(2), a_job("0-6").with_chunk_files());
     assert_eq!(cluster.free(&[1, 3]), ["w1 j2 0+1", "w3 j2 2+1"]);
     assert_eq!(cluster.free(&[3, 3]), ["w3 j2 6+1", "w3 j2 1+1"]);
-    assert_eq!(cluster.free(&[2, 1, 1]), ["w2 j2 4+1", "w1 j2 3+1", "w1 j2 5+1"]);
+    assert_eq!(
+        cluster.free(&[2, 1, 1]),
+        ["w2 j2 4+1", "w1 j2 3+1", "w1 j2 5+1"]
+    );
 }
 
 #[test]
@@ -218,7 +308,10 @@ fn a_chunk_goes_to_the_worker_that_ran_the_parents_chunk_with_its_number() {
     let mut cluster = a_cluster(2);
     cluster.run(j(1), a_job("1-4"), &[1, 1, 2, 1]);
     cluster.free(&[1, 2]);
-    assert_eq!(cluster.submit(j(2), a_job("3-4").reading(j(1))), ["w1 j2 1+1", "w2 j2 0+1"]);
+    assert_eq!(
+        cluster.submit(j(2), a_job("3-4").reading(j(1))),
+        ["w1 j2 1+1", "w2 j2 0+1"]
+    );
 }
 
 #[test]
@@ -226,14 +319,29 @@ fn in_a_pipeline_a_worker_runs_the_earlier_stage_rather_than_fetch_the_results_o
     let mut cluster = a_cluster(2);
     cluster.submit(j(1), a_job("0-3"));
     cluster.submit(j(2), a_job("0-3").after_each(j(1)));
-    assert_eq!(cluster.free(&[1, 2, 1]), ["w1 j1 0+1", "w2 j1 1+1", "w1 j1 2+1"]);
+    assert_eq!(
+        cluster.free(&[1, 2, 1]),
+        ["w1 j1 0+1", "w2 j1 1+1", "w1 j1 2+1"]
+    );
     // The parent holds resources and its child none, so the child is first in order.
-    let held = Resources { cpus_milli: 1_000, ..Resources::default() };
-    cluster.workers[0].jobs = vec![JobCredit { job: j(1), holding: 1, held, ..JobCredit::default() }];
+    let held = Resources {
+        cpus_milli: 1_000,
+        ..Resources::default()
+    };
+    cluster.workers[0].jobs = vec![JobCredit {
+        job: j(1),
+        holding: 1,
+        held,
+        ..JobCredit::default()
+    }];
     cluster.set_free_cpus(1, 0);
     cluster.release(j(2), r(0, 1));
     assert_eq!(cluster.free(&[2]), ["w2 j1 3+1"]);
-    assert_eq!(cluster.free(&[2]), ["w2 j2 0+1"], "there is nothing else to run");
+    assert_eq!(
+        cluster.free(&[2]),
+        ["w2 j2 0+1"],
+        "there is nothing else to run"
+    );
 }
 
 #[test]
@@ -242,8 +350,16 @@ fn in_a_pipeline_every_worker_goes_on_with_its_own_results() {
     cluster.submit(j(1), a_job("0-9"));
     cluster.submit(j(2), a_job("0-9").after_each(j(1)));
     cluster.free(&[1, 2, 1]);
-    let held = Resources { cpus_milli: 1_000, ..Resources::default() };
-    cluster.workers[0].jobs = vec![JobCredit { job: j(1), holding: 1, held, ..JobCredit::default() }];
+    let held = Resources {
+        cpus_milli: 1_000,
+        ..Resources::default()
+    };
+    cluster.workers[0].jobs = vec![JobCredit {
+        job: j(1),
+        holding: 1,
+        held,
+        ..JobCredit::default()
+    }];
     cluster.release(j(2), r(0, 2));
     assert_eq!(cluster.free(&[1]), ["w1 j2 0+1"]);
     // Both jobs hold resources now, so the parent is first in order.
@@ -265,11 +381,24 @@ fn chunks_that_are_released_in_any_order_find_their_worker() {
 #[test]
 fn a_queue_of_short_chunks_is_filled_with_the_workers_own_only() {
     let mut cluster = a_cluster(2);
-    cluster.run(j(1), a_job("0-7").with_chunk_files(), &[1, 2, 1, 2, 1, 2, 2, 2]);
+    cluster.run(
+        j(1),
+        a_job("0-7").with_chunk_files(),
+        &[1, 2, 1, 2, 1, 2, 2, 2],
+    );
     cluster.submit(j(2), a_job("0-7").with_chunk_files());
     assert_eq!(cluster.free(&[1]), ["w1 j2 0+1"]);
-    let held = Resources { cpus_milli: 1_000, ..Resources::default() };
-    let running = JobCredit { job: j(2), holding: 1, held, chunk_time_us: Some(1_000), ..JobCredit::default() };
+    let held = Resources {
+        cpus_milli: 1_000,
+        ..Resources::default()
+    };
+    let running = JobCredit {
+        job: j(2),
+        holding: 1,
+        held,
+        chunk_time_us: Some(1_000),
+        ..JobCredit::default()
+    };
     cluster.workers[0].jobs = vec![running];
     assert_eq!(cluster.set_free_cpus(1, 0), ["w1 j2 2+1", "w1 j2 4+1"]);
 }
@@ -277,7 +406,11 @@ fn a_queue_of_short_chunks_is_filled_with_the_workers_own_only() {
 #[test]
 fn the_cost_of_a_range_does_not_grow_with_the_array() {
     let steps_per_chunk = |count: usize| {
-        let job = || a_job(&format!("1-{count}")).with_chunk_files().with_file(1, 8 * MIB);
+        let job = || {
+            a_job(&format!("1-{count}"))
+                .with_chunk_files()
+                .with_file(1, 8 * MIB)
+        };
         let mut cluster = a_cluster(3);
         cluster.run(j(1), job(), &[1, 2, 3].repeat(count / 3));
         cluster.submit(j(2), job());

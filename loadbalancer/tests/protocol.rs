@@ -26,7 +26,10 @@ fn a_processed_assignment_that_an_inventory_does_not_list_is_given_to_another_wo
     balancer.submit(j(1), 2);
     assert_eq!(balancer.heartbeat(&two), [""; 0]);
     (one.seen, one.credit) = (1, 0);
-    assert_eq!(balancer.inventory(&one, &[queued(j(1), r(0, 1), 1)]), ["w2: assign #1 j1 1+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.inventory(&one, &[queued(j(1), r(0, 1), 1)]),
+        ["w2: assign #1 j1 1+1 attempt 1 with body"]
+    );
 }
 
 #[test]
@@ -34,13 +37,19 @@ fn an_inventory_with_an_impossible_sequence_number_is_refused() {
     let (mut balancer, mut one, _) = two_workers(4);
     one.seen = u64::MAX;
     let sent = balancer.inventory(&one, &[]);
-    assert!(sent.len() == 1 && sent[0].contains("invalid_request"), "{sent:?}");
+    assert!(
+        sent.len() == 1 && sent[0].contains("invalid_request"),
+        "{sent:?}"
+    );
 }
 
 #[test]
 fn unanswered_commands_are_resent_in_order_with_growing_pauses() {
     let (mut balancer, mut one, _) = two_workers(4);
-    let both = ["w1: assign #1 j1 0+1 attempt 1 with body", "w1: assign #2 j2 0+1 attempt 1 with body"];
+    let both = [
+        "w1: assign #1 j1 0+1 attempt 1 with body",
+        "w1: assign #2 j2 0+1 attempt 1 with body",
+    ];
     assert_eq!(balancer.submit(j(1), 1), [both[0]]);
     assert_eq!(balancer.submit(j(2), 1), [both[1]]);
     assert_eq!(balancer.wait(ms(199)), [""; 0]);
@@ -58,11 +67,23 @@ fn unanswered_commands_are_resent_in_order_with_growing_pauses() {
 fn a_worker_without_the_jobs_body_gets_it_with_the_same_sequence_number() {
     let (mut balancer, mut one, _) = two_workers(1);
     balancer.submit(j(1), 3);
-    assert_eq!(balancer.accept(&mut one, 1, 1, j(1), r(0, 1)), ["w1: assign #2 j1 1+1 attempt 1"]);
-    assert_eq!(balancer.receives(one.peer, &one.unknown_job(2, j(1))), ["w1: assign #2 j1 1+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.accept(&mut one, 1, 1, j(1), r(0, 1)),
+        ["w1: assign #2 j1 1+1 attempt 1"]
+    );
+    assert_eq!(
+        balancer.receives(one.peer, &one.unknown_job(2, j(1))),
+        ["w1: assign #2 j1 1+1 attempt 1 with body"]
+    );
     // A repeated error does not cause another resend before the timeout.
-    assert_eq!(balancer.receives(one.peer, &one.unknown_job(2, j(1))), [""; 0]);
-    assert_eq!(balancer.accept(&mut one, 2, 1, j(1), r(1, 1)), ["w1: assign #3 j1 2+1 attempt 1"]);
+    assert_eq!(
+        balancer.receives(one.peer, &one.unknown_job(2, j(1))),
+        [""; 0]
+    );
+    assert_eq!(
+        balancer.accept(&mut one, 2, 1, j(1), r(1, 1)),
+        ["w1: assign #3 j1 2+1 attempt 1"]
+    );
 }
 
 #[test]
@@ -84,7 +105,11 @@ fn the_chunks_of_a_stopped_worker_are_lost_at_once_and_it_gets_no_others() {
     let (mut balancer, mut one, _) = two_workers(2);
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 2));
-    let stopped = Inventory { boot: BootNonce(1), has_stopped: true, ..Inventory::DEFAULT };
+    let stopped = Inventory {
+        boot: BootNonce(1),
+        has_stopped: true,
+        ..Inventory::DEFAULT
+    };
     assert_eq!(
         balancer.receives(one.peer, &stopped.frame(w(1), &[])),
         ["master: lost w1 boot 1 stopped, j1 0+2 attempt 1"]
@@ -100,9 +125,16 @@ fn a_clean_restart_of_a_worker_is_not_reported_as_a_crash() {
     // The inventory of the restarted process overtakes the final inventory of the stopped one.
     (one.boot, one.seen) = (BootNonce(2), 0);
     balancer.inventory(&one, &[]);
-    let stopped = Inventory { boot: BootNonce(1), has_stopped: true, ..Inventory::DEFAULT };
+    let stopped = Inventory {
+        boot: BootNonce(1),
+        has_stopped: true,
+        ..Inventory::DEFAULT
+    };
     balancer.receives(one.peer, &stopped.frame(w(1), &[]));
-    assert_eq!(balancer.wait(ms(1_100)), ["master: lost w1 boot 1 stopped restarted, j1 0+2 attempt 1"; 2]);
+    assert_eq!(
+        balancer.wait(ms(1_100)),
+        ["master: lost w1 boot 1 stopped restarted, j1 0+2 attempt 1"; 2]
+    );
 }
 
 #[test]
@@ -114,9 +146,15 @@ fn a_worker_gets_and_holds_only_chunks_of_accounts_that_it_serves() {
     two.account = "ann".parse().ok();
     (one.epoch, one.credit) = (balancer.epoch, 2);
     two.credit = 2;
-    assert_eq!(balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]), ["w1: kill j1 0+1 index 2"]);
+    assert_eq!(
+        balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]),
+        ["w1: kill j1 0+1 index 2"]
+    );
     assert_eq!(balancer.join(&mut two), ["w2: request inventory epoch 1"]);
-    assert_eq!(balancer.inventory(&two, &[running(j(1), r(1, 1), 1)]), ["w2: kill j1 1+1 index 3"]);
+    assert_eq!(
+        balancer.inventory(&two, &[running(j(1), r(1, 1), 1)]),
+        ["w2: kill j1 1+1 index 3"]
+    );
     assert!(balancer.held(&one, j(1)).is_empty() && balancer.held(&two, j(1)).is_empty());
 }
 
@@ -125,8 +163,12 @@ fn a_missing_inventory_is_requested_once_per_second() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.register(&mut one);
-    let ten_seconds = (0..100).flat_map(|_| [balancer.heartbeat(&one), balancer.wait(ms(100))].concat());
-    assert_eq!(ten_seconds.collect::<Vec<_>>(), ["w1: request inventory epoch 1"; 10]);
+    let ten_seconds =
+        (0..100).flat_map(|_| [balancer.heartbeat(&one), balancer.wait(ms(100))].concat());
+    assert_eq!(
+        ten_seconds.collect::<Vec<_>>(),
+        ["w1: request inventory epoch 1"; 10]
+    );
 }
 
 #[test]
@@ -144,12 +186,18 @@ fn a_silent_worker_keeps_the_chunks_that_it_reported_in_an_earlier_epoch() {
     balancer.receives(two.peer, &two.accepted(j(1), r(1, 1), 1));
     balancer.grant(3);
     (one.epoch, one.credit) = (3, 5);
-    assert_eq!(balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]), [""; 0]);
+    assert_eq!(
+        balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]),
+        [""; 0]
+    );
     // Worker 2 stays silent. After the grace period, only the unreported chunk can be assigned.
     let mut expected = vec!["w2: request inventory epoch 3"; 5];
     expected.extend(["master: lost w2 boot 1, j1 1+1 attempt 1", "master: query"]);
     assert_eq!(balancer.wait_with(ms(5_100), &[&one]), expected);
-    assert_eq!(balancer.answer_query(), ["w1: assign #1 j1 2+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.answer_query(),
+        ["w1: assign #1 j1 2+1 attempt 1 with body"]
+    );
     assert_eq!(balancer.held(&two, j(1)), [r(1, 1)]);
 }
 
@@ -164,7 +212,13 @@ fn a_partly_ended_assignment_is_resent_empty_and_an_inventory_is_requested() {
     assert_eq!(balancer.wait(ms(1_000)), ["w1: request inventory epoch 1"]);
     assert_eq!(balancer.held(&one, j(1)), [r(0, 1), r(2, 2)]);
     // The inventory shows that the worker never received the first copy.
-    assert_eq!(balancer.inventory(&one, &[]), ["w1: assign #2 j1 0+1 attempt 1", "w1: assign #3 j1 2+2 attempt 1"]);
+    assert_eq!(
+        balancer.inventory(&one, &[]),
+        [
+            "w1: assign #2 j1 0+1 attempt 1",
+            "w1: assign #3 j1 2+2 attempt 1"
+        ]
+    );
 }
 
 #[test]
@@ -172,11 +226,17 @@ fn during_the_grace_period_a_silent_worker_blocks_old_jobs_but_not_new_ones() {
     let mut balancer = a_fresh_load_balancer();
     let frame = submit(j(1), 2, &JobSpec::default());
     let (mut one, two) = (Worker::number(1), Worker::number(2));
-    assert_eq!(balancer.snapshot(&[job_snapshot(&frame), one.registered(), two.registered()]), [""; 0]);
+    assert_eq!(
+        balancer.snapshot(&[job_snapshot(&frame), one.registered(), two.registered()]),
+        [""; 0]
+    );
     assert_eq!(balancer.grant(1), [""; 0]);
     one.epoch = 1;
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
-    assert_eq!(balancer.submit(j(2), 2), ["w1: assign #1 j2 0+2 attempt 1 with body"]);
+    assert_eq!(
+        balancer.submit(j(2), 2),
+        ["w1: assign #1 j2 0+2 attempt 1 with body"]
+    );
     assert_eq!(balancer.accept(&mut one, 1, 2, j(2), r(0, 2)), [""; 0]);
     assert_eq!(balancer.wait_with(ms(4_900), &[&one]), [""; 0]);
     assert_eq!(balancer.wait_with(ms(200), &[&one]), ["master: query"]);
@@ -185,7 +245,10 @@ fn during_the_grace_period_a_silent_worker_blocks_old_jobs_but_not_new_ones() {
     assert_eq!(balancer.end(j(1), r(0, 1), ChunkState::Finished), [""; 0]);
     assert_eq!(balancer.answer_query(), [""; 0]);
     balancer.answers_watches = true;
-    assert_eq!(balancer.answer_watch(), ["w1: assign #2 j1 1+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.answer_watch(),
+        ["w1: assign #2 j1 1+1 attempt 1 with body"]
+    );
 }
 
 #[test]
@@ -198,7 +261,10 @@ fn a_worker_that_registers_in_our_epoch_blocks_no_job() {
     balancer.register(&mut one);
     balancer.log(&[two.registered()]);
     one.epoch = 1;
-    assert_eq!(balancer.inventory(&one, &[]), ["w1: assign #1 j1 0+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.inventory(&one, &[]),
+        ["w1: assign #1 j1 0+1 attempt 1 with body"]
+    );
 }
 
 #[test]
@@ -206,37 +272,73 @@ fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_
     let mut balancer = a_fresh_load_balancer();
     let frame = submit(j(1), 2, &JobSpec::default());
     let (mut one, mut two, three) = (Worker::number(1), Worker::number(2), Worker::number(3));
-    assert_eq!(balancer.snapshot(&[one.registered(), two.registered(), job_snapshot(&frame)]), [""; 0]);
+    assert_eq!(
+        balancer.snapshot(&[one.registered(), two.registered(), job_snapshot(&frame)]),
+        [""; 0]
+    );
     assert_eq!(balancer.grant(1), [""; 0]);
     one.epoch = 1;
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
-    let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 1 };
-    let snapshot = [one.registered(), two.registered(), three.registered(), grant, job_snapshot(&frame)];
-    assert_eq!(balancer.snapshot(&snapshot), ["w1: request inventory epoch 1"]);
+    let grant = LogEvent::EpochGranted {
+        load_balancer: US,
+        boot: OUR_BOOT,
+        epoch: 1,
+    };
+    let snapshot = [
+        one.registered(),
+        two.registered(),
+        three.registered(),
+        grant,
+        job_snapshot(&frame),
+    ];
+    assert_eq!(
+        balancer.snapshot(&snapshot),
+        ["w1: request inventory epoch 1"]
+    );
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     // Worker 2 may hold chunks from an earlier epoch.
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
     // Worker 3 is silent too, but it registered too late to hold such chunks.
     two.epoch = 1;
-    assert_eq!(balancer.inventory(&two, &[running(j(1), r(0, 1), 1)]), ["w1: assign #1 j1 1+1 attempt 1 with body"]);
+    assert_eq!(
+        balancer.inventory(&two, &[running(j(1), r(0, 1), 1)]),
+        ["w1: assign #1 j1 1+1 attempt 1 with body"]
+    );
 }
 
 #[test]
 fn canceled_chunks_are_killed_until_the_worker_confirms_it() {
     let (mut balancer, mut one, _) = two_workers(3);
     balancer.submit(j(1), 4);
-    assert_eq!(balancer.accept(&mut one, 1, 1, j(1), r(0, 3)), ["w1: assign #2 j1 3+1 attempt 1"]);
+    assert_eq!(
+        balancer.accept(&mut one, 1, 1, j(1), r(0, 3)),
+        ["w1: assign #2 j1 3+1 attempt 1"]
+    );
     assert_eq!(balancer.end(j(1), r(1, 1), ChunkState::Finished), [""; 0]);
-    let canceled = LogEvent::ChunksEnded { job: j(1), state: ChunkState::Canceled, ranges: vec![r(0, 1), r(2, 2)] };
+    let canceled = LogEvent::ChunksEnded {
+        job: j(1),
+        state: ChunkState::Canceled,
+        ranges: vec![r(0, 1), r(2, 2)],
+    };
     assert_eq!(balancer.log(&[canceled]), ["w1: kill j1 0+4 index 6"]);
-    assert_eq!(balancer.log(&[LogEvent::JobEnded { job: j(1), state: JobState::Canceled, at: WallTime(0) }]), [""; 0]);
+    assert_eq!(
+        balancer.log(&[LogEvent::JobEnded {
+            job: j(1),
+            state: JobState::Canceled,
+            at: WallTime(0)
+        }]),
+        [""; 0]
+    );
     let request = balancer.kill_requests[0];
     // This confirmation does not count: the worker has not processed command 2 yet.
     assert_eq!(balancer.receives(one.peer, &one.killed(request)), [""; 0]);
     assert_eq!(balancer.wait(ms(210)), ["w1: assign #2 nothing"]);
     one.seen = 2;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
-    assert_eq!(balancer.wait_with(ms(1_000), &[&one]), ["w1: kill j1 0+4 index 6"]);
+    assert_eq!(
+        balancer.wait_with(ms(1_000), &[&one]),
+        ["w1: kill j1 0+4 index 6"]
+    );
     assert_eq!(balancer.kill_requests, [request; 2]);
     assert_eq!(balancer.receives(one.peer, &one.killed(request)), [""; 0]);
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
@@ -253,19 +355,38 @@ fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
     balancer.wait_with(ms(1_000), &[&one]);
     // Every other chunk is canceled, so each needs its own kill, and there is one too many.
     let ranges: Vec<_> = (0..=KILLS_MAX).map(|chunk| r(2 * chunk, 1)).collect();
-    let mut kills: Vec<_> = ranges.iter().map(|range| format!("w1: kill j1 {}+1 index 5", range.first)).collect();
+    let mut kills: Vec<_> = ranges
+        .iter()
+        .map(|range| format!("w1: kill j1 {}+1 index 5", range.first))
+        .collect();
     let last_kill = kills.pop().expect("a kill");
     let request = ["w1: request inventory epoch 1".to_owned()];
-    let canceled = LogEvent::ChunksEnded { job: j(1), state: ChunkState::Canceled, ranges };
+    let canceled = LogEvent::ChunksEnded {
+        job: j(1),
+        state: ChunkState::Canceled,
+        ranges,
+    };
     assert_eq!(balancer.log(&[canceled]), [&kills[..], &request].concat());
-    let listed = [running(j(1), r(1, 1), 1), running(j(1), r(2 * KILLS_MAX, 1), 1)];
+    let listed = [
+        running(j(1), r(1, 1), 1),
+        running(j(1), r(2 * KILLS_MAX, 1), 1),
+    ];
     one.confirmed_index = balancer.index();
     // The limit is still reached, so another inventory is requested after the unanswered kills are repeated.
     assert_eq!(balancer.inventory(&one, &listed), [""; 0]);
-    assert_eq!(balancer.receives(one.peer, &one.killed(balancer.kill_requests[0])), [""; 0]);
+    assert_eq!(
+        balancer.receives(one.peer, &one.killed(balancer.kill_requests[0])),
+        [""; 0]
+    );
     assert_eq!(balancer.wait(ms(1_000)), [&request, &kills[1..]].concat());
     assert_eq!(balancer.inventory(&one, &listed), [last_kill]);
-    assert_eq!(balancer.wait_with(ms(2_500), &[&one]).iter().find(|line| !line.starts_with("w1: kill")), None);
+    assert_eq!(
+        balancer
+            .wait_with(ms(2_500), &[&one])
+            .iter()
+            .find(|line| !line.starts_with("w1: kill")),
+        None
+    );
 }
 
 #[test]
@@ -276,7 +397,11 @@ fn ended_chunks_that_an_inventory_lists_are_killed() {
     one.seen = 1;
     one.confirmed_index = balancer.index();
     let listed = [queued(j(1), r(0, 2), 1), running(j(9), r(5, 1), 1)];
-    assert_eq!(balancer.inventory(&one, &listed), ["w1: kill j9 5+1 index 5"], "the kill of chunk 0 was sent before");
+    assert_eq!(
+        balancer.inventory(&one, &listed),
+        ["w1: kill j9 5+1 index 5"],
+        "the kill of chunk 0 was sent before"
+    );
     assert_eq!(balancer.held(&one, j(1)), [r(1, 1)]);
 }
 
@@ -296,12 +421,31 @@ fn unexpected_and_malformed_messages_are_refused() {
     let mut balancer = a_load_balancer();
     balancer.shows_routine = true;
     let peer = PeerId(150);
-    assert_eq!(balancer.receives(peer, &CancelJob::DEFAULT.frame(w(1), &[])), ["peer 150: error not_allowed"]);
-    assert_eq!(balancer.receives(peer, &[2, 0, 0]), ["peer 150: error malformed"]);
-    let without_items = Inventory { boot: BootNonce(1), num_items: u32::MAX, ..Inventory::DEFAULT };
-    assert_eq!(balancer.receives(peer, &without_items.frame(w(1), &[])), ["peer 150: error malformed"]);
+    assert_eq!(
+        balancer.receives(peer, &CancelJob::DEFAULT.frame(w(1), &[])),
+        ["peer 150: error not_allowed"]
+    );
+    assert_eq!(
+        balancer.receives(peer, &[2, 0, 0]),
+        ["peer 150: error malformed"]
+    );
+    let without_items = Inventory {
+        boot: BootNonce(1),
+        num_items: u32::MAX,
+        ..Inventory::DEFAULT
+    };
+    assert_eq!(
+        balancer.receives(peer, &without_items.frame(w(1), &[])),
+        ["peer 150: error malformed"]
+    );
     // Errors are never answered.
-    assert_eq!(balancer.receives(peer, &error_frame(w(1), ErrorCode::Malformed, None, 0, JobId::NIL, "no")), [""; 0]);
+    assert_eq!(
+        balancer.receives(
+            peer,
+            &error_frame(w(1), ErrorCode::Malformed, None, 0, JobId::NIL, "no")
+        ),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -313,6 +457,12 @@ fn a_worker_that_was_considered_lost_is_asked_for_an_inventory() {
     balancer.end(j(1), r(0, 1), ChunkState::Finished);
     balancer.wait_with(ms(2_000), &[&one]);
     let items = [running(j(1), r(0, 1), 1)];
-    assert_eq!(balancer.receives(one.peer, &one.heartbeat_running(&items)), ["w1: request inventory epoch 1"]);
-    assert_eq!(balancer.inventory(&one, &items), ["w1: kill j1 0+1 index 4"]);
+    assert_eq!(
+        balancer.receives(one.peer, &one.heartbeat_running(&items)),
+        ["w1: request inventory epoch 1"]
+    );
+    assert_eq!(
+        balancer.inventory(&one, &items),
+        ["w1: kill j1 0+1 index 4"]
+    );
 }

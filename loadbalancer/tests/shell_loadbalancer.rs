@@ -30,7 +30,11 @@ impl Peer {
             certificates_dir: Some(keys.to_owned()),
             ..EndpointConfig::new(node, BootNonce(1 << 32), certificate.clone())
         };
-        Peer { endpoint: Endpoint::open(config).expect("an endpoint"), clock: Clock::new(), node }
+        Peer {
+            endpoint: Endpoint::open(config).expect("an endpoint"),
+            clock: Clock::new(),
+            node,
+        }
     }
 
     /// Waits for a message of `kind`, and ignores others.
@@ -56,7 +60,9 @@ impl Peer {
     /// Answers the next watch with these events.
     fn answer_watch(&mut self, index: u64, is_snapshot: bool, events: &[LogEvent<'_>]) {
         let (from, frame) = self.next(Kind::Watch);
-        let Ok(Message::Watch(watch, _)) = Message::decode(&frame) else { panic!("a watch") };
+        let Ok(Message::Watch(watch, _)) = Message::decode(&frame) else {
+            panic!("a watch")
+        };
         assert_eq!(watch.is_fresh, is_snapshot);
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
@@ -86,9 +92,14 @@ impl Running {
             .spawn()
             .expect("started");
         let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("the ready line");
-        let control =
-            line.trim().strip_prefix("ready: ").unwrap_or_else(|| panic!("unexpected output {line:?}")).to_owned();
+        BufReader::new(child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("the ready line");
+        let control = line
+            .trim()
+            .strip_prefix("ready: ")
+            .unwrap_or_else(|| panic!("unexpected output {line:?}"))
+            .to_owned();
         Running { child, control }
     }
 }
@@ -101,7 +112,9 @@ impl Drop for Running {
 }
 
 fn boot_in_hello(frame: &[u8]) -> (BootNonce, NodeId, u64) {
-    let Ok(Message::NodeHello(hello, _)) = Message::decode(frame) else { panic!("a hello") };
+    let Ok(Message::NodeHello(hello, _)) = Message::decode(frame) else {
+        panic!("a hello")
+    };
     assert_eq!(hello.role, Role::LoadBalancer as u8);
     (hello.boot, hello.subject, hello.request)
 }
@@ -124,12 +137,20 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     let keys = dir.path().join("keys");
     std::fs::create_dir(&keys).expect("made");
     let [master, us, worker] = [Role::Master, Role::LoadBalancer, Role::Worker].map(|role| {
-        let certificate = Certificate::new().with("role", role).with("node", NodeId::random());
-        certificate.save_public(keys.join(format!("{role}.key"))).expect("saved");
+        let certificate = Certificate::new()
+            .with("role", role)
+            .with("node", NodeId::random());
+        certificate
+            .save_public(keys.join(format!("{role}.key")))
+            .expect("saved");
         certificate
     });
-    us.save_secret(dir.path().join("l1.key_secret")).expect("saved");
-    let bind = Bind { address: "tcp://127.0.0.1:*".into(), class: PeerClass::Control };
+    us.save_secret(dir.path().join("l1.key_secret"))
+        .expect("saved");
+    let bind = Bind {
+        address: "tcp://127.0.0.1:*".into(),
+        class: PeerClass::Control,
+    };
     let mut masters = Peer::new(&master, vec![bind], &keys);
     let settings = dir.path().join("loadbalancer.toml");
     let text = format!(
@@ -145,15 +166,35 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     let (from, hello) = masters.next(Kind::NodeHello);
     let (boot, load_balancer, request) = boot_in_hello(&hello);
     assert_eq!(Some(load_balancer), us.node());
-    let welcome = NodeWelcome { request, ..NodeWelcome::DEFAULT };
+    let welcome = NodeWelcome {
+        request,
+        ..NodeWelcome::DEFAULT
+    };
     masters.send(from, welcome.frame(masters.node, &[]));
     masters.answer_watch(1, true, &[]);
     let worker_boot = BootNonce::new(1, 0);
-    let registered = LogEvent::NodeRegistered { node: record_of(&worker, worker_boot) };
-    masters.answer_watch(2, false, &[LogEvent::EpochGranted { load_balancer, boot, epoch: 1 }, registered]);
+    let registered = LogEvent::NodeRegistered {
+        node: record_of(&worker, worker_boot),
+    };
+    masters.answer_watch(
+        2,
+        false,
+        &[
+            LogEvent::EpochGranted {
+                load_balancer,
+                boot,
+                epoch: 1,
+            },
+            registered,
+        ],
+    );
     let spec = JobSpec::of_command(["true"]);
     let body = JobBody::encode(b"", &[], &spec);
-    let submit = SubmitJob { job_uuid: JOB, chunk_count: 5, ..SubmitJob::DEFAULT };
+    let submit = SubmitJob {
+        job_uuid: JOB,
+        chunk_count: 5,
+        ..SubmitJob::DEFAULT
+    };
     let frame = submit.frame(NodeId([1; 16]), &body);
     masters.answer_watch(
         3,
@@ -169,22 +210,61 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     let mut workers = Peer::new(&worker, Vec::new(), &keys);
     let to = workers
         .endpoint
-        .connect(&running.control, Some(us.public), Role::LoadBalancer, PeerClass::Control)
+        .connect(
+            &running.control,
+            Some(us.public),
+            Role::LoadBalancer,
+            PeerClass::Control,
+        )
         .expect("connected");
-    let status = WorkerStatus { boot: worker_boot, ..WorkerStatus::DEFAULT };
+    let status = WorkerStatus {
+        boot: worker_boot,
+        ..WorkerStatus::DEFAULT
+    };
     workers.send(to, status.frame(workers.node, &[]));
     let (from, frame) = workers.next(Kind::InventoryRequest);
-    let Ok(Message::InventoryRequest(request, _)) = Message::decode(&frame) else { panic!("an inventory_request") };
+    let Ok(Message::InventoryRequest(request, _)) = Message::decode(&frame) else {
+        panic!("an inventory_request")
+    };
     assert_eq!((from, request.epoch), (to, 1));
-    let room = WorkerRoom::unused(&Resources { cpus_milli: 3_000, ..Resources::default() }, 8);
-    let record = Credit { room, chunks: 8, ..Credit::default() }.to_record();
-    let (credit, credit_length) = CreditReport { number: 1, clock: Instant(0), record: &record }.before(b"");
-    let inventory = Inventory { boot: worker_boot, epoch: 1, credit_length, ..Inventory::DEFAULT };
+    let room = WorkerRoom::unused(
+        &Resources {
+            cpus_milli: 3_000,
+            ..Resources::default()
+        },
+        8,
+    );
+    let record = Credit {
+        room,
+        chunks: 8,
+        ..Credit::default()
+    }
+    .to_record();
+    let (credit, credit_length) = CreditReport {
+        number: 1,
+        clock: Instant(0),
+        record: &record,
+    }
+    .before(b"");
+    let inventory = Inventory {
+        boot: worker_boot,
+        epoch: 1,
+        credit_length,
+        ..Inventory::DEFAULT
+    };
     workers.send(to, inventory.frame(workers.node, &credit));
     let (_, frame) = workers.next(Kind::WorkerRequest);
-    let Ok(Message::WorkerRequest(request, received)) = Message::decode(&frame) else { panic!("a worker_request") };
-    assert_eq!((request.job_uuid, request.first, request.count), (JOB, 0, 3));
-    assert_eq!((request.epoch, request.sequence, request.worker_boot), (1, 1, worker_boot));
+    let Ok(Message::WorkerRequest(request, received)) = Message::decode(&frame) else {
+        panic!("a worker_request")
+    };
+    assert_eq!(
+        (request.job_uuid, request.first, request.count),
+        (JOB, 0, 3)
+    );
+    assert_eq!(
+        (request.epoch, request.sequence, request.worker_boot),
+        (1, 1, worker_boot)
+    );
     assert_eq!(received, body);
 
     drop(running);
@@ -206,8 +286,14 @@ fn an_unknown_setting_is_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let settings = dir.path().join("loadbalancer.toml");
     std::fs::write(&settings, "name = 'l1'\nbidn = 'tcp://127.0.0.1:1'\n").expect("written");
-    let ended = Command::new(env!("CARGO_BIN_EXE_zg-loadbalancer")).arg(&settings).output().expect("started");
+    let ended = Command::new(env!("CARGO_BIN_EXE_zg-loadbalancer"))
+        .arg(&settings)
+        .output()
+        .expect("started");
     assert_eq!(ended.status.code(), Some(1));
     let error = String::from_utf8_lossy(&ended.stderr);
-    assert!(error.contains("loadbalancer.toml") && error.contains("bidn"), "{error}");
+    assert!(
+        error.contains("loadbalancer.toml") && error.contains("bidn"),
+        "{error}"
+    );
 }

@@ -22,7 +22,15 @@ fn an_incomplete_answer_is_requested_again() {
     balancer.submit(j(1), 1);
     let part = |part| {
         let (after, index) = (1, 2);
-        WatchBatch { request, after, index, part, parts: 2, ..WatchBatch::DEFAULT }.frame(NODE_OF_MASTER, &[])
+        WatchBatch {
+            request,
+            after,
+            index,
+            part,
+            parts: 2,
+            ..WatchBatch::DEFAULT
+        }
+        .frame(NODE_OF_MASTER, &[])
     };
     assert_eq!(balancer.receives(MASTER, &part(0)), [""; 0]);
     let mut lines = balancer.wait(ms(1_501));
@@ -41,7 +49,11 @@ fn an_incomplete_answer_is_requested_again() {
 fn outdated_malformed_and_foreign_batches_change_nothing() {
     let mut balancer = a_load_balancer();
     balancer.shows_routine = true;
-    let batch = WatchBatch { after: 5, index: 9, ..WatchBatch::DEFAULT };
+    let batch = WatchBatch {
+        after: 5,
+        index: 9,
+        ..WatchBatch::DEFAULT
+    };
     assert_eq!(
         balancer.receives(MASTER, &batch.frame(NODE_OF_MASTER, &[])),
         [""; 0],
@@ -49,13 +61,31 @@ fn outdated_malformed_and_foreign_batches_change_nothing() {
     );
     let request = balancer.watch_request();
     let batch = WatchBatch { request, ..batch };
-    assert_eq!(balancer.receives(MASTER, &batch.frame(NODE_OF_MASTER, &[])), ["master: watch after 1"], "a gap");
+    assert_eq!(
+        balancer.receives(MASTER, &batch.frame(NODE_OF_MASTER, &[])),
+        ["master: watch after 1"],
+        "a gap"
+    );
     let request = balancer.watch_request();
-    let batch = WatchBatch { request, after: 1, num_events: 3, ..batch };
-    assert_eq!(balancer.receives(MASTER, &batch.frame(NODE_OF_MASTER, b"\x01\x02nonsense")), [""; 0]);
+    let batch = WatchBatch {
+        request,
+        after: 1,
+        num_events: 3,
+        ..batch
+    };
+    assert_eq!(
+        balancer.receives(MASTER, &batch.frame(NODE_OF_MASTER, b"\x01\x02nonsense")),
+        [""; 0]
+    );
     assert_eq!(balancer.core.index(), 1);
-    let batch = WatchBatch { num_events: 0, ..batch };
-    assert_eq!(balancer.receives(PeerId(101), &batch.frame(NODE_OF_MASTER, &[])), [""; 0]);
+    let batch = WatchBatch {
+        num_events: 0,
+        ..batch
+    };
+    assert_eq!(
+        balancer.receives(PeerId(101), &batch.frame(NODE_OF_MASTER, &[])),
+        [""; 0]
+    );
     assert_eq!(balancer.core.index(), 1, "not from a master");
 }
 
@@ -63,7 +93,11 @@ fn outdated_malformed_and_foreign_batches_change_nothing() {
 fn a_snapshot_is_applied_when_all_its_parts_have_arrived() {
     let mut balancer = a_fresh_load_balancer();
     let frame = submit(j(1), 5, &JobSpec::default());
-    let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 4 };
+    let grant = LogEvent::EpochGranted {
+        load_balancer: US,
+        boot: OUR_BOOT,
+        epoch: 4,
+    };
     let request = balancer.watch_request();
     for (part, event) in [job_snapshot(&frame), grant].iter().enumerate() {
         assert_eq!(balancer.core.epoch(), None);
@@ -98,12 +132,19 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
         submitted_at: WallTime(0),
         owner: JobOwner::default(),
         frame: (&frame[..]).into(),
-        ended: vec![(ChunkState::Finished, set(r(0, 1))), (ChunkState::Canceled, set(r(1, 1)))],
+        ended: vec![
+            (ChunkState::Finished, set(r(0, 1))),
+            (ChunkState::Canceled, set(r(1, 1))),
+        ],
         attempts: vec![(r(2, 1), 2)],
         blocked: ChunkSet::new(),
         control: JobControl::default(),
     };
-    let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 1 };
+    let grant = LogEvent::EpochGranted {
+        load_balancer: US,
+        boot: OUR_BOOT,
+        epoch: 1,
+    };
     assert_eq!(
         balancer.snapshot(&[job, one.registered(), grant]),
         ["w1: kill j1 0+2 index 4", "w1: request inventory epoch 1"]
@@ -111,7 +152,10 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     assert_eq!(balancer.held(&one, j(1)), [r(2, 2)]);
     // The inventory shows that the worker has discarded chunk 2, so its second attempt can be assigned.
     one.credit = 1;
-    assert_eq!(balancer.inventory(&one, &[running(j(1), r(3, 1), 1)]), ["w1: assign #2 j1 2+1 attempt 2"]);
+    assert_eq!(
+        balancer.inventory(&one, &[running(j(1), r(3, 1), 1)]),
+        ["w1: assign #2 j1 2+1 attempt 2"]
+    );
 }
 
 #[test]
@@ -120,10 +164,28 @@ fn a_snapshot_may_split_a_large_job_into_several_events() {
     let frame = submit(j(1), 6, &JobSpec::default());
     balancer.snapshot(&[
         job_snapshot(&frame),
-        LogEvent::ChunksWaiting { job: j(1), attempt: 3, wait_ms: 0, ranges: vec![r(2, 1)] },
-        LogEvent::ChunksWaiting { job: j(1), attempt: 2, wait_ms: 0, ranges: vec![r(4, 1)] },
-        LogEvent::ChunksEnded { job: j(1), state: ChunkState::Finished, ranges: vec![r(0, 1)] },
-        LogEvent::ChunksEnded { job: j(1), state: ChunkState::Failed, ranges: vec![r(4, 1)] },
+        LogEvent::ChunksWaiting {
+            job: j(1),
+            attempt: 3,
+            wait_ms: 0,
+            ranges: vec![r(2, 1)],
+        },
+        LogEvent::ChunksWaiting {
+            job: j(1),
+            attempt: 2,
+            wait_ms: 0,
+            ranges: vec![r(4, 1)],
+        },
+        LogEvent::ChunksEnded {
+            job: j(1),
+            state: ChunkState::Finished,
+            ranges: vec![r(0, 1)],
+        },
+        LogEvent::ChunksEnded {
+            job: j(1),
+            state: ChunkState::Failed,
+            ranges: vec![r(4, 1)],
+        },
     ]);
     balancer.grant(1);
     let mut one = Worker::number(1);

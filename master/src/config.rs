@@ -79,10 +79,20 @@ pub struct Config {
 impl Config {
     pub fn load(path: &Path) -> Result<Self, SettingsError> {
         let mut config: Self = node::settings::load(path)?;
-        let Self { dir, certificate, certificates_dir, receipt_key, backup_dir, .. } = &mut config;
+        let Self {
+            dir,
+            certificate,
+            certificates_dir,
+            receipt_key,
+            backup_dir,
+            ..
+        } = &mut config;
         node::settings::resolve(
             path,
-            [dir, certificate, receipt_key].into_iter().chain(certificates_dir).chain(backup_dir),
+            [dir, certificate, receipt_key]
+                .into_iter()
+                .chain(certificates_dir)
+                .chain(backup_dir),
         );
         config.text = std::fs::read_to_string(path).unwrap_or_default();
         Ok(config)
@@ -150,11 +160,17 @@ impl Default for LedgerTable {
 }
 
 fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>, D::Error> {
-    let wrong = |why: ledger::Rejection| serde::de::Error::custom(format!("[ledger]: {}", why.message));
+    let wrong =
+        |why: ledger::Rejection| serde::de::Error::custom(format!("[ledger]: {}", why.message));
     let table = LedgerTable::deserialize(from)?;
     let accounts = |table: &BTreeMap<String, String>| {
-        let account = |(name, key): (&String, &String)| Ok((name.parse()?, ledger::public_key_of(key)?));
-        table.iter().map(account).collect::<Result<Vec<_>, _>>().map_err(wrong)
+        let account =
+            |(name, key): (&String, &String)| Ok((name.parse()?, ledger::public_key_of(key)?));
+        table
+            .iter()
+            .map(account)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(wrong)
     };
     let (operators, gateways) = (accounts(&table.operators)?, accounts(&table.gateways)?);
     let usual = Genesis::new(operators);
@@ -186,7 +202,9 @@ fn copies<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     if (1..=COPIES_MAX).contains(&copies) {
         return Ok(copies);
     }
-    Err(serde::de::Error::custom(format!("copies is {copies}, but must be between 1 and {COPIES_MAX}")))
+    Err(serde::de::Error::custom(format!(
+        "copies is {copies}, but must be between 1 and {COPIES_MAX}"
+    )))
 }
 
 fn default_free_bytes_min() -> u64 {
@@ -260,9 +278,18 @@ pub struct Records {
 
 impl Default for Records {
     fn default() -> Self {
-        let Limits { segment_chunks, record_bytes_max, journal_bytes_max, .. } = Limits::default();
+        let Limits {
+            segment_chunks,
+            record_bytes_max,
+            journal_bytes_max,
+            ..
+        } = Limits::default();
         let journal_bytes = journal_bytes_max.try_into().expect("it is not zero");
-        Self { segment_chunks, bytes_max: record_bytes_max, journal_bytes }
+        Self {
+            segment_chunks,
+            bytes_max: record_bytes_max,
+            journal_bytes,
+        }
     }
 }
 
@@ -285,7 +312,11 @@ impl Default for Retention {
     fn default() -> Self {
         const DAY: u64 = 24 * 3_600;
         let days = |days| Duration::from_secs(days * DAY);
-        Self { jobs_s: days(30), remains_s: days(3), idle_files_s: days(1) }
+        Self {
+            jobs_s: days(30),
+            remains_s: days(3),
+            idle_files_s: days(1),
+        }
     }
 }
 
@@ -294,12 +325,16 @@ fn segment_chunks<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::E
     if (1..=SEGMENT_CHUNKS_MAX).contains(&chunks) {
         return Ok(chunks);
     }
-    Err(serde::de::Error::custom(format!("segment_chunks is {chunks}, but must be between 1 and {SEGMENT_CHUNKS_MAX}")))
+    Err(serde::de::Error::custom(format!(
+        "segment_chunks is {chunks}, but must be between 1 and {SEGMENT_CHUNKS_MAX}"
+    )))
 }
 
 /// The name that `build.rs` has computed.
 pub fn compiled_build() -> BuildName {
-    env!("BUILD_NAME").parse().expect("the version is a valid part of a name")
+    env!("BUILD_NAME")
+        .parse()
+        .expect("the version is a valid part of a name")
 }
 
 /// The configuration of a core.
@@ -449,12 +484,26 @@ mod tests {
     fn unknown_settings_are_refused() {
         let config = load(&example()).expect("valid settings");
         assert_eq!((config.name.as_str(), config.node), ("m1", None));
-        assert!(load(&format!("bidn = 1\n{}", example())).expect_err("unknown key").to_string().contains("bidn"));
+        assert!(
+            load(&format!("bidn = 1\n{}", example()))
+                .expect_err("unknown key")
+                .to_string()
+                .contains("bidn")
+        );
     }
 
     #[test]
     fn segment_chunks_beyond_the_limit_is_refused() {
-        let refused = load(&format!("{}\n[records]\nsegment_chunks = 65537\n", example())).expect_err("invalid value");
-        assert!(refused.to_string().contains("segment_chunks is 65537, but must be between 1 and 65536"), "{refused}");
+        let refused = load(&format!(
+            "{}\n[records]\nsegment_chunks = 65537\n",
+            example()
+        ))
+        .expect_err("invalid value");
+        assert!(
+            refused
+                .to_string()
+                .contains("segment_chunks is 65537, but must be between 1 and 65536"),
+            "{refused}"
+        );
     }
 }

@@ -22,7 +22,9 @@ pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
         [word] if word == PRINT_BUILD => println!("{}", own_build()),
         [word] if word == CHECK_SNAPSHOT => {
             let mut bytes = Vec::new();
-            let read = std::io::stdin().read_to_end(&mut bytes).map_err(|error| error.to_string());
+            let read = std::io::stdin()
+                .read_to_end(&mut bytes)
+                .map_err(|error| error.to_string());
             if let Err(why) = read.and_then(|_| core::check_snapshot(&bytes, own_build())) {
                 eprintln!("{why}");
                 return ExitCode::FAILURE;

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 use node::metrics::{About, Exporter};
 use node::{
-    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Identity, PeerClass, Removed, SendError,
-    StartAfresh, signal,
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Identity, PeerClass,
+    Removed, SendError, StartAfresh, signal,
 };
 use wire::record::AdmittedKey;
 use wire::{BuildName, ClientKey, Duration, Instant, NodeId, PeerId, Role};
@@ -64,9 +64,17 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         .map_err(|error| format!("receipt key {}: {error}", config.receipt_key.display()))?;
 
     let (public_key, own_certificate) = (certificate.public, certificate.clone());
-    let secret_key = certificate.secret.ok_or("the certificate of this master has no secret key")?;
-    let mut binds = vec![Bind { address: config.bind.clone(), class: PeerClass::Control }];
-    binds.extend(config.raft_bind.clone().map(|address| Bind { address, class: PeerClass::Raft }));
+    let secret_key = certificate
+        .secret
+        .ok_or("the certificate of this master has no secret key")?;
+    let mut binds = vec![Bind {
+        address: config.bind.clone(),
+        class: PeerClass::Control,
+    }];
+    binds.extend(config.raft_bind.clone().map(|address| Bind {
+        address,
+        class: PeerClass::Raft,
+    }));
     let mut endpoint = Endpoint::open(EndpointConfig {
         binds,
         certificates_dir: config.certificates_dir.clone(),
@@ -74,16 +82,33 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         ..EndpointConfig::new(dir.identity.node, dir.identity.boot, certificate)
     })?;
     let stop = signal::Stop::install(&endpoint.bell());
-    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|other| &*other.endpoint));
+    let announcer = Announcer::new(
+        config.address.as_deref(),
+        config.masters.iter().map(|other| &*other.endpoint),
+    );
     let bound = endpoint.bound();
     let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
-    let raft_endpoint = bound.get(1).map(|bound| announcer.endpoint(config.raft_endpoint.as_deref(), bound));
+    let raft_endpoint = bound
+        .get(1)
+        .map(|bound| announcer.endpoint(config.raft_endpoint.as_deref(), bound));
     let raft_endpoint = raft_endpoint.unwrap_or_default();
     let mut masters = BTreeMap::new();
     for other in &config.masters {
-        let peer = endpoint.connect(&other.endpoint, Some(other.key), Role::Master, PeerClass::Raft)?;
+        let peer = endpoint.connect(
+            &other.endpoint,
+            Some(other.key),
+            Role::Master,
+            PeerClass::Raft,
+        )?;
         endpoint.admit(other.key, Role::Master, other.node);
-        masters.insert(other.node, MemberConnection { peer, endpoint: other.endpoint.clone(), key: other.key });
+        masters.insert(
+            other.node,
+            MemberConnection {
+                peer,
+                endpoint: other.endpoint.clone(),
+                key: other.key,
+            },
+        );
     }
     let node = dir.identity.node;
     let damaged = |what: &dyn Display| {
@@ -94,16 +119,34 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         )
     };
     let (disk, recovered) = DiskThreads::open(&config.dir, config.free_bytes_min, &endpoint.bell())
-        .map_err(|error| if matches!(error, LoadError::Damaged(_)) { damaged(&error) } else { error.to_string() })?;
-    let about = About { role: Role::Master, name: config.name.clone(), dir: config.dir.clone() };
+        .map_err(|error| {
+            if matches!(error, LoadError::Damaged(_)) {
+                damaged(&error)
+            } else {
+                error.to_string()
+            }
+        })?;
+    let about = About {
+        role: Role::Master,
+        name: config.name.clone(),
+        dir: config.dir.clone(),
+    };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
     // Mark the directory as initialized only after its log exists.
     dir.mark_initialized()?;
-    let (entries, snapshot_bytes) = (recovered.entries.len(), recovered.snapshot.as_ref().map_or(0, Vec::len));
+    let (entries, snapshot_bytes) = (
+        recovered.entries.len(),
+        recovered.snapshot.as_ref().map_or(0, Vec::len),
+    );
     let build = programs::own_build().clone();
     tracing::info!(node = %dir.identity.node, %build, entries, snapshot_bytes, dir = %config.dir.display(), "starting");
 
-    let own = AdmittedKey { key: public_key, node, role: Role::Master as u8, ..AdmittedKey::default() };
+    let own = AdmittedKey {
+        key: public_key,
+        node,
+        role: Role::Master as u8,
+        ..AdmittedKey::default()
+    };
     let seeds = endpoint.certified().into_iter().chain([own]).collect();
     let core_config = CoreConfig {
         node: dir.identity.node,
@@ -133,15 +176,29 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
             ..Limits::default()
         },
     };
-    let segments = SegmentStore::start(dir.identity.node, dir.identity.boot, own_certificate, &endpoint.bell())
+    let segments = SegmentStore::start(
+        dir.identity.node,
+        dir.identity.boot,
+        own_certificate,
+        &endpoint.bell(),
+    )
+    .map_err(|error| format!("cannot start a thread: {error}"))?;
+    let backups = config
+        .backup_dir
+        .clone()
+        .map(|dir| DailyBackups::start(dir, &config.name, &endpoint.bell()));
+    let backups = backups
+        .transpose()
         .map_err(|error| format!("cannot start a thread: {error}"))?;
-    let backups = config.backup_dir.clone().map(|dir| DailyBackups::start(dir, &config.name, &endpoint.bell()));
-    let backups = backups.transpose().map_err(|error| format!("cannot start a thread: {error}"))?;
     let clock = Clock::new();
     let now = clock.now();
     let core = Core::new(core_config, recovered, now).map_err(|source| match source {
-        RecoverError::Snapshot(_) | RecoverError::Log(_) => damaged(&format!("{}: {source}", config.dir.display())),
-        RecoverError::NoMember { .. } | RecoverError::OtherBuild(_) => format!("{}: {source}", config.dir.display()),
+        RecoverError::Snapshot(_) | RecoverError::Log(_) => {
+            damaged(&format!("{}: {source}", config.dir.display()))
+        }
+        RecoverError::NoMember { .. } | RecoverError::OtherBuild(_) => {
+            format!("{}: {source}", config.dir.display())
+        }
     })?;
     let mut shell = Shell {
         dir: config.dir.clone(),
@@ -227,9 +284,10 @@ impl Shell {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
         let mut messages = Vec::new();
-        self.endpoint.drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
-            messages.push((from, *identity, frames));
-        });
+        self.endpoint
+            .drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
+                messages.push((from, *identity, frames));
+            });
         for (from, identity, frames) in messages {
             self.on_frames(from, &identity, &frames);
         }
@@ -248,7 +306,10 @@ impl Shell {
             }
         }
         while let Ok((ticket, refusal)) = self.checks.done.try_recv() {
-            self.step(Event::BuildChecked { ticket, refusal: refusal.as_deref() });
+            self.step(Event::BuildChecked {
+                ticket,
+                refusal: refusal.as_deref(),
+            });
         }
         self.step(Event::Tick);
         while let Some(peer) = self.gone.pop() {
@@ -265,11 +326,13 @@ impl Shell {
         let dir = self.dir.display();
         match ending {
             CoreEnd::Halted(why) => {
-                let advice = format!("move its directory {dir} away. To replace it: zg invite master");
+                let advice =
+                    format!("move its directory {dir} away. To replace it: zg invite master");
                 Removed(format!("{why}. This master cannot run again: {advice}")).into()
             }
             CoreEnd::RefusedEntry(error) => {
-                let (EntryError::OtherBuild { index, .. } | EntryError::Unreadable { index }) = error;
+                let (EntryError::OtherBuild { index, .. } | EntryError::Unreadable { index }) =
+                    error;
                 let advice = format!(
                     "If other masters run, replace this one: zg node remove-master. If all stop here, drop the log from \
                      this entry on: zg restore {dir} --before {index}"
@@ -282,7 +345,11 @@ impl Shell {
                 if snapshot::header(&self.dir).is_none()
                     && let Err(source) = programs::set_first_build(&self.dir, &build)
                 {
-                    return LoadError::Io { path: self.dir, source }.into();
+                    return LoadError::Io {
+                        path: self.dir,
+                        source,
+                    }
+                    .into();
                 }
                 StartAfresh("the log continues with another build").into()
             }
@@ -315,15 +382,28 @@ impl Shell {
         match identity.class {
             PeerClass::Raft => {
                 // The endpoint has already checked the node in the header against the connection's key.
-                let Some(from) = identity.node.filter(|_| identity.role == Role::Master) else { return };
+                let Some(from) = identity.node.filter(|_| identity.role == Role::Master) else {
+                    return;
+                };
                 let payload = frames.get(1).map_or(&[][..], |payload| payload);
                 self.incoming.insert(from, peer);
-                self.step(Event::FromMaster { peer, from, frame, payload });
+                self.step(Event::FromMaster {
+                    peer,
+                    from,
+                    frame,
+                    payload,
+                });
             }
             PeerClass::Control | PeerClass::Bulk => {
                 // A local socket has no key: access to it is restricted by file permissions.
-                let role: Option<Role> = (identity.key != ClientKey::default()).then_some(identity.role);
-                self.step(Event::Received { from: peer, role, key: identity.account_key(), frame });
+                let role: Option<Role> =
+                    (identity.key != ClientKey::default()).then_some(identity.role);
+                self.step(Event::Received {
+                    from: peer,
+                    role,
+                    key: identity.account_key(),
+                    frame,
+                });
             }
         }
     }
@@ -333,7 +413,9 @@ impl Shell {
         // Fall back to the incoming connection: a master that has moved connects to this one before its new address is
         // in the log.
         let open = made.filter(|peer| self.endpoint.is_connected(*peer));
-        let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else { return };
+        let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else {
+            return;
+        };
         let mut frames = vec![Frame::from(frame)];
         if !payload.is_empty() {
             frames.push(payload.into());
@@ -345,15 +427,26 @@ impl Shell {
 
     /// Connects to a master, unless it is connected with the same address and key.
     fn connect_master(&mut self, node: NodeId, endpoint: String, key: ClientKey) {
-        let is_same = |reached: &MemberConnection| reached.endpoint == endpoint && reached.key == key;
+        let is_same =
+            |reached: &MemberConnection| reached.endpoint == endpoint && reached.key == key;
         if self.masters.get(&node).is_some_and(is_same) {
             return;
         }
-        match self.endpoint.connect(&endpoint, Some(key), Role::Master, PeerClass::Raft) {
+        match self
+            .endpoint
+            .connect(&endpoint, Some(key), Role::Master, PeerClass::Raft)
+        {
             Ok(peer) => {
                 tracing::info!(%node, endpoint, "connecting to master");
                 self.endpoint.admit(key, Role::Master, node);
-                if let Some(before) = self.masters.insert(node, MemberConnection { peer, endpoint, key }) {
+                if let Some(before) = self.masters.insert(
+                    node,
+                    MemberConnection {
+                        peer,
+                        endpoint,
+                        key,
+                    },
+                ) {
                     self.endpoint.disconnect(before.peer);
                 }
             }
@@ -363,10 +456,19 @@ impl Shell {
 
     fn step(&mut self, event: Event<'_>) {
         let mut actions = std::mem::take(&mut self.actions);
-        if let Err(panic) = panics::caught(|| self.core.step(event, self.now, self.clock.wall(), &mut actions)) {
+        if let Err(panic) = panics::caught(|| {
+            self.core
+                .step(event, self.now, self.clock.wall(), &mut actions)
+        }) {
             let state = self.core.state();
-            let cause = state.applying.map(|account| panics::poisoned(state.index, account) + "\n").unwrap_or_default();
-            node::log::print(tracing::Level::ERROR, &format!("{cause}{}\npanicked at {}", panic.message, panic.place));
+            let cause = state
+                .applying
+                .map(|account| panics::poisoned(state.index, account) + "\n")
+                .unwrap_or_default();
+            node::log::print(
+                tracing::Level::ERROR,
+                &format!("{cause}{}\npanicked at {}", panic.message, panic.place),
+            );
             std::process::abort();
         }
         for action in actions.drain(..) {
@@ -381,10 +483,16 @@ impl Shell {
                 Ok(()) => {}
                 Err(SendError::Unreachable) => self.gone.push(to),
                 // The client repeats its request if it still needs the answer.
-                Err(SendError::Full) => tracing::warn!(?to, "dropped a reply: the queue to this peer is full"),
+                Err(SendError::Full) => {
+                    tracing::warn!(?to, "dropped a reply: the queue to this peer is full")
+                }
             },
             Action::ToMaster { to, frame, payload } => self.send_to_master(to, frame, payload),
-            Action::ConnectMaster { node, endpoint, key } => self.connect_master(node, endpoint, key),
+            Action::ConnectMaster {
+                node,
+                endpoint,
+                key,
+            } => self.connect_master(node, endpoint, key),
             Action::DisconnectMaster { node } => {
                 if let Some(gone) = self.masters.remove(&node) {
                     self.endpoint.disconnect(gone.peer);
@@ -394,7 +502,11 @@ impl Shell {
             Action::Halt { why } => self.ending = Some(CoreEnd::Halted(why)),
             Action::RunBuild { build } => self.ending = Some(CoreEnd::NeedsBuild(build)),
             Action::RefuseEntry { error } => self.ending = Some(CoreEnd::RefusedEntry(error)),
-            Action::CheckBuild { ticket, build, snapshot } => self.checks.start(ticket, build, snapshot),
+            Action::CheckBuild {
+                ticket,
+                build,
+                snapshot,
+            } => self.checks.start(ticket, build, snapshot),
             // The core has ended, so this write delays nothing but the next build.
             Action::KeepBackup { index, bytes } => {
                 if let Err(error) = builds::keep_backup(&self.dir, index, &bytes) {
@@ -402,12 +514,30 @@ impl Shell {
                 }
             }
             Action::Persist(persist) => self.disk.persist(persist),
-            Action::SaveSnapshot { ticket, index, bytes, .. } => self.disk.save_snapshot(ticket, index, bytes),
-            Action::StoreSegment { ticket, bytes, nodes } => self.segments.store(ticket, bytes, nodes),
+            Action::SaveSnapshot {
+                ticket,
+                index,
+                bytes,
+                ..
+            } => self.disk.save_snapshot(ticket, index, bytes),
+            Action::StoreSegment {
+                ticket,
+                bytes,
+                nodes,
+            } => self.segments.store(ticket, bytes, nodes),
             Action::Compact { index } => self.disk.compact(index),
-            Action::Log { level: LogLevel::Debug, line } => tracing::debug!("{line}"),
-            Action::Log { level: LogLevel::Info, line } => tracing::info!("{line}"),
-            Action::Log { level: LogLevel::Warn, line } => tracing::warn!("{line}"),
+            Action::Log {
+                level: LogLevel::Debug,
+                line,
+            } => tracing::debug!("{line}"),
+            Action::Log {
+                level: LogLevel::Info,
+                line,
+            } => tracing::info!("{line}"),
+            Action::Log {
+                level: LogLevel::Warn,
+                line,
+            } => tracing::warn!("{line}"),
         }
     }
 }

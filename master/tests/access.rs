@@ -6,14 +6,14 @@ use content::SealedRange;
 use wire::change::{AccessChange, NewToken, NodeStep, PinStep};
 use wire::job::{HostAccess, Input, JobInputs, JobPayment, JobSpec, StartRules};
 use wire::query::{
-    CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles, ListJobInputs,
-    ListJobs, ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
+    CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles,
+    ListJobInputs, ListJobs, ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
 };
 use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
 use wire::{
-    AccountId, Audience, ChunkRange, ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob, JobId, NodeId,
-    ReadOutput, Record, RequeueChunk, Role, Scope, SessionRequest, Watch,
+    AccountId, Audience, ChunkRange, ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob,
+    JobId, NodeId, ReadOutput, Record, RequeueChunk, Role, Scope, SessionRequest, Watch,
 };
 
 const OPERATOR: ClientKey = ClientKey([0; 32]);
@@ -27,7 +27,10 @@ fn join_as(key: ClientKey) -> Vec<u8> {
 }
 
 fn revoke(key: ClientKey) -> Vec<u8> {
-    change_access(AccessChange::Revoke { key, with_joined: false })
+    change_access(AccessChange::Revoke {
+        key,
+        with_joined: false,
+    })
 }
 
 /// Gives the account a key.
@@ -37,7 +40,10 @@ fn add(master: &mut Scenario, account: &str, key: ClientKey) {
         master.receives_from(OPERATOR, invite(invitation, account, Role::Client)),
         ["1: committed #1 changed 1"]
     );
-    assert_eq!(master.receives_from(invitation, join_as(key)), ["1: committed #1 changed 1"]);
+    assert_eq!(
+        master.receives_from(invitation, join_as(key)),
+        ["1: committed #1 changed 1"]
+    );
 }
 
 /// Ann has submitted job J1, and Bob is another account.
@@ -45,8 +51,14 @@ fn ann_and_bob() -> Scenario {
     let mut master = a_master().build();
     add(&mut master, "ann", ANN);
     add(&mut master, "bob", BOB);
-    let spec = JobSpec { name: b"secret".to_vec(), ..a_spec(2) };
-    assert_eq!(master.receives_from(ANN, submit(1, J1, &spec)), ["1: job_accepted #1 number 1"]);
+    let spec = JobSpec {
+        name: b"secret".to_vec(),
+        ..a_spec(2)
+    };
+    assert_eq!(
+        master.receives_from(ANN, submit(1, J1, &spec)),
+        ["1: job_accepted #1 number 1"]
+    );
     master
 }
 
@@ -57,11 +69,21 @@ fn may_ask(master: &mut Scenario, key: ClientKey, question: impl Question) -> bo
 
 /// The number of items that the holder of the key gets.
 fn count(master: &mut Scenario, key: ClientKey, question: impl ListQuestion) -> Option<usize> {
-    Some(master.asks_as(key, Role::Client, question).ok()?.items.len())
+    Some(
+        master
+            .asks_as(key, Role::Client, question)
+            .ok()?
+            .items
+            .len(),
+    )
 }
 
 fn all_jobs(of_all_users: bool) -> ListJobs {
-    ListJobs { with_ended: true, of_all_users, ..ListJobs::default() }
+    ListJobs {
+        with_ended: true,
+        of_all_users,
+        ..ListJobs::default()
+    }
 }
 
 #[test]
@@ -70,10 +92,17 @@ fn an_invitation_admits_one_key_until_it_expires() {
     master.receives_from(OPERATOR, invite(INVITATION, "ann", Role::Client));
     assert_eq!(master.admitted, [INVITATION]);
     let refused = master.receives_from(INVITATION, submit(1, J1, &a_spec(1)));
-    assert!(refused[0].contains("an invitation can only register a new key"), "{refused:?}");
+    assert!(
+        refused[0].contains("an invitation can only register a new key"),
+        "{refused:?}"
+    );
     for changed in [1, 0] {
         let joined = master.receives_from(INVITATION, join_as(ANN));
-        assert_eq!(joined, [format!("1: committed #1 changed {changed}")], "a repetition is harmless");
+        assert_eq!(
+            joined,
+            [format!("1: committed #1 changed {changed}")],
+            "a repetition is harmless"
+        );
     }
     let again = master.receives_from(INVITATION, join_as(BOB));
     assert!(again[0].contains("was used already"), "{again:?}");
@@ -93,13 +122,55 @@ fn the_job_of_another_account_appears_not_to_exist() {
     let unknown = format!("1: error unknown_job #2: no job {J1}");
     let requests = [
         cancel(2, J1, 0, 2),
-        ForgetJob { request: 2, job_uuid: J1, ..ForgetJob::DEFAULT }.frame(CLIENT, b""),
-        ReadOutput { request: 2, job_uuid: J1, stream: 1, ..ReadOutput::DEFAULT }.frame(CLIENT, b""),
-        RequeueChunk { request: 2, job_uuid: J1, ..RequeueChunk::DEFAULT }.frame(CLIENT, b""),
-        wire::SignalChunk { request: 2, job_uuid: J1, ..wire::SignalChunk::DEFAULT }.frame(CLIENT, b""),
-        SessionRequest { request: 2, job_uuid: J1, session: 5, ..SessionRequest::DEFAULT }.frame(CLIENT, b""),
-        Watch { request: 2, job_uuid: J1, ..Watch::DEFAULT }.frame(CLIENT, b""),
-        submit(2, J2, &JobSpec { inputs: JobInputs { uses: vec![J1], ..a_spec(1).inputs }, ..a_spec(1) }),
+        ForgetJob {
+            request: 2,
+            job_uuid: J1,
+            ..ForgetJob::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        ReadOutput {
+            request: 2,
+            job_uuid: J1,
+            stream: 1,
+            ..ReadOutput::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        RequeueChunk {
+            request: 2,
+            job_uuid: J1,
+            ..RequeueChunk::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        wire::SignalChunk {
+            request: 2,
+            job_uuid: J1,
+            ..wire::SignalChunk::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        SessionRequest {
+            request: 2,
+            job_uuid: J1,
+            session: 5,
+            ..SessionRequest::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        Watch {
+            request: 2,
+            job_uuid: J1,
+            ..Watch::DEFAULT
+        }
+        .frame(CLIENT, b""),
+        submit(
+            2,
+            J2,
+            &JobSpec {
+                inputs: JobInputs {
+                    uses: vec![J1],
+                    ..a_spec(1).inputs
+                },
+                ..a_spec(1)
+            },
+        ),
     ];
     for request in &requests {
         assert_eq!(master.receives_from(BOB, request.clone()), [&*unknown]);
@@ -109,48 +180,105 @@ fn the_job_of_another_account_appears_not_to_exist() {
         let answers = [
             may_ask(&mut master, key, GetJob { job }),
             may_ask(&mut master, key, ListChunks { job, page }),
-            may_ask(&mut master, key, ListSegments { job, wants_all: false, page }),
+            may_ask(
+                &mut master,
+                key,
+                ListSegments {
+                    job,
+                    wants_all: false,
+                    page,
+                },
+            ),
             may_ask(&mut master, key, ListStates { job, page }),
-            may_ask(&mut master, key, ListRemains { job, first_chunk: 0, page }),
+            may_ask(
+                &mut master,
+                key,
+                ListRemains {
+                    job,
+                    first_chunk: 0,
+                    page,
+                },
+            ),
             may_ask(&mut master, key, ListJobInputs { job, page }),
             may_ask(&mut master, key, GetDefinition { job }),
         ];
         assert_eq!(answers, [key == ANN; 7]);
         for word in ["1", "last", "secret", &J1.simple()[..8]] {
             assert_eq!(
-                may_ask(&mut master, key, FindJob { word: word.into(), is_for_change: false }),
+                may_ask(
+                    &mut master,
+                    key,
+                    FindJob {
+                        word: word.into(),
+                        is_for_change: false
+                    }
+                ),
                 key == ANN,
                 "{word}"
             );
         }
     }
     assert_eq!(master.core.state().jobs[&J1].open.len(), 2);
-    assert_eq!(master.receives_from(ANN, cancel(2, J1, 0, 1)), ["1: committed #2 changed 1"]);
-    assert_eq!(master.receives_from(OPERATOR, cancel(3, J1, 1, 1)), ["1: committed #3 changed 1"]);
+    assert_eq!(
+        master.receives_from(ANN, cancel(2, J1, 0, 1)),
+        ["1: committed #2 changed 1"]
+    );
+    assert_eq!(
+        master.receives_from(OPERATOR, cancel(3, J1, 1, 1)),
+        ["1: committed #3 changed 1"]
+    );
 }
 
 #[test]
 fn an_account_cannot_take_the_idempotency_key_of_another() {
     let mut master = ann_and_bob();
     let keyed = |account| JobId::keyed(wire::Hash([3; 32]), account);
-    for id in [keyed(AccountId::Operators), keyed(account("ann")), keyed(account("ann")).part(wire::Hash([4; 32]))] {
-        assert!(master.receives_from(BOB, submit(2, id, &a_spec(1)))[0].contains("belongs to another job"));
+    for id in [
+        keyed(AccountId::Operators),
+        keyed(account("ann")),
+        keyed(account("ann")).part(wire::Hash([4; 32])),
+    ] {
+        assert!(
+            master.receives_from(BOB, submit(2, id, &a_spec(1)))[0]
+                .contains("belongs to another job")
+        );
     }
-    assert!(master.receives_from(BOB, submit(2, keyed(account("bob")), &a_spec(1)))[0].contains("job_accepted"));
-    assert!(master.receives_from(ANN, submit(2, keyed(account("ann")), &a_spec(1)))[0].contains("job_accepted"));
+    assert!(
+        master.receives_from(BOB, submit(2, keyed(account("bob")), &a_spec(1)))[0]
+            .contains("job_accepted")
+    );
+    assert!(
+        master.receives_from(ANN, submit(2, keyed(account("ann")), &a_spec(1)))[0]
+            .contains("job_accepted")
+    );
 }
 
 #[test]
 fn job_lists_show_own_jobs_and_hide_the_commands_of_others() {
     let mut master = ann_and_bob();
-    assert_eq!([ANN, BOB, OPERATOR].map(|key| count(&mut master, key, all_jobs(false))), [1, 0, 0].map(Some));
+    assert_eq!(
+        [ANN, BOB, OPERATOR].map(|key| count(&mut master, key, all_jobs(false))),
+        [1, 0, 0].map(Some)
+    );
     for (key, is_shown) in [(ANN, true), (BOB, false), (OPERATOR, true)] {
-        let jobs = master.asks_as(key, Role::Client, all_jobs(true)).expect("a list");
+        let jobs = master
+            .asks_as(key, Role::Client, all_jobs(true))
+            .expect("a list");
         assert_eq!(jobs.items.len(), 1);
-        assert_eq!(jobs.to_record().windows(6).any(|bytes| bytes == b"secret"), is_shown);
+        assert_eq!(
+            jobs.to_record().windows(6).any(|bytes| bytes == b"secret"),
+            is_shown
+        );
     }
-    let dispatch = Watch { request: 2, ..Watch::DEFAULT }.frame(CLIENT, b"");
-    assert!(master.receives_from(ANN, dispatch)[0].contains("only load balancers"), "this watch would show all jobs");
+    let dispatch = Watch {
+        request: 2,
+        ..Watch::DEFAULT
+    }
+    .frame(CLIENT, b"");
+    assert!(
+        master.receives_from(ANN, dispatch)[0].contains("only load balancers"),
+        "this watch would show all jobs"
+    );
 }
 
 #[test]
@@ -158,49 +286,119 @@ fn only_operators_change_nodes_accounts_and_payers() {
     let mut master = ann_and_bob();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let drain = change_node(2, W1, NodeStep::Drain);
-    assert!(master.receives_from(BOB, drain.clone())[0].contains("account bob may not change nodes"));
-    for request in [invite(INVITATION, "ann", Role::Client), remove_account("ann", None), revoke(ANN)] {
+    assert!(
+        master.receives_from(BOB, drain.clone())[0].contains("account bob may not change nodes")
+    );
+    for request in [
+        invite(INVITATION, "ann", Role::Client),
+        remove_account("ann", None),
+        revoke(ANN),
+    ] {
         assert!(master.receives_from(BOB, request)[0].contains("ask an operator"));
     }
     let outside = [
-        JobSpec { host: HostAccess { no_sandbox: true, ..a_spec(1).host }, ..a_spec(1) },
-        JobSpec { host: HostAccess { host_tmp: true, ..a_spec(1).host }, ..a_spec(1) },
-        JobSpec { host: HostAccess { cwd: Some(b"/root".to_vec()), ..a_spec(1).host }, ..a_spec(1) },
-        JobSpec { host: HostAccess { stdout: Some(b"/root/x".to_vec()), ..a_spec(1).host }, ..a_spec(1) },
-        JobSpec { start: StartRules { is_urgent: true, ..a_spec(1).start }, ..a_spec(1) },
+        JobSpec {
+            host: HostAccess {
+                no_sandbox: true,
+                ..a_spec(1).host
+            },
+            ..a_spec(1)
+        },
+        JobSpec {
+            host: HostAccess {
+                host_tmp: true,
+                ..a_spec(1).host
+            },
+            ..a_spec(1)
+        },
+        JobSpec {
+            host: HostAccess {
+                cwd: Some(b"/root".to_vec()),
+                ..a_spec(1).host
+            },
+            ..a_spec(1)
+        },
+        JobSpec {
+            host: HostAccess {
+                stdout: Some(b"/root/x".to_vec()),
+                ..a_spec(1).host
+            },
+            ..a_spec(1)
+        },
+        JobSpec {
+            start: StartRules {
+                is_urgent: true,
+                ..a_spec(1).start
+            },
+            ..a_spec(1)
+        },
     ];
     for spec in outside {
-        assert!(master.receives_from(BOB, submit(2, J2, &spec))[0].contains("account bob may not use --"));
+        assert!(
+            master.receives_from(BOB, submit(2, J2, &spec))[0]
+                .contains("account bob may not use --")
+        );
     }
     // A key that is in use cannot become an invitation, or its node would lose all other rights.
     let key_of_node = master.core.state().nodes[&W1].public_key;
-    for request in [invite(key_of_node, "bob", Role::Client), invite(OPERATOR, "bob", Role::Client)] {
+    for request in [
+        invite(key_of_node, "bob", Role::Client),
+        invite(OPERATOR, "bob", Role::Client),
+    ] {
         assert!(master.receives_from(BOB, request)[0].contains("key"));
     }
-    let researcher = JobSpec { payment: Some(JobPayment { researcher: account("ann"), protocol: None }), ..a_spec(1) };
+    let researcher = JobSpec {
+        payment: Some(JobPayment {
+            researcher: account("ann"),
+            protocol: None,
+        }),
+        ..a_spec(1)
+    };
     assert!(master.receives_from(BOB, submit(2, J2, &researcher))[0].contains("ann pays for"));
-    assert_eq!(master.receives_from(OPERATOR, drain), ["1: committed #2 changed 1"]);
+    assert_eq!(
+        master.receives_from(OPERATOR, drain),
+        ["1: committed #2 changed 1"]
+    );
 }
 
 #[test]
 fn a_revoked_key_has_no_rights_and_a_removed_account_no_jobs() {
     let mut master = ann_and_bob();
-    assert_eq!(master.receives_from(BOB, revoke(BOB)), ["1: committed #1 changed 1"]);
+    assert_eq!(
+        master.receives_from(BOB, revoke(BOB)),
+        ["1: committed #1 changed 1"]
+    );
     assert!(master.receives_from(BOB, submit(2, J2, &a_spec(1)))[0].contains("was revoked"));
     assert!(!may_ask(&mut master, BOB, all_jobs(true)));
     let unknown = ClientKey([77; 32]);
     assert!(master.receives_from(unknown, submit(2, J2, &a_spec(1)))[0].contains("was revoked"));
-    assert!(master.admitted.contains(&BOB), "a revoked key can still connect and get an error");
+    assert!(
+        master.admitted.contains(&BOB),
+        "a revoked key can still connect and get an error"
+    );
     master.receives_from(OPERATOR, remove_account("ann", None));
-    assert_eq!(master.core.state().jobs[&J1].ended_state(0), Some(ChunkState::Canceled));
+    assert_eq!(
+        master.core.state().jobs[&J1].ended_state(0),
+        Some(ChunkState::Canceled)
+    );
     let again = master.receives_from(OPERATOR, invite(INVITATION, "ann", Role::Client));
     assert!(again[0].contains("choose another name"), "{again:?}");
-    assert_eq!(master.crash_and_restart().admitted.len(), 3, "both withdrawn keys and bob's invitation");
+    assert_eq!(
+        master.crash_and_restart().admitted.len(),
+        3,
+        "both withdrawn keys and bob's invitation"
+    );
 }
 
 /// A request for an account's access token that expires after a minute.
 fn a_token(key: ClientKey, name: &str, scope: Scope) -> Vec<u8> {
-    let token = NewToken { account: account(name), key, scope, seconds: Some(60), note: String::new() };
+    let token = NewToken {
+        account: account(name),
+        key,
+        scope,
+        seconds: Some(60),
+        note: String::new(),
+    };
     change_access(AccessChange::AddToken(token))
 }
 
@@ -209,20 +407,40 @@ fn withdrawn_keys_do_not_count_against_the_limit() {
     let mut master = ann_and_bob();
     let before = master.core.state().directory.admitted(Role::Master).len();
     for number in 0..150 {
-        let key = ClientKey([[number; 16], [200; 16]].concat().try_into().expect("32 bytes"));
-        let request =
-            if number % 2 == 0 { a_token(key, "bob", Scope::Write) } else { invite(key, "bob", Role::Client) };
-        assert_eq!(master.receives_from(BOB, request), ["1: committed #1 changed 1"]);
-        assert_eq!(master.receives_from(BOB, revoke(key)), ["1: committed #1 changed 1"]);
+        let key = ClientKey(
+            [[number; 16], [200; 16]]
+                .concat()
+                .try_into()
+                .expect("32 bytes"),
+        );
+        let request = if number % 2 == 0 {
+            a_token(key, "bob", Scope::Write)
+        } else {
+            invite(key, "bob", Role::Client)
+        };
+        assert_eq!(
+            master.receives_from(BOB, request),
+            ["1: committed #1 changed 1"]
+        );
+        assert_eq!(
+            master.receives_from(BOB, revoke(key)),
+            ["1: committed #1 changed 1"]
+        );
     }
-    assert_eq!(master.core.state().directory.admitted(Role::Master).len(), before);
+    assert_eq!(
+        master.core.state().directory.admitted(Role::Master).len(),
+        before
+    );
 }
 
 #[test]
 fn the_accounts_of_operators_and_gateways_cannot_be_taken() {
     let mut master = a_master().build();
     for account in ["operator", "gateway"] {
-        for request in [invite(INVITATION, account, Role::Client), a_token(INVITATION, account, Scope::Read)] {
+        for request in [
+            invite(INVITATION, account, Role::Client),
+            a_token(INVITATION, account, Scope::Read),
+        ] {
             let refused = master.receives_from(OPERATOR, request);
             assert!(refused[0].contains("is reserved"), "{refused:?}");
         }
@@ -239,14 +457,27 @@ fn an_access_token_expires_even_if_the_log_is_idle() {
     assert_eq!(count(&mut master, token, all_jobs(false)), Some(1));
     let index = master.core.state().index;
     master.wait(Duration::from_secs(61));
-    assert_eq!(master.core.state().index, index, "no new entry has advanced the log's time");
-    assert!(master.asks_as(token, Role::Client, all_jobs(false)).is_err());
+    assert_eq!(
+        master.core.state().index,
+        index,
+        "no new entry has advanced the log's time"
+    );
+    assert!(
+        master
+            .asks_as(token, Role::Client, all_jobs(false))
+            .is_err()
+    );
 }
 
 /// Sends a storage node's query: may the holder of the key store files, and read this one?
 fn rights(master: &mut Scenario, key: ClientKey, file: FileId) -> u8 {
-    let question = CheckReadable { key, files: vec![FileId::NIL, file] };
-    let verdicts = master.asks_as(OPERATOR, Role::Storage, question).expect("an answer");
+    let question = CheckReadable {
+        key,
+        files: vec![FileId::NIL, file],
+    };
+    let verdicts = master
+        .asks_as(OPERATOR, Role::Storage, question)
+        .expect("an answer");
     wire::bits(verdicts.are_allowed)[0]
 }
 
@@ -258,15 +489,23 @@ fn storage_nodes_learn_who_may_store_and_read_a_file() {
     master.receives_from(ANN, submit_with(2, J2, &input_of(&file), &[file.file]));
     let reader = ClientKey([50; 32]);
     master.receives_from(ANN, a_token(reader, "ann", Scope::Read));
-    let rights_of_all = |master: &mut Scenario| [ANN, reader, BOB].map(|key| rights(master, key, file.file));
+    let rights_of_all =
+        |master: &mut Scenario| [ANN, reader, BOB].map(|key| rights(master, key, file.file));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b01]);
     let share = |is_shared| share_job(J2, Audience::Account(account("bob")), is_shared);
     master.receives_from(ANN, share(true));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b11]);
     master.core.state().check_invariants();
-    let requeue = RequeueChunk { request: 5, job_uuid: J2, ..RequeueChunk::DEFAULT };
+    let requeue = RequeueChunk {
+        request: 5,
+        job_uuid: J2,
+        ..RequeueChunk::DEFAULT
+    };
     let refused = master.receives_from(BOB, requeue.frame(CLIENT, b""));
-    assert!(refused[0].contains("not_allowed") && refused[0].contains("may requeue"), "{refused:?}");
+    assert!(
+        refused[0].contains("not_allowed") && refused[0].contains("may requeue"),
+        "{refused:?}"
+    );
     master.receives_from(ANN, share(false));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b01]);
     // The inputs of a job that has ended are not shared any more.
@@ -287,15 +526,33 @@ fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
     let (invitation, worker) = (ClientKey([120; 32]), ClientKey([20; 32]));
     master.receives_from(ANN, invite(invitation, "ann", Role::Worker));
     master.receives_from(invitation, join(worker, W1));
-    let question = CheckStored { files: files.iter().map(|file| file.file).collect() };
-    let mut stored = |key| master.asks_as(key, Role::Worker, question.clone()).expect("an answer").are_allowed;
+    let question = CheckStored {
+        files: files.iter().map(|file| file.file).collect(),
+    };
+    let mut stored = |key| {
+        master
+            .asks_as(key, Role::Worker, question.clone())
+            .expect("an answer")
+            .are_allowed
+    };
     assert_eq!(stored(OPERATOR), [true, true, false]);
     assert_eq!(stored(worker), [true, false, false]);
 }
 
 fn input_of(file: &StoredFile) -> JobSpec {
-    let input = Input { hash: file.hash, file_length: file.length, path: b"in".to_vec(), ..Input::default() };
-    JobSpec { inputs: JobInputs { files: vec![input], ..a_spec(1).inputs }, ..a_spec(1) }
+    let input = Input {
+        hash: file.hash,
+        file_length: file.length,
+        path: b"in".to_vec(),
+        ..Input::default()
+    };
+    JobSpec {
+        inputs: JobInputs {
+            files: vec![input],
+            ..a_spec(1).inputs
+        },
+        ..a_spec(1)
+    }
 }
 
 #[test]
@@ -305,7 +562,10 @@ fn a_file_belongs_to_every_account_that_stored_it() {
     let delete = pin_file(file.file, PinStep::Delete);
     let look = || GetFile { file: file.file };
     master.receives_from(ANN, record_file(2, &file));
-    for request in [submit_with(2, J2, &input_of(&file), &[file.file]), delete.clone()] {
+    for request in [
+        submit_with(2, J2, &input_of(&file), &[file.file]),
+        delete.clone(),
+    ] {
         let refused = master.receives_from(BOB, request);
         assert!(refused[0].contains("file_unknown"), "{refused:?}");
     }
@@ -318,7 +578,10 @@ fn a_file_belongs_to_every_account_that_stored_it() {
     assert!(!may_ask(&mut master, ANN, look()));
     assert!(may_ask(&mut master, BOB, look()));
     master.receives_from(BOB, delete);
-    assert!(!may_ask(&mut master, OPERATOR, look()), "the last holder deletes it");
+    assert!(
+        !may_ask(&mut master, OPERATOR, look()),
+        "the last holder deletes it"
+    );
 }
 
 #[test]
@@ -328,7 +591,10 @@ fn the_files_of_a_removed_account_can_be_given_to_another_one() {
     master.receives_from(ANN, record_file(2, &file));
     let remove = |heir| remove_account("ann", Some(heir));
     assert!(master.receives_from(OPERATOR, remove("eve"))[0].contains("no account eve"));
-    assert_eq!(master.receives_from(OPERATOR, remove("bob")), ["1: committed #1 changed 1"]);
+    assert_eq!(
+        master.receives_from(OPERATOR, remove("bob")),
+        ["1: committed #1 changed 1"]
+    );
     assert!(may_ask(&mut master, BOB, GetFile { file: file.file }));
     master.core.state().check_invariants();
 }
@@ -338,9 +604,21 @@ fn the_results_of_a_job_belong_to_its_owner() {
     let mut master = ann_and_bob();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let file: StoredFile = a_file(b"result");
-    let bundle = Bundle { file: file.file, stdout_length: 1, ..Bundle::default() };
-    let results = [(); 2].map(|()| ChunkResult { bundle: Some(bundle), ..a_result() });
-    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &results)]).file(file.clone()).frame());
+    let bundle = Bundle {
+        file: file.file,
+        stdout_length: 1,
+        ..Bundle::default()
+    };
+    let results = [(); 2].map(|()| ChunkResult {
+        bundle: Some(bundle),
+        ..a_result()
+    });
+    master.receives(
+        W1_PEER,
+        succeeded(W1, J1, &[a_run(0, &results)])
+            .file(file.clone())
+            .frame(),
+    );
     let look = |file| GetFile { file };
     assert!(may_ask(&mut master, ANN, look(file.file)));
     assert!(!may_ask(&mut master, BOB, look(file.file)));
@@ -351,22 +629,55 @@ fn a_worker_may_report_only_chunks_assigned_to_it() {
     let mut master = ann_and_bob();
     let seal = |worker, first, count| {
         let range = ChunkRange::new(first, count);
-        content::seal(content::seal_key(&RECEIPT_KEY), &SealedRange { job: J1, range, attempt: 1, epoch: 1, worker })
+        content::seal(
+            content::seal_key(&RECEIPT_KEY),
+            &SealedRange {
+                job: J1,
+                range,
+                attempt: 1,
+                epoch: 1,
+                worker,
+            },
+        )
     };
-    let forged = Seal { first: 0.into(), count: 2.into(), mac: [7; 16] };
+    let forged = Seal {
+        first: 0.into(),
+        count: 2.into(),
+        mac: [7; 16],
+    };
     let batch = succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]);
     let mut report = |seals: &[Seal]| {
         let (role, frame) = (Some(Role::Worker), batch.sealed(seals));
-        let event = master::core::Event::Received { from: W1_PEER, role, key: OPERATOR, frame: &frame };
-        let refused: Vec<String> = master.step(event).iter().map(|(to, frame)| describe(*to, frame)).collect();
+        let event = master::core::Event::Received {
+            from: W1_PEER,
+            role,
+            key: OPERATOR,
+            frame: &frame,
+        };
+        let refused: Vec<String> = master
+            .step(event)
+            .iter()
+            .map(|(to, frame)| describe(*to, frame))
+            .collect();
         master.tick();
         (refused.concat(), master.core.state().jobs[&J1].open.len())
     };
-    for seals in [vec![], vec![forged], vec![seal(W2, 0, 2)], vec![seal(W1, 1, 1)]] {
+    for seals in [
+        vec![],
+        vec![forged],
+        vec![seal(W2, 0, 2)],
+        vec![seal(W1, 1, 1)],
+    ] {
         let (refused, open) = report(&seals);
-        assert!(refused.contains("were not assigned to this worker") && open == 2, "{refused}");
+        assert!(
+            refused.contains("were not assigned to this worker") && open == 2,
+            "{refused}"
+        );
     }
-    assert_eq!(report(&[seal(W1, 0, 1), seal(W1, 1, 5)]), (String::new(), 0));
+    assert_eq!(
+        report(&[seal(W1, 0, 1), seal(W1, 1, 5)]),
+        (String::new(), 0)
+    );
 }
 
 #[test]
@@ -374,10 +685,24 @@ fn the_worker_of_an_account_cannot_serve_others() {
     let mut master = ann_and_bob();
     let (invitation, key) = (ClientKey([120; 32]), ClientKey([20; 32]));
     master.receives_from(BOB, invite(invitation, "bob", Role::Worker));
-    assert_eq!(master.receives_from(invitation, join(key, W1)), ["1: committed #1 changed 1"]);
+    assert_eq!(
+        master.receives_from(invitation, join(key, W1)),
+        ["1: committed #1 changed 1"]
+    );
     let mut registers = |claimed| {
-        let frame = hello(1, &NodeRecord { public_key: claimed, ..a_node(W1, Role::Worker, 1) });
-        let event = master::core::Event::Received { from: W1_PEER, role: Some(Role::Worker), key, frame: &frame };
+        let frame = hello(
+            1,
+            &NodeRecord {
+                public_key: claimed,
+                ..a_node(W1, Role::Worker, 1)
+            },
+        );
+        let event = master::core::Event::Received {
+            from: W1_PEER,
+            role: Some(Role::Worker),
+            key,
+            frame: &frame,
+        };
         master.step(event);
         master.tick();
         master.core.state().nodes.get(&W1).map(|node| node.account)
@@ -393,9 +718,22 @@ fn only_the_owner_of_both_jobs_adopts_results() {
     let mut master = ann_and_bob();
     master.receives_from(BOB, submit(1, J2, &a_spec(2)));
     master.receives_from(ANN, share_job(J1, Audience::Everybody, true));
-    for (key, job, earlier) in [(BOB, J2, J1), (BOB, J1, J2), (BOB, J1, J1), (OPERATOR, J2, J1)] {
-        let body = wire::segment::Segment { job: earlier, records: vec![a_finished_chunk(0, a_result())] }.encode();
-        let adopt = wire::AdoptResults { request: 2, job_uuid: job, ..wire::AdoptResults::DEFAULT };
+    for (key, job, earlier) in [
+        (BOB, J2, J1),
+        (BOB, J1, J2),
+        (BOB, J1, J1),
+        (OPERATOR, J2, J1),
+    ] {
+        let body = wire::segment::Segment {
+            job: earlier,
+            records: vec![a_finished_chunk(0, a_result())],
+        }
+        .encode();
+        let adopt = wire::AdoptResults {
+            request: 2,
+            job_uuid: job,
+            ..wire::AdoptResults::DEFAULT
+        };
         let answer = master.receives_from(key, adopt.frame(CLIENT, &body));
         assert!(answer[0].contains("error"), "{answer:?}");
     }
@@ -406,9 +744,15 @@ fn an_account_cannot_redirect_programs_to_its_own_gateway() {
     let mut master = ann_and_bob();
     let add = |url: &str| change_access(AccessChange::AddGateway { url: url.into() });
     assert!(master.receives_from(BOB, add("https://bob.example"))[0].contains("operator"));
-    for url in ["https://a.example", "https://b.example", "https://a.example"] {
+    for url in [
+        "https://a.example",
+        "https://b.example",
+        "https://a.example",
+    ] {
         master.receives_from(OPERATOR, add(url));
     }
-    let status = master.asks_as(ANN, Role::Client, wire::query::GetStatus).expect("everybody may ask");
+    let status = master
+        .asks_as(ANN, Role::Client, wire::query::GetStatus)
+        .expect("everybody may ask");
     assert_eq!(status.gateways, ["https://a.example", "https://b.example"]);
 }

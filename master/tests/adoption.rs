@@ -16,7 +16,11 @@ fn apply(state: &mut State, request: Vec<u8>) -> RequestOutcome {
 
 fn result_in(content: &[u8]) -> ChunkResult {
     ChunkResult {
-        bundle: Some(Bundle { file: a_file(content).file, stdout_length: 1, ..Bundle::default() }),
+        bundle: Some(Bundle {
+            file: a_file(content).file,
+            stdout_length: 1,
+            ..Bundle::default()
+        }),
         ..a_result()
     }
 }
@@ -25,7 +29,12 @@ fn result_in(content: &[u8]) -> ChunkResult {
 fn two_jobs(count: u32) -> State {
     let mut state = State::default();
     apply(&mut state, submit(1, J1, &a_spec(2)));
-    apply(&mut state, succeeded(W1, J1, &[a_run(0, &[result_in(b"own")])]).file(a_file(b"own")).frame());
+    apply(
+        &mut state,
+        succeeded(W1, J1, &[a_run(0, &[result_in(b"own")])])
+            .file(a_file(b"own"))
+            .frame(),
+    );
     apply(&mut state, cancel(2, J1, 0, u32::MAX));
     apply(&mut state, record_file(3, &a_file(b"foreign")));
     apply(&mut state, submit(4, J2, &a_spec(count)));
@@ -33,28 +42,51 @@ fn two_jobs(count: u32) -> State {
 }
 
 fn adopt(chunk: u32, content: &[u8]) -> Vec<u8> {
-    let body = Segment { job: J1, records: vec![a_finished_chunk(chunk, result_in(content))] }.encode();
-    AdoptResults { request: 5, job_uuid: J2, ..AdoptResults::DEFAULT }.frame(CLIENT, &body)
+    let body = Segment {
+        job: J1,
+        records: vec![a_finished_chunk(chunk, result_in(content))],
+    }
+    .encode();
+    AdoptResults {
+        request: 5,
+        job_uuid: J2,
+        ..AdoptResults::DEFAULT
+    }
+    .frame(CLIENT, &body)
 }
 
 #[test]
 fn a_result_is_adopted_once_and_outlives_the_earlier_job() {
     let mut state = two_jobs(2);
     for changed in [1, 0] {
-        assert_eq!(apply(&mut state, adopt(0, b"own")), RequestOutcome::Changed { changed });
+        assert_eq!(
+            apply(&mut state, adopt(0, b"own")),
+            RequestOutcome::Changed { changed }
+        );
     }
     apply(&mut state, forget(6, J1));
     let job = &state.jobs[&J2];
-    assert_eq!((job.ended_state(0), job.ended_state(1)), (Some(ChunkState::Finished), None));
+    assert_eq!(
+        (job.ended_state(0), job.ended_state(1)),
+        (Some(ChunkState::Finished), None)
+    );
     assert!(job.references().contains(&a_file(b"own").file));
 }
 
 #[test]
 fn a_result_that_the_earlier_job_does_not_have_is_refused() {
-    for (count, chunk, content) in [(2, 1, &b"own"[..]), (2, 7, b"own"), (2, 0, b"foreign"), (3, 0, b"own")] {
+    for (count, chunk, content) in [
+        (2, 1, &b"own"[..]),
+        (2, 7, b"own"),
+        (2, 0, b"foreign"),
+        (3, 0, b"own"),
+    ] {
         let mut state = two_jobs(count);
         let outcome = apply(&mut state, adopt(chunk, content));
-        assert!(format!("{outcome:?}").contains("cannot adopt"), "{outcome:?}");
+        assert!(
+            format!("{outcome:?}").contains("cannot adopt"),
+            "{outcome:?}"
+        );
         assert_eq!(state.jobs[&J2].counts().finished, 0);
     }
 }

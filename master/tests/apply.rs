@@ -10,8 +10,8 @@ use wire::event::LogEvent;
 use wire::job::{Dependency, JobSpec, RetryOn, RetryPolicy, StartRules};
 use wire::result::ChunkResult;
 use wire::{
-    AccountId, Cause, ChunkRange, ChunkState, DependencyKind, FixedPart, JobId, JobState, Lost, NodeId, Role, WallTime,
-    log,
+    AccountId, Cause, ChunkRange, ChunkState, DependencyKind, FixedPart, JobId, JobState, Lost,
+    NodeId, Role, WallTime, log,
 };
 
 /// A state, with the outcomes and events of its last entry.
@@ -29,15 +29,20 @@ impl Replica {
     /// Applies an entry with these requests. Entry n has the timestamp n milliseconds.
     pub fn apply(&mut self, requests: &[Vec<u8>]) -> &mut Self {
         let index = self.state.index + 1;
-        let entry =
-            log::encode_entry(WallTime(index * 1_000 + self.waited_us), requests.iter().map(|frame| &frame[..]));
+        let entry = log::encode_entry(
+            WallTime(index * 1_000 + self.waited_us),
+            requests.iter().map(|frame| &frame[..]),
+        );
         let applied = self.state.apply(index, &entry);
         self.outcomes = applied.outcomes;
         self.events = applied.events.iter().map(word).collect();
         self.state.check_invariants();
         let bytes = self.state.encode();
         let read = State::decode(&bytes).expect("a valid snapshot");
-        assert!(read.encode() == bytes && read.index == self.state.index, "a snapshot contains the whole state");
+        assert!(
+            read.encode() == bytes && read.index == self.state.index,
+            "a snapshot contains the whole state"
+        );
         self
     }
 
@@ -58,29 +63,64 @@ impl Replica {
 
 fn word(event: &LogEvent<'_>) -> String {
     let list = |ranges: &[ChunkRange]| {
-        ranges.iter().map(|range| format!("{}+{}", range.first, range.count)).collect::<Vec<_>>().join(",")
+        ranges
+            .iter()
+            .map(|range| format!("{}+{}", range.first, range.count))
+            .collect::<Vec<_>>()
+            .join(",")
     };
     match event {
         LogEvent::JobAccepted { number, .. } => format!("accepted {number}"),
         LogEvent::GraphAccepted { number, .. } => format!("accepted graph {number}"),
         LogEvent::QuotasChanged { .. } => "quotas".into(),
         LogEvent::ChunksEnded { state, ranges, .. } => format!("{state} {}", list(ranges)),
-        LogEvent::HolderFreed { worker, attempt_max, ranges, .. } => {
-            format!("freed w{:x} ≤{} {}", worker.0[0], *attempt_max as i32, list(ranges))
+        LogEvent::HolderFreed {
+            worker,
+            attempt_max,
+            ranges,
+            ..
+        } => {
+            format!(
+                "freed w{:x} ≤{} {}",
+                worker.0[0],
+                *attempt_max as i32,
+                list(ranges)
+            )
         }
-        LogEvent::ChunksWaiting { attempt, wait_ms: 0, ranges, .. } => {
+        LogEvent::ChunksWaiting {
+            attempt,
+            wait_ms: 0,
+            ranges,
+            ..
+        } => {
             format!("waiting for {attempt}: {}", list(ranges))
         }
-        LogEvent::ChunksWaiting { attempt, wait_ms, ranges, .. } => {
+        LogEvent::ChunksWaiting {
+            attempt,
+            wait_ms,
+            ranges,
+            ..
+        } => {
             format!("waiting {wait_ms} ms for {attempt}: {}", list(ranges))
         }
         LogEvent::JobEnded { state, at, .. } => format!("job {state} at {}", at.0),
         LogEvent::EpochGranted { epoch, .. } => format!("epoch {epoch}"),
         LogEvent::NodeRegistered { node } => format!("registered {}", node.name),
         LogEvent::JobSnapshot { .. } => "snapshot".into(),
-        LogEvent::JobPlaced { nodes, is_exclusive, .. } => {
-            let nodes: Vec<String> = nodes.iter().map(|node| format!("w{:x}", node.0[0])).collect();
-            format!("{} {}", if *is_exclusive { "alone on" } else { "on" }, nodes.join(","))
+        LogEvent::JobPlaced {
+            nodes,
+            is_exclusive,
+            ..
+        } => {
+            let nodes: Vec<String> = nodes
+                .iter()
+                .map(|node| format!("w{:x}", node.0[0]))
+                .collect();
+            format!(
+                "{} {}",
+                if *is_exclusive { "alone on" } else { "on" },
+                nodes.join(",")
+            )
         }
         LogEvent::ChunksReleased { ranges, .. } => format!("released {}", list(ranges)),
         LogEvent::JobChanged { control, .. } => {
@@ -98,7 +138,15 @@ fn word(event: &LogEvent<'_>) -> String {
 /// A state with epoch 1 for the first boot of the load balancer, and a job.
 fn a_replica(spec: JobSpec) -> Replica {
     let mut replica = Replica::default();
-    replica.apply(&[EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame(), submit(1, J1, &spec)]);
+    replica.apply(&[
+        EpochGrant {
+            load_balancer: BALANCER,
+            boot: boot(1),
+            epoch: 1,
+        }
+        .frame(),
+        submit(1, J1, &spec),
+    ]);
     replica
 }
 
@@ -113,15 +161,29 @@ fn words(list: &[&str]) -> Vec<String> {
 #[test]
 fn jobs_are_numbered_in_log_order_and_a_repeated_submit_gets_the_same_answer() {
     let mut replica = a_replica(a_spec(4));
-    let first = RequestOutcome::Accepted { job: J1, number: 1, index: 1 };
+    let first = RequestOutcome::Accepted {
+        job: J1,
+        number: 1,
+        index: 1,
+    };
     assert_eq!(replica.outcomes[1], first);
     assert_eq!(
         replica.one(submit(9, J2, &a_spec(1))),
-        (RequestOutcome::Accepted { job: J2, number: 2, index: 2 }, words(&["accepted 2"]))
+        (
+            RequestOutcome::Accepted {
+                job: J2,
+                number: 2,
+                index: 2
+            },
+            words(&["accepted 2"])
+        )
     );
     assert_eq!(replica.one(submit(77, J1, &a_spec(4))), (first, vec![]));
     let (outcome, events) = replica.one(submit(1, J1, &a_spec(5)));
-    assert!(matches!(outcome, RequestOutcome::ExistsDifferent { .. }) && events.is_empty(), "{outcome:?}");
+    assert!(
+        matches!(outcome, RequestOutcome::ExistsDifferent { .. }) && events.is_empty(),
+        "{outcome:?}"
+    );
 }
 
 #[test]
@@ -129,12 +191,23 @@ fn a_success_of_any_attempt_counts_and_the_first_accepted_wins() {
     let mut replica = a_replica(a_spec(4));
     let mut early = succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]);
     early.fixed.attempt = 7;
-    assert_eq!(replica.one(early.frame()), (changed(2), words(&["finished 0+2"])));
+    assert_eq!(
+        replica.one(early.frame()),
+        (changed(2), words(&["finished 0+2"]))
+    );
 
     let late = succeeded(W2, J1, &[a_run(1, &[a_result(), a_result()])]);
-    assert_eq!(replica.one(late.frame()), (changed(1), words(&["finished 2+1"])));
-    let workers: Vec<NodeId> =
-        replica.job().results.read(ChunkRange::new(0, 4)).iter().map(|accepted| accepted.worker).collect();
+    assert_eq!(
+        replica.one(late.frame()),
+        (changed(1), words(&["finished 2+1"]))
+    );
+    let workers: Vec<NodeId> = replica
+        .job()
+        .results
+        .read(ChunkRange::new(0, 4))
+        .iter()
+        .map(|accepted| accepted.worker)
+        .collect();
     assert_eq!(workers, [W1, W1, W2]);
     assert_eq!(replica.one(late.frame()), (changed(0), vec![]));
 }
@@ -144,14 +217,20 @@ fn the_last_chunk_ends_the_job_at_the_stamp_of_its_entry() {
     let mut replica = a_replica(a_spec(1));
     let (_, events) = replica.one(succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
     assert_eq!(events, ["finished 0+1", "job finished at 2000"]);
-    assert_eq!((replica.job().started_at, replica.job().finished_at), (time(5_000), time(2_000)));
+    assert_eq!(
+        (replica.job().started_at, replica.job().finished_at),
+        (time(5_000), time(2_000))
+    );
     assert!(replica.state.jobs_live.is_empty());
 }
 
 #[test]
 fn a_chunk_that_never_started_does_not_set_the_start_of_its_job() {
     let mut replica = a_replica(a_spec(4));
-    let never = ChunkResult { started_at: None, ..exit(1) };
+    let never = ChunkResult {
+        started_at: None,
+        ..exit(1)
+    };
     replica.one(failed(W1, J1, 1, &[a_run(0, &[never])]).frame());
     assert_eq!(replica.job().started_at, None);
     replica.one(succeeded(W1, J1, &[a_run(1, &[a_result()])]).frame());
@@ -162,9 +241,17 @@ fn a_chunk_that_never_started_does_not_set_the_start_of_its_job() {
 #[test]
 fn a_failure_of_an_earlier_attempt_only_frees_its_holder() {
     let mut replica = a_replica(a_spec(2));
-    replica.apply(&[lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)])]);
+    replica.apply(&[lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, 1, 1)],
+    )]);
     let (outcome, events) = replica.one(failed(W2, J1, 1, &[a_run(0, &[exit(1)])]).frame());
-    assert_eq!((outcome, events), (changed(0), words(&["freed w12 ≤1 0+1"])));
+    assert_eq!(
+        (outcome, events),
+        (changed(0), words(&["freed w12 ≤1 0+1"]))
+    );
     assert_eq!(replica.state_of(0), (None, 2, 1));
 }
 
@@ -172,8 +259,16 @@ fn a_failure_of_an_earlier_attempt_only_frees_its_holder() {
 fn a_failure_without_a_retry_left_is_terminal() {
     let mut replica = a_replica(a_spec(3));
     let (outcome, events) = replica.one(failed(W1, J1, 1, &[a_run(1, &[exit(3)])]).frame());
-    assert_eq!((outcome, events), (changed(1), words(&["freed w11 ≤1 1+1", "failed 1+1"])));
-    assert_eq!(replica.job().results.read(ChunkRange::one(1))[0].result.exit_code, Some(3));
+    assert_eq!(
+        (outcome, events),
+        (changed(1), words(&["freed w11 ≤1 1+1", "failed 1+1"]))
+    );
+    assert_eq!(
+        replica.job().results.read(ChunkRange::one(1))[0]
+            .result
+            .exit_code,
+        Some(3)
+    );
 }
 
 #[test]
@@ -181,16 +276,35 @@ fn a_failure_is_retried_while_retries_are_left_and_its_cause_is_listed() {
     let spec = JobSpec {
         retry: RetryPolicy {
             count: 1,
-            on: RetryOn { causes: [Cause::Exit, Cause::Oom].into(), exit_codes: Some(vec![75]) },
+            on: RetryOn {
+                causes: [Cause::Exit, Cause::Oom].into(),
+                exit_codes: Some(vec![75]),
+            },
             ..a_spec(4).retry
         },
         ..a_spec(4)
     };
     let mut replica = a_replica(spec);
-    let oom = ChunkResult { cause: Cause::Oom, exit_code: None, signal: Some(9), ..a_result() };
-    let timeout = ChunkResult { cause: Cause::Timeout, ..oom };
-    let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(0, &[exit(75), exit(1), oom, timeout])]).frame());
-    assert_eq!(events, ["freed w11 ≤1 0+4", "waiting for 2: 0+1,2+1", "failed 1+1,3+1"]);
+    let oom = ChunkResult {
+        cause: Cause::Oom,
+        exit_code: None,
+        signal: Some(9),
+        ..a_result()
+    };
+    let timeout = ChunkResult {
+        cause: Cause::Timeout,
+        ..oom
+    };
+    let (_, events) =
+        replica.one(failed(W1, J1, 1, &[a_run(0, &[exit(75), exit(1), oom, timeout])]).frame());
+    assert_eq!(
+        events,
+        [
+            "freed w11 ≤1 0+4",
+            "waiting for 2: 0+1,2+1",
+            "failed 1+1,3+1"
+        ]
+    );
 
     let (_, events) = replica.one(failed(W1, J1, 2, &[a_run(0, &[exit(75)])]).frame());
     assert_eq!(events, ["freed w11 ≤2 0+1", "failed 0+1"]);
@@ -199,33 +313,77 @@ fn a_failure_is_retried_while_retries_are_left_and_its_cause_is_listed() {
 
 #[test]
 fn the_wait_before_a_retry_doubles_but_not_after_a_crash() {
-    let mut replica =
-        a_replica(JobSpec { retry: RetryPolicy { count: 9, wait_ms: 1_000, ..a_spec(1).retry }, ..a_spec(1) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            count: 9,
+            wait_ms: 1_000,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
     let fails = |attempt| failed(W1, J1, attempt, &[a_run(0, &[exit(1)])]).frame();
     assert_eq!(replica.one(fails(1)).1[1], "waiting 1000 ms for 2: 0+1");
     assert_eq!(replica.one(fails(2)).1[1], "waiting 2000 ms for 3: 0+1");
-    let (_, events) = replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 3)]));
+    let (_, events) = replica.one(lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, 1, 3)],
+    ));
     assert_eq!(events[1], "waiting for 4: 0+1");
     assert_eq!(replica.one(fails(4)).1[1], "waiting 4000 ms for 5: 0+1");
 }
 
 #[test]
 fn lost_attempts_do_not_count_as_retries() {
-    let mut replica = a_replica(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(1).retry }, ..a_spec(1) });
-    replica.apply(&[lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)])]);
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            count: 1,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
+    replica.apply(&[lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, 1, 1)],
+    )]);
     let (_, events) = replica.one(failed(W2, J1, 2, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(events, ["freed w12 ≤2 0+1", "waiting for 3: 0+1"]);
 }
 
 #[test]
 fn a_lost_attempt_is_retried_until_the_crash_limit() {
-    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 3, ..a_spec(3).retry }, ..a_spec(3) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            crash_limit: 3,
+            ..a_spec(3).retry
+        },
+        ..a_spec(3)
+    });
     for attempt in 1..=2 {
-        let (outcome, events) = replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 2, attempt)]));
+        let (outcome, events) = replica.one(lost(
+            1,
+            (boot(1), 1),
+            (W1, boot(1)),
+            &[an_item(J1, 0, 2, attempt)],
+        ));
         assert_eq!(outcome, changed(2));
-        assert_eq!(events, [String::from("freed w11 ≤-1 0+2"), format!("waiting for {}: 0+2", attempt + 1)]);
+        assert_eq!(
+            events,
+            [
+                String::from("freed w11 ≤-1 0+2"),
+                format!("waiting for {}: 0+2", attempt + 1)
+            ]
+        );
     }
-    let (_, events) = replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 3)]));
+    let (_, events) = replica.one(lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, 1, 3)],
+    ));
     assert_eq!(events, ["freed w11 ≤-1 0+1", "failed 0+1"]);
     assert_eq!(replica.state_of(0), (Some(ChunkState::Failed), 3, 3));
     assert!(replica.job().lost.contains(0));
@@ -233,12 +391,27 @@ fn a_lost_attempt_is_retried_until_the_crash_limit() {
 
 #[test]
 fn a_loss_that_a_run_has_survived_is_forgiven_once() {
-    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 3, ..a_spec(1).retry }, ..a_spec(1) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            crash_limit: 3,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
     let survived = |attempt| master::core::entry::survived_frame(&[an_item(J1, 0, 1, attempt)]);
     for attempt in 1..=2 {
-        replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, attempt)]));
+        replica.one(lost(
+            1,
+            (boot(1), 1),
+            (W1, boot(1)),
+            &[an_item(J1, 0, 1, attempt)],
+        ));
     }
-    assert_eq!(replica.one(survived(3)).0, changed(0), "this run started after the loss");
+    assert_eq!(
+        replica.one(survived(3)).0,
+        changed(0),
+        "this run started after the loss"
+    );
     assert_eq!(replica.one(survived(2)).0, changed(1));
     assert_eq!(replica.one(survived(2)).0, changed(0));
     assert_eq!(replica.state_of(0), (None, 3, 1));
@@ -246,8 +419,14 @@ fn a_loss_that_a_run_has_survived_is_forgiven_once() {
 
 #[test]
 fn the_loss_of_a_stopped_worker_is_not_a_crash() {
-    let mut replica =
-        a_replica(JobSpec { retry: RetryPolicy { crash_limit: 1, count: 1, ..a_spec(1).retry }, ..a_spec(1) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            crash_limit: 1,
+            count: 1,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
     for attempt in 1..=3 {
         let stopped = Lost {
             worker_uuid: W1,
@@ -258,7 +437,10 @@ fn the_loss_of_a_stopped_worker_is_not_a_crash() {
             was_stopped: true,
             ..Lost::DEFAULT
         };
-        replica.one(stopped.frame(BALANCER, wire::record::records_bytes(&[an_item(J1, 0, 1, attempt)])));
+        replica.one(stopped.frame(
+            BALANCER,
+            wire::record::records_bytes(&[an_item(J1, 0, 1, attempt)]),
+        ));
         assert_eq!(replica.state_of(0), (None, attempt + 1, 0));
     }
     // Nor does it count as a failure of the chunk, which still has its retry.
@@ -270,15 +452,33 @@ fn the_loss_of_a_stopped_worker_is_not_a_crash() {
 
 #[test]
 fn a_requeued_chunk_starts_again_without_using_a_retry() {
-    let mut replica =
-        a_replica(JobSpec { retry: RetryPolicy { count: 1, max_fails: Some(0), ..a_spec(1).retry }, ..a_spec(1) });
-    let requeued = || [a_run(0, &[ChunkResult { cause: Cause::Requeued, ..exit(0) }])];
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            count: 1,
+            max_fails: Some(0),
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
+    let requeued = || {
+        [a_run(
+            0,
+            &[ChunkResult {
+                cause: Cause::Requeued,
+                ..exit(0)
+            }],
+        )]
+    };
     for attempt in 1..=3 {
         replica.one(failed(W1, J1, attempt, &requeued()).frame());
         assert_eq!(replica.state_of(0), (None, attempt + 1, 0));
     }
     replica.one(failed(W1, J1, 3, &requeued()).frame());
-    assert_eq!(replica.state_of(0), (None, 4, 0), "a repeated report changes nothing");
+    assert_eq!(
+        replica.state_of(0),
+        (None, 4, 0),
+        "a repeated report changes nothing"
+    );
     replica.one(failed(W1, J1, 4, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(replica.state_of(0), (None, 5, 0));
     replica.one(failed(W1, J1, 5, &[a_run(0, &[exit(1)])]).frame());
@@ -290,33 +490,78 @@ fn a_repeated_loss_only_frees_the_holder() {
     let mut replica = a_replica(a_spec(2));
     let request = lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 2, 1)]);
     replica.apply(std::slice::from_ref(&request));
-    assert_eq!(replica.one(request), (changed(0), words(&["freed w11 ≤-1 0+2"])));
+    assert_eq!(
+        replica.one(request),
+        (changed(0), words(&["freed w11 ≤-1 0+2"]))
+    );
     assert_eq!(replica.state_of(1), (None, 2, 1));
 }
 
 #[test]
 fn only_the_primary_can_report_a_loss_in_its_epoch() {
     let mut replica = a_replica(a_spec(2));
-    let statement =
-        |boot_of_balancer, epoch| lost(1, (boot_of_balancer, epoch), (W1, boot(1)), &[an_item(J1, 0, 2, 1)]);
-    let grant = EpochGrant { load_balancer: BALANCER, boot: boot(2), epoch: 2 }.frame();
-    replica.apply(&[grant.clone(), statement(boot(1), 1), statement(boot(1), 2), statement(boot(2), 2), grant]);
+    let statement = |boot_of_balancer, epoch| {
+        lost(
+            1,
+            (boot_of_balancer, epoch),
+            (W1, boot(1)),
+            &[an_item(J1, 0, 2, 1)],
+        )
+    };
+    let grant = EpochGrant {
+        load_balancer: BALANCER,
+        boot: boot(2),
+        epoch: 2,
+    }
+    .frame();
+    replica.apply(&[
+        grant.clone(),
+        statement(boot(1), 1),
+        statement(boot(1), 2),
+        statement(boot(2), 2),
+        grant,
+    ]);
     let stale = RequestOutcome::StaleEpoch { current: 2 };
-    assert_eq!(replica.outcomes, [changed(1), stale.clone(), stale.clone(), changed(2), stale]);
-    assert_eq!(replica.state.epoch, Epoch { number: 2, load_balancer: BALANCER, boot: boot(2) });
+    assert_eq!(
+        replica.outcomes,
+        [changed(1), stale.clone(), stale.clone(), changed(2), stale]
+    );
+    assert_eq!(
+        replica.state.epoch,
+        Epoch {
+            number: 2,
+            load_balancer: BALANCER,
+            boot: boot(2)
+        }
+    );
 }
 
 #[test]
 fn a_cancel_ends_all_open_chunks() {
     let mut replica = a_replica(a_spec(10));
     replica.apply(&[succeeded(W1, J1, &[a_run(4, &[a_result()])]).frame()]);
-    assert_eq!(replica.one(cancel(1, J1, 3, 4)), (changed(3), words(&["canceled 3+1,5+2"])));
+    assert_eq!(
+        replica.one(cancel(1, J1, 3, 4)),
+        (changed(3), words(&["canceled 3+1,5+2"]))
+    );
     let (outcome, events) = replica.one(cancel(1, J1, 0, u32::MAX));
-    assert_eq!((outcome, events), (changed(6), words(&["canceled 0+3,7+3", "job canceled at 4000"])));
-    assert_eq!(replica.one(cancel(1, J1, 0, u32::MAX)), (changed(0), vec![]));
+    assert_eq!(
+        (outcome, events),
+        (
+            changed(6),
+            words(&["canceled 0+3,7+3", "job canceled at 4000"])
+        )
+    );
+    assert_eq!(
+        replica.one(cancel(1, J1, 0, u32::MAX)),
+        (changed(0), vec![])
+    );
     let late = succeeded(W1, J1, &[a_run(0, &[a_result()])]);
     assert_eq!(replica.one(late.frame()), (changed(0), vec![]));
-    assert_eq!(replica.one(cancel(1, J2, 0, 1)), (RequestOutcome::UnknownJob { job: J2 }, vec![]));
+    assert_eq!(
+        replica.one(cancel(1, J2, 0, 1)),
+        (RequestOutcome::UnknownJob { job: J2 }, vec![])
+    );
 }
 
 #[test]
@@ -334,21 +579,43 @@ fn a_cancel_records_where_its_chunks_ran() {
         running(18, 90, 1, W2, 600),
     ];
     let (outcome, events) = replica.one(cancel_running(0, 8, &running));
-    assert_eq!((outcome, events), (changed(7), words(&["canceled 0+2,3+5"])));
+    assert_eq!(
+        (outcome, events),
+        (changed(7), words(&["canceled 0+2,3+5"]))
+    );
     let ran = |replica: &Replica, chunk| {
         let run = replica.job().canceled.of(chunk)?;
-        Some((run.worker, run.started_at.map_or(0, |at| at.0), run.canceled_at.0))
+        Some((
+            run.worker,
+            run.started_at.map_or(0, |at| at.0),
+            run.canceled_at.0,
+        ))
     };
     // Chunk 2 had finished, the attempt of chunk 4 was already lost, and 9 and 18 are outside the canceled range.
-    let answers: Vec<_> = (0..20).filter_map(|chunk| ran(&replica, chunk).map(|ran| (chunk, ran))).collect();
-    assert_eq!(answers, [(1, (W1, 700, 3_000)), (3, (W1, 700, 3_000)), (6, (W2, 0, 3_000))]);
+    let answers: Vec<_> = (0..20)
+        .filter_map(|chunk| ran(&replica, chunk).map(|ran| (chunk, ran)))
+        .collect();
+    assert_eq!(
+        answers,
+        [
+            (1, (W1, 700, 3_000)),
+            (3, (W1, 700, 3_000)),
+            (6, (W2, 0, 3_000))
+        ]
+    );
     assert_eq!(replica.job().started_at, time(700));
 
     replica.apply(&[cancel_running(0, u32::MAX, &running[4..])]);
-    assert_eq!((ran(&replica, 1), ran(&replica, 9)), (Some((W1, 700, 3_000)), None));
+    assert_eq!(
+        (ran(&replica, 1), ran(&replica, 9)),
+        (Some((W1, 700, 3_000)), None)
+    );
     assert_eq!(ran(&replica, 19), Some((W2, 600, 4_000)));
     let again = replica.one(cancel_running(0, u32::MAX, &[running[2]]));
-    assert_eq!((again.0, ran(&replica, 6)), (changed(0), Some((W2, 0, 3_000))));
+    assert_eq!(
+        (again.0, ran(&replica, 6)),
+        (changed(0), Some((W2, 0, 3_000)))
+    );
 }
 
 #[test]
@@ -360,23 +627,43 @@ fn a_cancel_with_invalid_running_ranges_is_refused() {
         vec![one, one],
         vec![one, running(0, 1, 1, W1, 0)],
         vec![running(u32::MAX, 2, 1, W1, 0)],
-        (0..=CANCEL_RUNNING_MAX as u32).map(|chunk| running(chunk, 1, 1, W1, 0)).collect(),
+        (0..=CANCEL_RUNNING_MAX as u32)
+            .map(|chunk| running(chunk, 1, 1, W1, 0))
+            .collect(),
     ];
     for ranges in &wrong {
         let outcome = replica.one(cancel_running(0, 9, ranges)).0;
-        assert!(matches!(outcome, RequestOutcome::Refused(_)), "{outcome:?} for {:?}", ranges[0]);
+        assert!(
+            matches!(outcome, RequestOutcome::Refused(_)),
+            "{outcome:?} for {:?}",
+            ranges[0]
+        );
     }
     assert_eq!(replica.job().counts().waiting, 9);
 }
 
 #[test]
 fn a_job_is_aborted_when_more_chunks_failed_than_it_allows() {
-    let mut replica = a_replica(JobSpec { retry: RetryPolicy { max_fails: Some(1), ..a_spec(9).retry }, ..a_spec(9) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            max_fails: Some(1),
+            ..a_spec(9).retry
+        },
+        ..a_spec(9)
+    });
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(events, ["freed w11 ≤1 0+1", "failed 0+1"]);
     let (outcome, events) = replica.one(failed(W1, J1, 1, &[a_run(4, &[exit(1)])]).frame());
     assert_eq!(outcome, changed(8));
-    assert_eq!(events, ["freed w11 ≤1 4+1", "failed 4+1", "aborted 1+3,5+4", "job aborted at 3000"]);
+    assert_eq!(
+        events,
+        [
+            "freed w11 ≤1 4+1",
+            "failed 4+1",
+            "aborted 1+3,5+4",
+            "job aborted at 3000"
+        ]
+    );
     assert_eq!(replica.job().counts().job_state(), JobState::Aborted);
 }
 
@@ -384,8 +671,17 @@ const J3: JobId = JobId([0x83; 16]);
 
 /// A job that starts after others.
 fn a_follower(count: u32, after: &[(DependencyKind, JobId)]) -> JobSpec {
-    let after = after.iter().map(|(kind, job)| Dependency::on(*kind, *job)).collect();
-    JobSpec { start: StartRules { after, ..a_spec(count).start }, ..a_spec(count) }
+    let after = after
+        .iter()
+        .map(|(kind, job)| Dependency::on(*kind, *job))
+        .collect();
+    JobSpec {
+        start: StartRules {
+            after,
+            ..a_spec(count).start
+        },
+        ..a_spec(count)
+    }
 }
 
 #[test]
@@ -394,18 +690,46 @@ fn chunks_are_released_when_their_dependencies_have_finished() {
     replica.apply(&[succeeded(W1, J1, &[a_run(3, &[a_result()])]).frame()]);
     let each = a_follower(4, &[(DependencyKind::Each, J1)]);
     // Chunks whose dependency has already finished are released at once.
-    assert_eq!(replica.one(submit(1, J2, &each)).1, ["accepted 2", "released 3+1"]);
-    assert_eq!(replica.one(submit(1, J3, &a_follower(2, &[(DependencyKind::Ok, J2)]))).1, ["accepted 3"]);
-    let (_, events) = replica.one(succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]).frame());
+    assert_eq!(
+        replica.one(submit(1, J2, &each)).1,
+        ["accepted 2", "released 3+1"]
+    );
+    assert_eq!(
+        replica
+            .one(submit(1, J3, &a_follower(2, &[(DependencyKind::Ok, J2)])))
+            .1,
+        ["accepted 3"]
+    );
+    let (_, events) =
+        replica.one(succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]).frame());
     assert_eq!(events, ["finished 0+2", "released 0+2"]);
     // A failed chunk aborts the chunk of J2 that depends on it. This later aborts J3, which needs all chunks of J2.
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(2, &[exit(1)])]).frame());
-    assert_eq!(events[..4], ["freed w11 ≤1 2+1", "failed 2+1", "job failed at 6000", "aborted 2+1"]);
+    assert_eq!(
+        events[..4],
+        [
+            "freed w11 ≤1 2+1",
+            "failed 2+1",
+            "job failed at 6000",
+            "aborted 2+1"
+        ]
+    );
     assert_eq!(replica.state.jobs[&J2].unmet, Some(1));
     let runs = [a_run(0, &[a_result(), a_result()]), a_run(3, &[a_result()])];
     let (_, events) = replica.one(succeeded(W1, J2, &runs).frame());
-    assert_eq!(events, ["finished 0+2,3+1", "job aborted at 7000", "aborted 0+2", "job aborted at 7000"]);
-    assert_eq!((replica.state.jobs[&J3].unmet, replica.state.jobs_live.len()), (Some(2), 0));
+    assert_eq!(
+        events,
+        [
+            "finished 0+2,3+1",
+            "job aborted at 7000",
+            "aborted 0+2",
+            "job aborted at 7000"
+        ]
+    );
+    assert_eq!(
+        (replica.state.jobs[&J3].unmet, replica.state.jobs_live.len()),
+        (Some(2), 0)
+    );
 }
 
 #[test]
@@ -420,7 +744,10 @@ fn a_job_that_depends_on_an_ended_job_starts_or_ends_at_once() {
     for (number, (kind, expected)) in (1..).zip(cases) {
         let job = JobId([0x90 + number; 16]);
         let (outcome, events) = replica.one(submit(1, job, &a_follower(2, &[(kind, J1)])));
-        assert!(matches!(outcome, RequestOutcome::Accepted { .. }) && events[1] == expected, "{kind}: {events:?}");
+        assert!(
+            matches!(outcome, RequestOutcome::Accepted { .. }) && events[1] == expected,
+            "{kind}: {events:?}"
+        );
     }
     let unlike = replica.one(submit(1, J2, &a_follower(2, &[(DependencyKind::Each, J1)])));
     assert!(matches!(unlike, (RequestOutcome::Refused(_), events) if events.is_empty()));
@@ -436,8 +763,18 @@ fn a_long_chain_ends_in_one_entry() {
         uuid[..4].copy_from_slice(&number.to_le_bytes());
         JobId(uuid)
     };
-    replica.apply(&[submit(1, job(0), &a_follower(1, &[(DependencyKind::Ok, J1)]))]);
-    let next = |number| submit(1, job(number), &a_follower(1, &[(DependencyKind::Ok, job(number - 1))]));
+    replica.apply(&[submit(
+        1,
+        job(0),
+        &a_follower(1, &[(DependencyKind::Ok, J1)]),
+    )]);
+    let next = |number| {
+        submit(
+            1,
+            job(number),
+            &a_follower(1, &[(DependencyKind::Ok, job(number - 1))]),
+        )
+    };
     replica.apply(&(1..5_000).map(next).collect::<Vec<_>>());
     replica.one(cancel(1, J1, 0, 1));
     assert!(replica.state.jobs_live.is_empty());
@@ -448,8 +785,14 @@ fn a_long_chain_ends_in_one_entry() {
 fn a_canceled_job_waits_for_nothing() {
     let mut replica = a_replica(a_spec(2));
     replica.apply(&[submit(1, J2, &a_follower(2, &[(DependencyKind::Any, J1)]))]);
-    assert_eq!(replica.one(cancel(1, J2, 0, 2)).1, ["canceled 0+2", "job canceled at 3000"]);
-    assert_eq!(replica.one(cancel(1, J1, 0, 2)).1, ["canceled 0+2", "job canceled at 4000"]);
+    assert_eq!(
+        replica.one(cancel(1, J2, 0, 2)).1,
+        ["canceled 0+2", "job canceled at 3000"]
+    );
+    assert_eq!(
+        replica.one(cancel(1, J1, 0, 2)).1,
+        ["canceled 0+2", "job canceled at 4000"]
+    );
 }
 
 #[test]
@@ -457,26 +800,57 @@ fn a_job_can_be_held_released_and_changed_until_it_ends() {
     let mut replica = a_replica(a_spec(1));
     let changes = [
         (JobStep::Hold, "held, priority 0, cap 0, begin 0"),
-        (JobStep::SetPriority(-2), "held, priority -2, cap 0, begin 0"),
-        (JobStep::SetRunningMax(Some(3)), "held, priority -2, cap 3, begin 0"),
-        (JobStep::BeginAt(time(9)), "held, priority -2, cap 3, begin 9"),
+        (
+            JobStep::SetPriority(-2),
+            "held, priority -2, cap 0, begin 0",
+        ),
+        (
+            JobStep::SetRunningMax(Some(3)),
+            "held, priority -2, cap 3, begin 0",
+        ),
+        (
+            JobStep::BeginAt(time(9)),
+            "held, priority -2, cap 3, begin 9",
+        ),
         (JobStep::Release, "priority -2, cap 3, begin 9"),
     ];
     for (step, event) in changes {
-        assert_eq!(replica.one(change_job(J1, step)), (changed(1), words(&[event])));
-        assert_eq!(replica.one(change_job(J1, step)), (changed(0), vec![]), "the same again");
+        assert_eq!(
+            replica.one(change_job(J1, step)),
+            (changed(1), words(&[event]))
+        );
+        assert_eq!(
+            replica.one(change_job(J1, step)),
+            (changed(0), vec![]),
+            "the same again"
+        );
     }
-    assert!(matches!(replica.one(change_job(J1, JobStep::SetRunningMax(Some(0)))).0, RequestOutcome::Refused(_)));
+    assert!(matches!(
+        replica
+            .one(change_job(J1, JobStep::SetRunningMax(Some(0))))
+            .0,
+        RequestOutcome::Refused(_)
+    ));
     replica.apply(&[cancel(1, J1, 0, 1)]);
-    assert_eq!(replica.one(change_job(J1, JobStep::Hold)), (changed(0), vec![]));
+    assert_eq!(
+        replica.one(change_job(J1, JobStep::Hold)),
+        (changed(0), vec![])
+    );
 }
 
 #[test]
 fn results_of_an_unknown_job_or_chunk_are_refused() {
     let mut replica = a_replica(a_spec(2));
     let unknown = succeeded(W1, J2, &[a_run(0, &[a_result()])]);
-    assert_eq!(replica.one(unknown.frame()), (RequestOutcome::UnknownJob { job: J2 }, vec![]));
-    let beyond = succeeded(W1, J1, &[a_run(0, &[a_result()]), a_run(1, &[a_result(), a_result()])]);
+    assert_eq!(
+        replica.one(unknown.frame()),
+        (RequestOutcome::UnknownJob { job: J2 }, vec![])
+    );
+    let beyond = succeeded(
+        W1,
+        J1,
+        &[a_run(0, &[a_result()]), a_run(1, &[a_result(), a_result()])],
+    );
     let (outcome, events) = replica.one(beyond.frame());
     assert!(matches!(outcome, RequestOutcome::Refused(_)) && events.is_empty());
     assert_eq!(replica.state_of(0).0, None);
@@ -490,20 +864,52 @@ fn a_file_is_recorded_once_and_gains_copies() {
     assert_eq!(replica.one(record_file(1, &file)).0, changed(0));
     file.receipts[0].node = W1;
     assert_eq!(replica.one(record_file(1, &file)).0, changed(1));
-    assert_eq!(replica.state.files.record(file.file, AccountId::Operators).unwrap().copies, 2);
-    let other = wire::record::StoredFile { length: 3, ..file.clone() };
-    assert!(matches!(replica.one(record_file(1, &other)).0, RequestOutcome::ExistsDifferent { .. }));
-    let misnamed = wire::record::StoredFile { hash: a_hash(3), ..file };
-    assert!(matches!(replica.one(record_file(1, &misnamed)).0, RequestOutcome::Refused(_)));
+    assert_eq!(
+        replica
+            .state
+            .files
+            .record(file.file, AccountId::Operators)
+            .unwrap()
+            .copies,
+        2
+    );
+    let other = wire::record::StoredFile {
+        length: 3,
+        ..file.clone()
+    };
+    assert!(matches!(
+        replica.one(record_file(1, &other)).0,
+        RequestOutcome::ExistsDifferent { .. }
+    ));
+    let misnamed = wire::record::StoredFile {
+        hash: a_hash(3),
+        ..file
+    };
+    assert!(matches!(
+        replica.one(record_file(1, &misnamed)).0,
+        RequestOutcome::Refused(_)
+    ));
 }
 
 #[test]
 fn the_newest_boot_of_a_node_is_registered() {
     let mut replica = Replica::default();
-    assert_eq!(replica.one(hello(1, &a_node(W1, Role::Worker, 2))).0, changed(1));
-    assert_eq!(replica.state.nodes_version, 0, "`node_welcome` does not list workers");
-    assert_eq!(replica.one(hello(1, &a_node(W1, Role::Worker, 2))), (changed(0), vec![]));
-    assert_eq!(replica.one(hello(1, &a_node(W1, Role::Worker, 1))), (changed(0), vec![]));
+    assert_eq!(
+        replica.one(hello(1, &a_node(W1, Role::Worker, 2))).0,
+        changed(1)
+    );
+    assert_eq!(
+        replica.state.nodes_version, 0,
+        "`node_welcome` does not list workers"
+    );
+    assert_eq!(
+        replica.one(hello(1, &a_node(W1, Role::Worker, 2))),
+        (changed(0), vec![])
+    );
+    assert_eq!(
+        replica.one(hello(1, &a_node(W1, Role::Worker, 1))),
+        (changed(0), vec![])
+    );
     assert_eq!(replica.state.nodes[&W1].boot, boot(2));
     replica.apply(&[hello(1, &a_node(STORAGE, Role::Storage, 1))]);
     assert_eq!(replica.state.nodes_version, 1);
@@ -523,9 +929,17 @@ fn the_stamp_never_decreases() {
 fn a_job_of_four_billion_chunks_is_cheap() {
     let count = u32::MAX;
     let mut replica = a_replica(a_spec(count));
-    replica.apply(&[lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, count, 1)])]);
+    replica.apply(&[lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, count, 1)],
+    )]);
     assert_eq!(replica.state_of(count - 1), (None, 2, 1));
-    assert_eq!(replica.one(cancel(1, J1, 0, count)).0, changed(u64::from(count)));
+    assert_eq!(
+        replica.one(cancel(1, J1, 0, count)).0,
+        changed(u64::from(count))
+    );
     assert!(replica.state.encode().len() < 2_000_000);
 }
 

@@ -29,7 +29,11 @@ struct Replica {
 /// A state with epoch 1 and a job.
 fn a_replica(spec: JobSpec) -> Replica {
     let mut replica = Replica::default();
-    let grant = EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 };
+    let grant = EpochGrant {
+        load_balancer: BALANCER,
+        boot: boot(1),
+        epoch: 1,
+    };
     replica.apply(grant.frame());
     replica.apply(submit(1, J1, &spec));
     replica
@@ -51,10 +55,18 @@ impl Replica {
     /// Stores the segment of these chunks and returns the request to archive it.
     fn archived(&mut self, first: u32, count: u32) -> ArchivedSegment {
         let range = ChunkRange::new(first, count);
-        let bytes = self.job().segment(range).expect("the chunks have ended").encode();
+        let bytes = self
+            .job()
+            .segment(range)
+            .expect("the chunks have ended")
+            .encode();
         let file = a_segment_file(&bytes);
         self.stored.insert(file.file, bytes);
-        ArchivedSegment { job: J1, range, file }
+        ArchivedSegment {
+            job: J1,
+            range,
+            file,
+        }
     }
 
     /// The record of an ended chunk, from memory or storage.
@@ -70,23 +82,52 @@ impl Replica {
     }
 
     fn records(&self) -> Vec<Option<ChunkRecord>> {
-        self.job().range().chunks().map(|chunk| self.record(chunk)).collect()
+        self.job()
+            .range()
+            .chunks()
+            .map(|chunk| self.record(chunk))
+            .collect()
     }
 }
 
 fn a_segment_file(bytes: &[u8]) -> StoredFile {
-    StoredFile { class: FileClass::Segment, ..a_file(bytes) }
+    StoredFile {
+        class: FileClass::Segment,
+        ..a_file(bytes)
+    }
 }
 
 /// A job of eight chunks, four of which have ended: finished, failed, lost, and canceled while running.
 fn a_replica_with_ends() -> Replica {
-    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 1, ..a_spec(8).retry }, ..a_spec(8) });
+    let mut replica = a_replica(JobSpec {
+        retry: RetryPolicy {
+            crash_limit: 1,
+            ..a_spec(8).retry
+        },
+        ..a_spec(8)
+    });
     let file = a_file(b"outputs");
-    let bundle = Bundle { file: file.file, stdout_length: 7, ..Bundle::default() };
-    let written = wire::result::ChunkResult { bundle: Some(bundle), ..a_result() };
-    replica.apply(succeeded(W1, J1, &[a_run(0, &[written])]).file(file).frame());
+    let bundle = Bundle {
+        file: file.file,
+        stdout_length: 7,
+        ..Bundle::default()
+    };
+    let written = wire::result::ChunkResult {
+        bundle: Some(bundle),
+        ..a_result()
+    };
+    replica.apply(
+        succeeded(W1, J1, &[a_run(0, &[written])])
+            .file(file)
+            .frame(),
+    );
     replica.apply(failed(W2, J1, 1, &[a_run(1, &[exit(3)])]).frame());
-    replica.apply(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 2, 1, 1)]));
+    replica.apply(lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 2, 1, 1)],
+    ));
     replica.apply(cancel_running(3, 1, &[running(3, 1, 1, W2, 77)]));
     replica
 }
@@ -98,12 +139,26 @@ fn archived_chunks_keep_their_records_and_use_no_memory() {
     assert!(before[..4].iter().all(Option::is_some) && before[4..].iter().all(Option::is_none));
     assert!(replica.state.record_bytes > 0);
     let archived = replica.archived(0, 4);
-    assert_eq!(replica.apply(archived.frame()), RequestOutcome::Changed { changed: 1 });
+    assert_eq!(
+        replica.apply(archived.frame()),
+        RequestOutcome::Changed { changed: 1 }
+    );
     assert_eq!(replica.records(), before);
     assert_eq!(replica.state.record_bytes, 0);
     let counts = replica.job().counts();
-    assert_eq!((counts.finished, counts.failed, counts.canceled, counts.waiting), (1, 2, 1, 4));
-    assert_eq!(replica.state.files.get(archived.file.file).unwrap().class, FileClass::Segment);
+    assert_eq!(
+        (
+            counts.finished,
+            counts.failed,
+            counts.canceled,
+            counts.waiting
+        ),
+        (1, 2, 1, 4)
+    );
+    assert_eq!(
+        replica.state.files.get(archived.file.file).unwrap().class,
+        FileClass::Segment
+    );
 
     let read = State::decode(&replica.state.encode()).expect("a valid snapshot");
     assert!(read == replica.state, "a snapshot contains the whole state");
@@ -115,11 +170,20 @@ fn archiving_a_segment_again_changes_nothing() {
     let archived = replica.archived(0, 4);
     replica.apply(archived.frame());
     let before = replica.state.clone();
-    assert_eq!(replica.apply(archived.frame()), RequestOutcome::Changed { changed: 0 });
+    assert_eq!(
+        replica.apply(archived.frame()),
+        RequestOutcome::Changed { changed: 0 }
+    );
     assert!(replica.state.jobs == before.jobs && replica.state.files == before.files);
     // A leader with other settings may propose a range that overlaps a segment.
-    let other = ArchivedSegment { range: ChunkRange::new(3, 1), ..archived };
-    assert!(matches!(replica.apply(other.frame()), RequestOutcome::Refused(_)));
+    let other = ArchivedSegment {
+        range: ChunkRange::new(3, 1),
+        ..archived
+    };
+    assert!(matches!(
+        replica.apply(other.frame()),
+        RequestOutcome::Refused(_)
+    ));
     assert!(replica.state.jobs == before.jobs);
 }
 
@@ -131,23 +195,68 @@ fn a_segment_that_differs_from_the_state_is_refused() {
     let range = |first, count| ChunkRange::new(first, count);
     let file = |bytes: &[u8]| a_segment_file(bytes);
     let wrong = [
-        ArchivedSegment { file: file(b"something else"), ..archived.clone() },
-        ArchivedSegment { file: StoredFile { length: 3, ..archived.file.clone() }, ..archived.clone() },
-        ArchivedSegment { range: range(0, 3), ..archived.clone() },
-        ArchivedSegment { range: range(0, 5), ..archived.clone() },
-        ArchivedSegment { range: range(0, 0), ..archived.clone() },
-        ArchivedSegment { range: range(0, u32::MAX), ..archived.clone() },
-        ArchivedSegment { range: range(u32::MAX, u32::MAX), ..archived.clone() },
-        ArchivedSegment { file: StoredFile { file: FileId([1; 16]), ..archived.file.clone() }, ..archived.clone() },
+        ArchivedSegment {
+            file: file(b"something else"),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            file: StoredFile {
+                length: 3,
+                ..archived.file.clone()
+            },
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            range: range(0, 3),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            range: range(0, 5),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            range: range(0, 0),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            range: range(0, u32::MAX),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            range: range(u32::MAX, u32::MAX),
+            ..archived.clone()
+        },
+        ArchivedSegment {
+            file: StoredFile {
+                file: FileId([1; 16]),
+                ..archived.file.clone()
+            },
+            ..archived.clone()
+        },
     ];
     for wrong in wrong {
         let outcome = replica.apply(wrong.frame());
-        assert!(matches!(outcome, RequestOutcome::Refused(_)), "{wrong:?}: {outcome:?}");
-        assert!(replica.state.jobs == before.jobs && replica.state.files == before.files, "{wrong:?}");
+        assert!(
+            matches!(outcome, RequestOutcome::Refused(_)),
+            "{wrong:?}: {outcome:?}"
+        );
+        assert!(
+            replica.state.jobs == before.jobs && replica.state.files == before.files,
+            "{wrong:?}"
+        );
     }
-    let unknown = ArchivedSegment { job: J2, ..archived.clone() };
-    assert_eq!(replica.apply(unknown.frame()), RequestOutcome::UnknownJob { job: J2 });
-    assert_eq!(replica.apply(archived.frame()), RequestOutcome::Changed { changed: 1 });
+    let unknown = ArchivedSegment {
+        job: J2,
+        ..archived.clone()
+    };
+    assert_eq!(
+        replica.apply(unknown.frame()),
+        RequestOutcome::UnknownJob { job: J2 }
+    );
+    assert_eq!(
+        replica.apply(archived.frame()),
+        RequestOutcome::Changed { changed: 1 }
+    );
 }
 
 #[test]
@@ -157,7 +266,12 @@ fn late_requests_do_not_change_archived_chunks() {
     replica.apply(archived.frame());
     let (mut jobs, records) = (replica.state.jobs.clone(), replica.records());
     for late in [
-        succeeded(W2, J1, &[a_run(0, &[a_result(), a_result(), a_result(), a_result()])]).frame(),
+        succeeded(
+            W2,
+            J1,
+            &[a_run(0, &[a_result(), a_result(), a_result(), a_result()])],
+        )
+        .frame(),
         failed(W2, J1, 1, &[a_run(0, &[exit(1), exit(1)])]).frame(),
         lost(2, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 4, 1)]),
         cancel(2, J1, 0, 4),
@@ -168,15 +282,23 @@ fn late_requests_do_not_change_archived_chunks() {
         assert!(replica.state.jobs == jobs);
     }
     // Canceling the rest of the job does not affect archived chunks.
-    assert_eq!(replica.apply(cancel(3, J1, 0, u32::MAX)), RequestOutcome::Changed { changed: 4 });
+    assert_eq!(
+        replica.apply(cancel(3, J1, 0, u32::MAX)),
+        RequestOutcome::Changed { changed: 4 }
+    );
     assert_eq!(replica.records()[..4], records[..4]);
     assert!(!replica.job().is_live());
-    assert_eq!(replica.record(7).map(|record| record.state), Some(ChunkState::Canceled));
+    assert_eq!(
+        replica.record(7).map(|record| record.state),
+        Some(ChunkState::Canceled)
+    );
 }
 
 /// A master with a storage node and segments of this size.
 fn a_master_with_storage(segment_chunks: u32) -> Scenario {
-    let mut master = a_master().limits(|limits| limits.segment_chunks = segment_chunks).build();
+    let mut master = a_master()
+        .limits(|limits| limits.segment_chunks = segment_chunks)
+        .build();
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
     master
 }
@@ -189,18 +311,31 @@ fn a_tick(master: &mut Scenario) {
 fn stores(master: &mut Scenario) -> Segment {
     let (ticket, bytes) = master.segments.pop_front().expect("a pending upload");
     let file = a_segment_file(&bytes);
-    master.step(Event::SegmentStored { ticket, file: &file });
+    master.step(Event::SegmentStored {
+        ticket,
+        file: &file,
+    });
     master.tick();
     Segment::decode(&bytes).expect("a valid segment")
 }
 
-fn ends(master: &mut Scenario, job: wire::JobId, batch: u64, first: u32, count: u32) -> Vec<String> {
+fn ends(
+    master: &mut Scenario,
+    job: wire::JobId,
+    batch: u64,
+    first: u32,
+    count: u32,
+) -> Vec<String> {
     let run = a_run(first, &vec![a_result(); count as usize]);
     master.receives(W1_PEER, succeeded(W1, job, &[run]).number(batch).frame())
 }
 
 fn archived(master: &Scenario, job: wire::JobId) -> Vec<(u32, u32)> {
-    master.core.state().jobs[&job].segments.iter().map(|(range, _)| (range.first, range.count)).collect()
+    master.core.state().jobs[&job]
+        .segments
+        .iter()
+        .map(|(range, _)| (range.first, range.count))
+        .collect()
 }
 
 #[test]
@@ -237,7 +372,10 @@ fn segments_without_records_are_not_archived() {
     a_tick(&mut master);
     assert_eq!(stores(&mut master).range(), ChunkRange::new(4, 4));
     a_tick(&mut master);
-    assert!(master.segments.is_empty(), "the other chunks have no records");
+    assert!(
+        master.segments.is_empty(),
+        "the other chunks have no records"
+    );
 }
 
 #[test]
@@ -276,8 +414,14 @@ fn a_segment_without_a_receipt_is_not_archived() {
     ends(&mut master, J1, 1, 0, 4);
     a_tick(&mut master);
     let (ticket, bytes) = master.segments.pop_front().expect("a pending upload");
-    let file = StoredFile { receipts: Vec::new(), ..a_segment_file(&bytes) };
-    master.step(Event::SegmentStored { ticket, file: &file });
+    let file = StoredFile {
+        receipts: Vec::new(),
+        ..a_segment_file(&bytes)
+    };
+    master.step(Event::SegmentStored {
+        ticket,
+        file: &file,
+    });
     master.tick();
     assert_eq!(archived(&master, J1), []);
     master.wait(LONG);
@@ -298,7 +442,9 @@ fn a_master_with_little_room(segment_chunks: u32, record_bytes_max: u64) -> Scen
 fn memory_reports(master: &mut Scenario) -> Vec<bool> {
     let lines = std::mem::take(&mut master.log).into_iter();
     let reports = lines.filter(|line| line.contains("bytes of records of ended chunks"));
-    reports.map(|line| line.contains("refusing results")).collect()
+    reports
+        .map(|line| line.contains("refusing results"))
+        .collect()
 }
 
 #[test]
@@ -310,20 +456,47 @@ fn results_wait_while_the_memory_for_records_is_full() {
     }
     let busy = "too many results are waiting to be archived";
     let apart = |master: &mut Scenario, job, batch, chunk| {
-        let result = wire::result::ChunkResult { duration_us: u64::from(chunk), ..a_result() };
+        let result = wire::result::ChunkResult {
+            duration_us: u64::from(chunk),
+            ..a_result()
+        };
         let worker = if chunk == 1 { W2 } else { W1 };
-        master.receives(W1_PEER, succeeded(worker, job, &[a_run(chunk, &[result])]).number(batch).frame())
+        master.receives(
+            W1_PEER,
+            succeeded(worker, job, &[a_run(chunk, &[result])])
+                .number(batch)
+                .frame(),
+        )
     };
     assert_eq!(apart(&mut master, J1, 1, 0), ["3: confirmed 1"]);
     assert_eq!(apart(&mut master, J1, 2, 1), ["3: confirmed 2"]);
     assert_eq!(memory_reports(&mut master), [false; 0]);
-    assert_eq!(apart(&mut master, J1, 3, 2), ["3: confirmed 3"], "accepted, because the memory was not full before");
-    assert_eq!(memory_reports(&mut master), [true], "{}", master.core.state().record_bytes);
+    assert_eq!(
+        apart(&mut master, J1, 3, 2),
+        ["3: confirmed 3"],
+        "accepted, because the memory was not full before"
+    );
+    assert_eq!(
+        memory_reports(&mut master),
+        [true],
+        "{}",
+        master.core.state().record_bytes
+    );
     for batch in 4..7 {
-        assert_eq!(apart(&mut master, J2, batch, 0), [format!("3: error busy #{batch}: {busy}")]);
+        assert_eq!(
+            apart(&mut master, J2, batch, 0),
+            [format!("3: error busy #{batch}: {busy}")]
+        );
     }
-    assert_eq!(apart(&mut master, J1, 3, 2), ["3: confirmed 3"], "known results are confirmed again");
-    assert_eq!(master.receives(CLIENT_PEER, cancel(9, J2, 1, 1)), ["1: committed #9 changed 1"]);
+    assert_eq!(
+        apart(&mut master, J1, 3, 2),
+        ["3: confirmed 3"],
+        "known results are confirmed again"
+    );
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(9, J2, 1, 1)),
+        ["1: committed #9 changed 1"]
+    );
     assert_eq!(memory_reports(&mut master), [false; 0], "logged once");
 
     // Now small jobs are archived too.
@@ -339,13 +512,28 @@ fn retries_use_no_memory_for_records() {
     let mut master = a_master_with_little_room(4, 170);
     master.receives(
         CLIENT_PEER,
-        submit(1, J1, &JobSpec { retry: RetryPolicy { count: 1, ..a_spec(20).retry }, ..a_spec(20) }),
+        submit(
+            1,
+            J1,
+            &JobSpec {
+                retry: RetryPolicy {
+                    count: 1,
+                    ..a_spec(20).retry
+                },
+                ..a_spec(20)
+            },
+        ),
     );
     // The failures are not adjacent, and open chunks cannot be archived.
     for chunk in (0..20).step_by(2) {
         let batch = u64::from(chunk) + 1;
-        let again = failed(W1, J1, 1, &[a_run(chunk, &[exit(3)])]).number(batch).frame();
-        assert_eq!(master.receives(W1_PEER, again), [format!("3: confirmed {batch}")]);
+        let again = failed(W1, J1, 1, &[a_run(chunk, &[exit(3)])])
+            .number(batch)
+            .frame();
+        assert_eq!(
+            master.receives(W1_PEER, again),
+            [format!("3: confirmed {batch}")]
+        );
     }
     assert_eq!(ends(&mut master, J1, 99, 0, 1), ["3: confirmed 99"]);
     assert_eq!(memory_reports(&mut master), [false; 0]);
@@ -357,8 +545,14 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
     for (request, job, count) in [(1, J1, 2), (2, J2, 50), (3, wire::JobId([3; 16]), 99)] {
         master.receives(CLIENT_PEER, submit(request, job, &a_spec(count)));
     }
-    let varied =
-        |count: u64| -> Vec<_> { (0..count).map(|n| wire::result::ChunkResult { cpu_us: n, ..a_result() }).collect() };
+    let varied = |count: u64| -> Vec<_> {
+        (0..count)
+            .map(|n| wire::result::ChunkResult {
+                cpu_us: n,
+                ..a_result()
+            })
+            .collect()
+    };
     let end = |master: &mut Scenario, job, batch, first, count| {
         let runs = [a_run(first, &varied(count))];
         assert_eq!(
@@ -380,17 +574,35 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
         }
     }
     assert_eq!(gone[..2], [(J2, 0, 50), (J1, 0, 2)], "{gone:?}");
-    assert_eq!(gone[2..], [(third, 10, 20)], "then there is room: {}", master.core.state().record_bytes);
+    assert_eq!(
+        gone[2..],
+        [(third, 10, 20)],
+        "then there is room: {}",
+        master.core.state().record_bytes
+    );
 }
 
 #[test]
 fn chunks_that_end_during_an_upload_are_archived_next() {
     let mut master = a_master_with_little_room(16, 290);
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(16)));
-    let varied: Vec<_> = (0..12).map(|n| wire::result::ChunkResult { cpu_us: n, ..a_result() }).collect();
-    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(1, &varied)]).number(1).frame());
+    let varied: Vec<_> = (0..12)
+        .map(|n| wire::result::ChunkResult {
+            cpu_us: n,
+            ..a_result()
+        })
+        .collect();
+    master.receives(
+        W1_PEER,
+        succeeded(W1, J1, &[a_run(1, &varied)]).number(1).frame(),
+    );
     a_tick(&mut master);
-    assert_eq!(master.segments.len(), 1, "memory is short: {}", master.core.state().record_bytes);
+    assert_eq!(
+        master.segments.len(),
+        1,
+        "memory is short: {}",
+        master.core.state().record_bytes
+    );
     assert_eq!(ends(&mut master, J1, 2, 0, 1), ["3: confirmed 2"]);
     assert_eq!(ends(&mut master, J1, 3, 13, 3), ["3: confirmed 3"]);
     for _ in 0..3 {
@@ -417,8 +629,20 @@ fn queries_list_segments_separately_from_chunks() {
         stores(&mut master);
     }
     let mut chunks = |after, limit| {
-        let (records, next) = ask(&mut master, ListChunks { job: J1, page: Paging::new(after, limit) });
-        (records.iter().map(|record| record.chunk).collect::<Vec<_>>(), next)
+        let (records, next) = ask(
+            &mut master,
+            ListChunks {
+                job: J1,
+                page: Paging::new(after, limit),
+            },
+        );
+        (
+            records
+                .iter()
+                .map(|record| record.chunk)
+                .collect::<Vec<_>>(),
+            next,
+        )
     };
     assert_eq!(chunks(0, 100), (vec![0, 1, 2, 3, 12, 13], 0));
     assert_eq!(chunks(0, 3), (vec![0, 1, 2], 3));
@@ -428,16 +652,43 @@ fn queries_list_segments_separately_from_chunks() {
     assert_eq!(chunks(13, 1), (vec![13], 0));
     assert_eq!(chunks(14, 1), (vec![], 0));
 
-    let (segments, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(0, 100) });
+    let (segments, next) = ask(
+        &mut master,
+        ListSegments {
+            job: J1,
+            wants_all: false,
+            page: Paging::new(0, 100),
+        },
+    );
     let known = &master.core.state().jobs[&J1].segments;
-    assert!(segments.iter().map(|segment| (segment.range, segment.file)).eq(known.iter()) && next == 0);
+    assert!(
+        segments
+            .iter()
+            .map(|segment| (segment.range, segment.file))
+            .eq(known.iter())
+            && next == 0
+    );
     for segment in &segments {
         let file = master.core.state().files.get(segment.file).unwrap();
         assert_eq!((segment.hash, segment.length), (file.hash, file.length));
     }
-    let (first, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(0, 1) });
+    let (first, next) = ask(
+        &mut master,
+        ListSegments {
+            job: J1,
+            wants_all: false,
+            page: Paging::new(0, 1),
+        },
+    );
     assert_eq!((first.as_slice(), next), (&segments[..1], 8));
-    let (rest, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(9, 1) });
+    let (rest, next) = ask(
+        &mut master,
+        ListSegments {
+            job: J1,
+            wants_all: false,
+            page: Paging::new(9, 1),
+        },
+    );
     assert_eq!((rest.as_slice(), next), (&segments[1..], 0));
 }
 
@@ -484,14 +735,29 @@ proptest! {
 
 #[test]
 fn old_definitions_move_to_files() {
-    let mut master = a_master().limits(|limits| limits.definition_bytes_max = 0).build();
+    let mut master = a_master()
+        .limits(|limits| limits.definition_bytes_max = 0)
+        .build();
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
     let environment = [(b"MODE".to_vec(), b"fast".to_vec())].into();
     master.receives(
         CLIENT_PEER,
-        submit(1, J1, &JobSpec { command: Invocation { environment, ..a_spec(1).command }, ..a_spec(1) }),
+        submit(
+            1,
+            J1,
+            &JobSpec {
+                command: Invocation {
+                    environment,
+                    ..a_spec(1).command
+                },
+                ..a_spec(1)
+            },
+        ),
     );
-    let definition = master.core.state().jobs[&J1].definition().expect("it is new").to_vec();
+    let definition = master.core.state().jobs[&J1]
+        .definition()
+        .expect("it is new")
+        .to_vec();
     master.wait(Duration::from_secs(1));
     assert!(master.segments.is_empty(), "the job is live");
     master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX));
@@ -499,12 +765,23 @@ fn old_definitions_move_to_files() {
     let (ticket, bytes) = master.segments.pop_front().expect("an upload");
     assert_eq!(bytes, definition);
     let file = a_file(&bytes);
-    master.step(master::core::Event::SegmentStored { ticket, file: &file });
+    master.step(master::core::Event::SegmentStored {
+        ticket,
+        file: &file,
+    });
     master.wait(Duration::from_secs(1));
     let state = master.core.state();
     let job = &state.jobs[&J1];
-    assert_eq!((job.definition(), job.definition_file), (None, Some(file.file)));
+    assert_eq!(
+        (job.definition(), job.definition_file),
+        (None, Some(file.file))
+    );
     state.check_invariants();
-    assert!(State::decode(&state.encode()).expect("a valid snapshot").encode() == state.encode());
+    assert!(
+        State::decode(&state.encode())
+            .expect("a valid snapshot")
+            .encode()
+            == state.encode()
+    );
     assert!(master.segments.is_empty(), "it is stored once");
 }

@@ -16,7 +16,12 @@ const WORKERS: [NodeId; 3] = [W1, W2, W3];
 /// Three workers of different owners run the copies of a job of `count` chunks.
 fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
     let mut replica = Replica::default();
-    replica.apply(&[EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame()]);
+    replica.apply(&[EpochGrant {
+        load_balancer: BALANCER,
+        boot: boot(1),
+        epoch: 1,
+    }
+    .frame()]);
     for worker in WORKERS {
         replica.apply(&[hello(1, &a_node(worker, Role::Worker, 1))]);
     }
@@ -25,7 +30,10 @@ fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
         J1,
         &JobSpec {
             redundancy: Some(3),
-            retry: RetryPolicy { max_fails: Some(0), ..a_spec(count).retry },
+            retry: RetryPolicy {
+                max_fails: Some(0),
+                ..a_spec(count).retry
+            },
             ..a_spec(count)
         },
     )]);
@@ -36,20 +44,44 @@ fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
 /// The copies in the order of their workers.
 fn by_worker(replica: &Replica) -> Vec<JobId> {
     let runs = |worker: &NodeId| {
-        let on = |job: &&AcceptedJob| job.placement.as_ref().is_some_and(|placement| placement.nodes.contains(worker));
-        replica.state.jobs.values().find(on).expect("each worker has a copy").job
+        let on = |job: &&AcceptedJob| {
+            job.placement
+                .as_ref()
+                .is_some_and(|placement| placement.nodes.contains(worker))
+        };
+        replica
+            .state
+            .jobs
+            .values()
+            .find(on)
+            .expect("each worker has a copy")
+            .job
     };
     WORKERS.iter().map(runs).collect()
 }
 
 /// A result with an output that consists of this byte.
 fn made(byte: u8) -> ChunkResult {
-    let bundle = Bundle { file: a_file(&[byte]).file, stdout_length: 1, digest: Hash([byte; 32]), ..Bundle::default() };
-    ChunkResult { bundle: Some(bundle), ..a_result() }
+    let bundle = Bundle {
+        file: a_file(&[byte]).file,
+        stdout_length: 1,
+        digest: Hash([byte; 32]),
+        ..Bundle::default()
+    };
+    ChunkResult {
+        bundle: Some(bundle),
+        ..a_result()
+    }
 }
 
 /// Reports the outputs of a worker's copy, one for each chunk from `first` on.
-fn reports(replica: &mut Replica, worker: usize, copies: &[JobId], first: u32, outputs: &[u8]) -> Vec<String> {
+fn reports(
+    replica: &mut Replica,
+    worker: usize,
+    copies: &[JobId],
+    first: u32,
+    outputs: &[u8],
+) -> Vec<String> {
     let results: Vec<ChunkResult> = outputs.iter().map(|byte| made(*byte)).collect();
     let mut batch = succeeded(WORKERS[worker], copies[worker], &[a_run(first, &results)]);
     for byte in outputs {
@@ -64,34 +96,74 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     let held = "held, priority 0, cap 0, begin 0";
     let free = "priority 0, cap 0, begin 0";
     // All copies have the number of the original job, because programs can read it.
-    let expected = [&["accepted 1"][..], &["accepted 1", "on ", free].repeat(3), &["on w11", "on w12", "on w13", held]];
+    let expected = [
+        &["accepted 1"][..],
+        &["accepted 1", "on ", free].repeat(3),
+        &["on w11", "on w12", "on w13", held],
+    ];
     assert_eq!(replica.events, expected.concat());
     assert!(copies.iter().all(|copy| replica.state.jobs[copy].is_hidden));
 
     let mut replica = Replica::default();
-    replica
-        .apply(&[hello(1, &a_node(W1, Role::Worker, 1)), submit(1, J1, &JobSpec { redundancy: Some(2), ..a_spec(1) })]);
+    replica.apply(&[
+        hello(1, &a_node(W1, Role::Worker, 1)),
+        submit(
+            1,
+            J1,
+            &JobSpec {
+                redundancy: Some(2),
+                ..a_spec(1)
+            },
+        ),
+    ]);
     let refusal = format!("{:?}", replica.outcomes[1]);
     assert!(
-        refusal.contains("--redundancy 2 needs workers of 2 different owners, but the maximum here is 1"),
+        refusal.contains(
+            "--redundancy 2 needs workers of 2 different owners, but the maximum here is 1"
+        ),
         "{refusal}"
     );
-    let copy =
-        JobCopy { original: J2, original_number: 2, number: 1, seller: None, after: Vec::new(), is_check: false };
-    let forged = submit_with_additions(J1, &a_spec(1), &JobAdditions { copy: Some(copy), service: None });
+    let copy = JobCopy {
+        original: J2,
+        original_number: 2,
+        number: 1,
+        seller: None,
+        after: Vec::new(),
+        is_check: false,
+    };
+    let forged = submit_with_additions(
+        J1,
+        &a_spec(1),
+        &JobAdditions {
+            copy: Some(copy),
+            service: None,
+        },
+    );
     assert!(matches!(replica.one(forged).0, RequestOutcome::Refused(_)));
 }
 
 #[test]
 fn a_chunk_ends_when_most_copies_agree_and_its_other_copies_are_canceled() {
     let (mut replica, copies) = three_copies(2);
-    assert_eq!(reports(&mut replica, 0, &copies, 0, &[7, 8]), ["finished 0+2", "job finished at 6000"]);
-    assert_eq!(reports(&mut replica, 1, &copies, 1, &[8]), ["finished 1+1", "finished 1+1", "canceled 1+1"]);
-    assert_eq!(replica.state.jobs[&J1].ended_state(1), Some(ChunkState::Finished));
+    assert_eq!(
+        reports(&mut replica, 0, &copies, 0, &[7, 8]),
+        ["finished 0+2", "job finished at 6000"]
+    );
+    assert_eq!(
+        reports(&mut replica, 1, &copies, 1, &[8]),
+        ["finished 1+1", "finished 1+1", "canceled 1+1"]
+    );
+    assert_eq!(
+        replica.state.jobs[&J1].ended_state(1),
+        Some(ChunkState::Finished)
+    );
     assert_eq!(replica.state.jobs[&J1].ended_state(0), None);
     reports(&mut replica, 1, &copies, 0, &[7]);
     let job = &replica.state.jobs[&J1];
-    assert_eq!((job.counts().job_state(), job.files.len()), (JobState::Finished, 2));
+    assert_eq!(
+        (job.counts().job_state(), job.files.len()),
+        (JobState::Finished, 2)
+    );
     assert!(replica.state.jobs.keys().eq([&J1]) && job.copies.is_empty());
 }
 
@@ -100,17 +172,35 @@ fn without_a_majority_a_further_owner_runs_the_chunk_once() {
     for (output, state) in [(7, JobState::Finished), (9, JobState::Failed)] {
         let mut replica = Replica::default();
         replica.apply(&WORKERS.map(|worker| hello(1, &a_node(worker, Role::Worker, 1))));
-        replica.apply(&[submit(1, J1, &JobSpec { redundancy: Some(2), ..a_spec(1) })]);
+        replica.apply(&[submit(
+            1,
+            J1,
+            &JobSpec {
+                redundancy: Some(2),
+                ..a_spec(1)
+            },
+        )]);
         let first = by_worker(&replica);
         reports(&mut replica, 0, &first, 0, &[7]);
         reports(&mut replica, 1, &first, 0, &[8]);
-        let added = replica.state.jobs[&J1].copies.iter().copied().find(|copy| !first.contains(copy)).expect("a copy");
+        let added = replica.state.jobs[&J1]
+            .copies
+            .iter()
+            .copied()
+            .find(|copy| !first.contains(copy))
+            .expect("a copy");
         assert!(
-            replica.state.jobs[&added].placement.as_ref().is_some_and(|placement| placement.nodes.iter().eq([&W3]))
+            replica.state.jobs[&added]
+                .placement
+                .as_ref()
+                .is_some_and(|placement| placement.nodes.iter().eq([&W3]))
         );
         reports(&mut replica, 2, &[added; 3], 0, &[output]);
         let job = &replica.state.jobs[&J1];
-        assert_eq!((job.counts().job_state(), job.kept_copies.len()), (state, if output == 7 { 1 } else { 3 }));
+        assert_eq!(
+            (job.counts().job_state(), job.kept_copies.len()),
+            (state, if output == 7 { 1 } else { 3 })
+        );
     }
 }
 
@@ -123,12 +213,27 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
     let job = &replica.state.jobs[&J1];
     assert_eq!(job.counts().job_state(), JobState::Finished);
     let results = job.results.read(job.range());
-    assert_eq!(results[0].result.bundle.expect("an output").file, a_file(&[7]).file);
+    assert_eq!(
+        results[0].result.bundle.expect("an output").file,
+        a_file(&[7]).file
+    );
     // The second worker's copy is kept, and is now readable.
-    assert!(replica.state.jobs.keys().all(|job| [J1, copies[1]].contains(job)));
+    assert!(
+        replica
+            .state
+            .jobs
+            .keys()
+            .all(|job| [J1, copies[1]].contains(job))
+    );
     assert!(!replica.state.jobs[&copies[1]].is_hidden);
     let event = replica.state.admin_events.iter().last().expect("an event");
-    assert!(event.text.contains("differ from those of other copies of job 1"), "{}", event.text);
+    assert!(
+        event
+            .text
+            .contains("differ from those of other copies of job 1"),
+        "{}",
+        event.text
+    );
 }
 
 #[test]
@@ -139,13 +244,17 @@ fn a_chunk_without_a_majority_fails() {
     }
     let job = &replica.state.jobs[&J1];
     let result = job.results.read(job.range())[0].result;
-    assert_eq!((job.counts().job_state(), result.cause, result.bundle), (JobState::Failed, Cause::Policy, None));
+    assert_eq!(
+        (job.counts().job_state(), result.cause, result.bundle),
+        (JobState::Failed, Cause::Policy, None)
+    );
 }
 
 #[test]
 fn failures_count_towards_the_majority_and_lost_workers_do_not() {
     let (mut replica, copies) = three_copies(2);
-    let fails = |worker: usize| failed(WORKERS[worker], copies[worker], 1, &[a_run(0, &[exit(4)])]).frame();
+    let fails =
+        |worker: usize| failed(WORKERS[worker], copies[worker], 1, &[a_run(0, &[exit(4)])]).frame();
     replica.apply(&[fails(0), fails(1)]);
     let job = &replica.state.jobs[&J1];
     assert_eq!(job.results.read(job.range())[0].result.exit_code, Some(4));
@@ -156,12 +265,20 @@ fn failures_count_towards_the_majority_and_lost_workers_do_not() {
     let (mut replica, copies) = three_copies(1);
     for (worker, copy) in WORKERS.into_iter().zip(&copies).take(2) {
         for attempt in 1..=3 {
-            replica.apply(&[lost(1, (boot(1), 1), (worker, boot(1)), &[an_item(*copy, 0, 1, attempt)])]);
+            replica.apply(&[lost(
+                1,
+                (boot(1), 1),
+                (worker, boot(1)),
+                &[an_item(*copy, 0, 1, attempt)],
+            )]);
         }
     }
     reports(&mut replica, 2, &copies, 0, &[7]);
     let job = &replica.state.jobs[&J1];
-    assert!(job.is_live(), "one output is no majority of three, so another owner runs the chunk");
+    assert!(
+        job.is_live(),
+        "one output is no majority of three, so another owner runs the chunk"
+    );
 }
 
 #[test]
@@ -170,7 +287,14 @@ fn canceling_a_job_ends_its_copies() {
     reports(&mut replica, 0, &copies, 0, &[7]);
     replica.apply(&[cancel(1, J1, 0, 2)]);
     let open = |replica: &Replica, job: JobId| replica.state.jobs[&job].open.len();
-    assert_eq!((open(&replica, J1), open(&replica, copies[0]), open(&replica, copies[1])), (2, 2, 2));
+    assert_eq!(
+        (
+            open(&replica, J1),
+            open(&replica, copies[0]),
+            open(&replica, copies[1])
+        ),
+        (2, 2, 2)
+    );
     replica.apply(&[cancel(1, J1, 0, 4)]);
     assert!(replica.state.jobs.keys().eq([&J1]));
 }
@@ -180,7 +304,14 @@ fn a_new_worker_helps_with_one_of_the_copies() {
     let (mut replica, copies) = three_copies(4);
     let (_, events) = replica.one(hello(1, &a_node(NodeId([0x14; 16]), Role::Worker, 1)));
     assert_eq!(events.len(), 2, "{events:?}");
-    let nodes = copies.iter().map(|copy| replica.state.jobs[copy].placement.as_ref().expect("a place").nodes.len());
+    let nodes = copies.iter().map(|copy| {
+        replica.state.jobs[copy]
+            .placement
+            .as_ref()
+            .expect("a place")
+            .nodes
+            .len()
+    });
     assert_eq!(nodes.sum::<usize>(), 4);
 }
 

@@ -8,8 +8,8 @@ use wire::job::Input;
 use wire::record::{Receipt, StoredFile};
 use wire::result::{Bundle, ChunkResult};
 use wire::{
-    AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState, RecordFile, Role,
-    WallTime, Writer, log,
+    AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState,
+    RecordFile, Role, WallTime, Writer, log,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -25,7 +25,10 @@ struct Log {
 
 impl Log {
     fn new() -> Self {
-        let mut log = Self { state: State::default(), seconds: 1_000 };
+        let mut log = Self {
+            state: State::default(),
+            seconds: 1_000,
+        };
         log.state.set_copies(COPIES);
         log.apply(hello(1, &a_node(STORAGE, Role::Storage, 1)));
         log.apply(hello(1, &a_node(W1, Role::Storage, 1)));
@@ -34,7 +37,11 @@ impl Log {
 
     fn apply(&mut self, request: Vec<u8>) -> RequestOutcome {
         let entry = log::encode_entry(WallTime(self.seconds * SECOND), [&request[..]]);
-        let outcome = self.state.apply(self.state.index + 1, &entry).outcomes.remove(0);
+        let outcome = self
+            .state
+            .apply(self.state.index + 1, &entry)
+            .outcomes
+            .remove(0);
         self.state.check_invariants();
         let mut again = State::decode(&self.state.encode()).expect("a valid snapshot");
         again.set_copies(COPIES);
@@ -50,7 +57,10 @@ impl Log {
 
     fn submit(&mut self, job: JobId, inputs: &[FileId]) -> RequestOutcome {
         let mut spec = a_spec(1);
-        let input = |at| Input { path: format!("in{at}").into_bytes(), ..Input::default() };
+        let input = |at| Input {
+            path: format!("in{at}").into_bytes(),
+            ..Input::default()
+        };
         spec.inputs.files = (0..inputs.len()).map(input).collect();
         self.apply(submit_with(1, job, &spec, inputs))
     }
@@ -59,17 +69,42 @@ impl Log {
     fn passes(&mut self, seconds: u64) -> RequestOutcome {
         self.seconds += seconds;
         let files_before = WallTime((self.seconds - IDLE) * SECOND);
-        self.apply(Expiry { jobs_before: WallTime(0), remains_before: WallTime(0), files_before }.frame())
+        self.apply(
+            Expiry {
+                jobs_before: WallTime(0),
+                remains_before: WallTime(0),
+                files_before,
+            }
+            .frame(),
+        )
     }
 
     fn drop(&mut self, node: NodeId, are_lost: bool, files: &[FileId]) -> RequestOutcome {
-        let fixed = DropFiles { boot: boot(1), are_lost, num_files: files.len() as u32, ..DropFiles::DEFAULT };
-        self.apply(fixed.frame(node, &files.iter().flat_map(|file| file.0).collect::<Vec<_>>()))
+        let fixed = DropFiles {
+            boot: boot(1),
+            are_lost,
+            num_files: files.len() as u32,
+            ..DropFiles::DEFAULT
+        };
+        self.apply(fixed.frame(
+            node,
+            &files.iter().flat_map(|file| file.0).collect::<Vec<_>>(),
+        ))
     }
 
     /// Pins a file, or unpins it if `seconds` is 0.
     fn pin(&mut self, file: FileId, seconds: u64) -> RequestOutcome {
-        self.apply(pin_file(file, if seconds > 0 { PinStep::Pin { seconds, name: None } } else { PinStep::Unpin }))
+        self.apply(pin_file(
+            file,
+            if seconds > 0 {
+                PinStep::Pin {
+                    seconds,
+                    name: None,
+                }
+            } else {
+                PinStep::Unpin
+            },
+        ))
     }
 
     fn delete(&mut self, file: FileId) -> RequestOutcome {
@@ -77,7 +112,13 @@ impl Log {
     }
 
     fn forget(&mut self, job: JobId) -> RequestOutcome {
-        self.apply(ForgetJob { job_uuid: job, ..ForgetJob::DEFAULT }.frame(CLIENT, b""))
+        self.apply(
+            ForgetJob {
+                job_uuid: job,
+                ..ForgetJob::DEFAULT
+            }
+            .frame(CLIENT, b""),
+        )
     }
 
     fn change_node(&mut self, node: NodeId, step: NodeStep) -> RequestOutcome {
@@ -105,10 +146,18 @@ fn an_unused_file_is_deleted_with_its_last_copy() {
     );
     assert_eq!(log.passes(1), changed(1));
     assert!(!log.is_known(file) && log.state.files.by_number.len() == 1);
-    assert_eq!(log.submit(J1, &[file]), RequestOutcome::UnknownFile { file }, "the file is being deleted");
+    assert_eq!(
+        log.submit(J1, &[file]),
+        RequestOutcome::UnknownFile { file },
+        "the file is being deleted"
+    );
     assert_eq!(log.drop(STORAGE, false, &[file]), changed(1));
     assert!(log.state.files.by_number.is_empty());
-    assert_eq!(log.drop(STORAGE, false, &[file]), changed(1), "a repetition changes nothing");
+    assert_eq!(
+        log.drop(STORAGE, false, &[file]),
+        changed(1),
+        "a repetition changes nothing"
+    );
 }
 
 #[test]
@@ -130,16 +179,46 @@ fn outputs_are_kept_until_their_job_is_deleted() {
     let mut log = Log::new();
     log.submit(J1, &[]);
     let output = a_file(b"output");
-    let bundle = Some(Bundle { file: output.file, stdout_length: 1, ..Bundle::default() });
-    let result = succeeded(W1, J1, &[a_run(0, &[ChunkResult { bundle, ..a_result() }])]).file(output.clone());
-    assert!(matches!(log.forget(J1), RequestOutcome::Refused(_)), "the job has not ended");
+    let bundle = Some(Bundle {
+        file: output.file,
+        stdout_length: 1,
+        ..Bundle::default()
+    });
+    let result = succeeded(
+        W1,
+        J1,
+        &[a_run(
+            0,
+            &[ChunkResult {
+                bundle,
+                ..a_result()
+            }],
+        )],
+    )
+    .file(output.clone());
+    assert!(
+        matches!(log.forget(J1), RequestOutcome::Refused(_)),
+        "the job has not ended"
+    );
     log.apply(result.frame());
     assert_eq!(log.passes(100 * IDLE), changed(0));
     assert_eq!((log.forget(J1), log.forget(J1)), (changed(1), changed(0)));
     assert!(log.state.jobs.is_empty() && log.state.record_bytes == 0);
-    assert!(matches!(log.submit(J1, &[]), RequestOutcome::Refused(_)), "the submit may be a late repetition");
-    assert!(matches!(log.submit(J2, &[]), RequestOutcome::Accepted { number: 2, .. }), "numbers are not reused");
-    assert_eq!((log.passes(IDLE - 1), log.passes(1)), (changed(0), changed(1)));
+    assert!(
+        matches!(log.submit(J1, &[]), RequestOutcome::Refused(_)),
+        "the submit may be a late repetition"
+    );
+    assert!(
+        matches!(
+            log.submit(J2, &[]),
+            RequestOutcome::Accepted { number: 2, .. }
+        ),
+        "numbers are not reused"
+    );
+    assert_eq!(
+        (log.passes(IDLE - 1), log.passes(1)),
+        (changed(0), changed(1))
+    );
     assert!(!log.is_known(output.file));
 }
 
@@ -153,11 +232,20 @@ fn old_jobs_are_deleted() {
     log.seconds += 50;
     let expire = |seconds: u64| {
         let (jobs_before, none) = (WallTime(seconds * SECOND), WallTime(0));
-        Expiry { jobs_before, remains_before: none, files_before: none }.frame()
+        Expiry {
+            jobs_before,
+            remains_before: none,
+            files_before: none,
+        }
+        .frame()
     };
     assert_eq!(log.apply(expire(ended_at - 1)), changed(0));
     assert_eq!(log.apply(expire(ended_at + 9)), changed(1));
-    assert_eq!(log.state.jobs.keys().collect::<Vec<_>>(), [&J2], "live jobs do not expire");
+    assert_eq!(
+        log.state.jobs.keys().collect::<Vec<_>>(),
+        [&J2],
+        "live jobs do not expire"
+    );
 }
 
 #[test]
@@ -168,7 +256,10 @@ fn a_pin_is_never_shortened() {
     log.pin(file, 10);
     assert_eq!(log.passes(1_000), changed(0), "the longer pin counts");
     log.pin(file, 0);
-    assert_eq!((log.passes(IDLE - 1), log.passes(1)), (changed(0), changed(1)));
+    assert_eq!(
+        (log.passes(IDLE - 1), log.passes(1)),
+        (changed(0), changed(1))
+    );
 }
 
 #[test]
@@ -178,8 +269,14 @@ fn a_pinned_file_is_kept_until_the_pin_ends_or_is_removed() {
     assert_eq!(log.pin(file, 1_000), changed(1));
     assert_eq!(log.passes(500), changed(1), "only the other file");
     assert!(log.is_known(file) && !log.is_known(other));
-    assert_eq!(log.pin(other, 1_000), RequestOutcome::UnknownFile { file: other });
-    assert_eq!((log.passes(500 + IDLE - 1), log.passes(1)), (changed(0), changed(1)));
+    assert_eq!(
+        log.pin(other, 1_000),
+        RequestOutcome::UnknownFile { file: other }
+    );
+    assert_eq!(
+        (log.passes(500 + IDLE - 1), log.passes(1)),
+        (changed(0), changed(1))
+    );
     let file = log.put(b"c");
     log.pin(file, 1_000);
     log.pin(file, 0);
@@ -205,8 +302,15 @@ fn uploading_a_file_marked_for_deletion_restores_it() {
     log.delete(file);
     assert_eq!(log.put(b"a"), file);
     assert!(log.is_known(file));
-    assert_eq!(log.drop(STORAGE, false, &[file]), RequestOutcome::NeededFile { file }, "the file is restored");
-    assert!(matches!(log.submit(J1, &[file]), RequestOutcome::Accepted { .. }));
+    assert_eq!(
+        log.drop(STORAGE, false, &[file]),
+        RequestOutcome::NeededFile { file },
+        "the file is restored"
+    );
+    assert!(matches!(
+        log.submit(J1, &[file]),
+        RequestOutcome::Accepted { .. }
+    ));
 }
 
 #[test]
@@ -215,10 +319,17 @@ fn a_node_may_not_drop_referenced_files_but_can_lose_them() {
     let (gone, needed) = (log.put(b"a"), log.put(b"b"));
     log.delete(gone);
     log.submit(J1, &[needed]);
-    assert_eq!(log.drop(STORAGE, false, &[gone, needed]), RequestOutcome::NeededFile { file: needed });
+    assert_eq!(
+        log.drop(STORAGE, false, &[gone, needed]),
+        RequestOutcome::NeededFile { file: needed }
+    );
     assert_eq!(log.state.files.by_number.len(), 2);
     assert_eq!(log.drop(STORAGE, true, &[needed]), changed(1));
-    assert_eq!(log.state.files.get(needed).unwrap().copies, [], "the file exists without copies");
+    assert_eq!(
+        log.state.files.get(needed).unwrap().copies,
+        [],
+        "the file exists without copies"
+    );
     log.put(b"b");
     assert_eq!(log.state.files.get(needed).unwrap().copies, [STORAGE]);
 }
@@ -228,8 +339,15 @@ fn an_unknown_copy_of_a_referenced_file_is_recorded() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.drop(STORAGE, true, &[file]);
-    assert_eq!(log.drop(W1, false, &[file]), RequestOutcome::NeededFile { file });
-    assert_eq!(log.state.files.get(file).unwrap().copies, [W1], "the copy is recorded");
+    assert_eq!(
+        log.drop(W1, false, &[file]),
+        RequestOutcome::NeededFile { file }
+    );
+    assert_eq!(
+        log.state.files.get(file).unwrap().copies,
+        [W1],
+        "the copy is recorded"
+    );
 }
 
 #[test]
@@ -237,14 +355,23 @@ fn requests_of_an_earlier_boot_are_refused() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
-    assert!(matches!(log.drop(STORAGE, true, &[file]), RequestOutcome::Refused(_)));
+    assert!(matches!(
+        log.drop(STORAGE, true, &[file]),
+        RequestOutcome::Refused(_)
+    ));
     assert_eq!(log.state.files.get(file).unwrap().copies, [STORAGE]);
 }
 
 #[test]
 fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
     let mut log = Log::new();
-    let stored = StoredFile { receipts: vec![Receipt { node: W1, mac: [0; 32] }], ..a_file(b"a") };
+    let stored = StoredFile {
+        receipts: vec![Receipt {
+            node: W1,
+            mac: [0; 32],
+        }],
+        ..a_file(b"a")
+    };
     let mut body = Writer::new();
     stored.encode(&mut body);
     let copied = RecordFile::DEFAULT.frame(STORAGE, &body.bytes);
@@ -262,13 +389,29 @@ fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
 
 /// The message of a client that uploaded a file to these nodes.
 fn record_with(nodes: &[NodeId], content: &[u8]) -> Vec<u8> {
-    let receipts = nodes.iter().map(|node| Receipt { node: *node, mac: [0; 32] }).collect();
-    record_file(1, &StoredFile { receipts, ..a_file(content) })
+    let receipts = nodes
+        .iter()
+        .map(|node| Receipt {
+            node: *node,
+            mac: [0; 32],
+        })
+        .collect();
+    record_file(
+        1,
+        &StoredFile {
+            receipts,
+            ..a_file(content)
+        },
+    )
 }
 
 fn record_tree(tree: &StoredFile, parts: &[FileId]) -> Vec<u8> {
     let mut body = Writer::new();
-    StoredFile { class: FileClass::Tree, ..tree.clone() }.encode(&mut body);
+    StoredFile {
+        class: FileClass::Tree,
+        ..tree.clone()
+    }
+    .encode(&mut body);
     parts.iter().for_each(|part| {
         body.plain(part);
     });
@@ -280,21 +423,38 @@ fn a_tree_references_its_parts() {
     let mut log = Log::new();
     let tree = a_file(b"tree");
     let missing = a_file(b"never stored").file;
-    assert_eq!(log.apply(record_tree(&tree, &[missing])), RequestOutcome::UnknownFile { file: missing });
-    assert_eq!(log.apply(record_tree(&tree, &[tree.file])), RequestOutcome::UnknownFile { file: tree.file });
+    assert_eq!(
+        log.apply(record_tree(&tree, &[missing])),
+        RequestOutcome::UnknownFile { file: missing }
+    );
+    assert_eq!(
+        log.apply(record_tree(&tree, &[tree.file])),
+        RequestOutcome::UnknownFile { file: tree.file }
+    );
     let (a, b) = (log.put(b"a"), log.put(b"b"));
     assert_eq!(log.apply(record_tree(&tree, &[b])), changed(1));
-    assert_eq!(log.apply(record_tree(&tree, &[a, b, a])), changed(1), "the parts may arrive in several messages");
+    assert_eq!(
+        log.apply(record_tree(&tree, &[a, b, a])),
+        changed(1),
+        "the parts may arrive in several messages"
+    );
     assert_eq!(log.apply(record_tree(&tree, &[a, b])), changed(0));
     log.submit(J1, &[tree.file]);
     assert_eq!(log.passes(IDLE), changed(0));
     log.apply(cancel(1, J1, 0, u32::MAX));
     assert_eq!(log.passes(IDLE), changed(1));
-    assert!(!log.is_known(tree.file) && log.is_known(a), "parts are kept for another idle period");
+    assert!(
+        !log.is_known(tree.file) && log.is_known(a),
+        "parts are kept for another idle period"
+    );
     assert_eq!(log.passes(IDLE), changed(2));
     log.put(b"a");
     log.put(b"b");
-    assert_eq!(log.apply(record_tree(&tree, &[a, b])), changed(1), "the tree can be uploaded again");
+    assert_eq!(
+        log.apply(record_tree(&tree, &[a, b])),
+        changed(1),
+        "the tree can be uploaded again"
+    );
     assert_eq!(log.state.files.get(a).unwrap().needed_by, 1);
 }
 
@@ -306,9 +466,16 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     assert_eq!(log.state.files.short, [alone].into());
     assert_eq!(log.change_node(STORAGE, NodeStep::Drain), changed(1));
     assert_eq!(log.change_node(STORAGE, NodeStep::Drain), changed(0));
-    assert_eq!(log.state.files.short, [alone].into(), "with one remaining node, one copy is enough");
+    assert_eq!(
+        log.state.files.short,
+        [alone].into(),
+        "with one remaining node, one copy is enough"
+    );
     assert!(
-        matches!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), RequestOutcome::Refused(_)),
+        matches!(
+            log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
+            RequestOutcome::Refused(_)
+        ),
         "the node has the only copy of a file"
     );
     log.apply(record_with(&[W1], b"alone"));
@@ -316,15 +483,30 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     // A restarted node stays drained.
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     assert_eq!(log.state.nodes[&STORAGE].state, NodeState::Draining);
-    assert_eq!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), changed(1));
+    assert_eq!(
+        log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
+        changed(1)
+    );
     assert!(!log.state.nodes.contains_key(&STORAGE));
-    assert_eq!(log.state.files.record(both, AccountId::Operators).map(|record| record.copies), Some(1));
+    assert_eq!(
+        log.state
+            .files
+            .record(both, AccountId::Operators)
+            .map(|record| record.copies),
+        Some(1)
+    );
     assert_eq!(
         log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
         changed(0),
         "a repetition changes nothing"
     );
-    assert!(matches!(log.change_node(STORAGE, NodeStep::Drain), RequestOutcome::Refused(_)), "it is unknown");
+    assert!(
+        matches!(
+            log.change_node(STORAGE, NodeStep::Drain),
+            RequestOutcome::Refused(_)
+        ),
+        "it is unknown"
+    );
 }
 
 #[test]
@@ -332,29 +514,47 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.submit(J1, &[file]);
-    assert!(matches!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), RequestOutcome::Refused(_)));
-    assert_eq!(log.change_node(STORAGE, NodeStep::Forget { are_lost: true }), changed(1));
+    assert!(matches!(
+        log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
+        RequestOutcome::Refused(_)
+    ));
     assert_eq!(
-        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        log.change_node(STORAGE, NodeStep::Forget { are_lost: true }),
+        changed(1)
+    );
+    assert_eq!(
+        log.state
+            .files
+            .record(file, AccountId::Operators)
+            .map(|record| record.copies),
         Some(0),
         "the file exists, because a job uses it"
     );
     log.put(b"a");
     assert_eq!(
-        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        log.state
+            .files
+            .record(file, AccountId::Operators)
+            .map(|record| record.copies),
         Some(0),
         "receipts of a removed node are ignored"
     );
     log.apply(record_with(&[W1], b"a"));
     assert_eq!(
-        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        log.state
+            .files
+            .record(file, AccountId::Operators)
+            .map(|record| record.copies),
         Some(1),
         "another node has a copy"
     );
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     log.put(b"a");
     assert_eq!(
-        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        log.state
+            .files
+            .record(file, AccountId::Operators)
+            .map(|record| record.copies),
         Some(2),
         "the node registered again"
     );

@@ -12,7 +12,13 @@ use crate::scenario::messages::*;
 const GRAPH: JobId = JobId([0xD0; 16]);
 
 fn after(kind: DependencyKind, job: JobId) -> JobSpec {
-    JobSpec { start: StartRules { after: vec![Dependency::on(kind, job)], ..a_spec(1).start }, ..a_spec(1) }
+    JobSpec {
+        start: StartRules {
+            after: vec![Dependency::on(kind, job)],
+            ..a_spec(1).start
+        },
+        ..a_spec(1)
+    }
 }
 
 /// Applies one request, and returns its outcome and the number of its events.
@@ -27,7 +33,11 @@ fn apply(state: &mut State, frame: &[u8]) -> (RequestOutcome, usize) {
 }
 
 fn accepted(number: u64, index: u64) -> RequestOutcome {
-    RequestOutcome::Accepted { job: GRAPH, number, index }
+    RequestOutcome::Accepted {
+        job: GRAPH,
+        number,
+        index,
+    }
 }
 
 #[test]
@@ -35,19 +45,41 @@ fn the_jobs_of_a_graph_get_the_numbers_after_its_own() {
     let mut state = State::default();
     apply(&mut state, &submit(1, J2, &a_spec(1)));
     let (first, last) = (JobId([0xD1; 16]), JobId([0xD2; 16]));
-    let jobs = [(first, after(DependencyKind::Any, J2)), (last, after(DependencyKind::Ok, first))];
+    let jobs = [
+        (first, after(DependencyKind::Any, J2)),
+        (last, after(DependencyKind::Ok, first)),
+    ];
     let frame = submit_graph(1, GRAPH, b"g", &jobs);
     let entry = log::encode_entry(WallTime(2_000), [&frame[..]]);
     let applied = state.apply(2, &entry);
     assert_eq!(applied.outcomes, [accepted(2, 2)]);
-    assert!(matches!(applied.events[..], [LogEvent::GraphAccepted { number: 2, .. }]), "{:?}", applied.events);
-    assert_eq!((state.jobs[&first].number, state.jobs[&last].number), (3, 4));
+    assert!(
+        matches!(
+            applied.events[..],
+            [LogEvent::GraphAccepted { number: 2, .. }]
+        ),
+        "{:?}",
+        applied.events
+    );
+    assert_eq!(
+        (state.jobs[&first].number, state.jobs[&last].number),
+        (3, 4)
+    );
     // A repeated submit is recognized even though its request number differs.
-    assert_eq!(apply(&mut state, &submit_graph(9, GRAPH, b"g", &jobs)), (accepted(2, 2), 0));
+    assert_eq!(
+        apply(&mut state, &submit_graph(9, GRAPH, b"g", &jobs)),
+        (accepted(2, 2), 0)
+    );
     let other = apply(&mut state, &submit_graph(9, GRAPH, b"h", &jobs)).0;
-    assert!(matches!(other, RequestOutcome::ExistsDifferent { .. }), "{other:?}");
+    assert!(
+        matches!(other, RequestOutcome::ExistsDifferent { .. }),
+        "{other:?}"
+    );
     let as_job = apply(&mut state, &submit(1, GRAPH, &a_spec(1))).0;
-    assert!(matches!(as_job, RequestOutcome::ExistsDifferent { .. }), "{as_job:?}");
+    assert!(
+        matches!(as_job, RequestOutcome::ExistsDifferent { .. }),
+        "{as_job:?}"
+    );
 }
 
 #[test]
@@ -55,7 +87,10 @@ fn a_graph_with_one_invalid_job_is_refused() {
     let mut state = State::default();
     let (first, last) = (JobId([0xD1; 16]), JobId([0xD2; 16]));
     let unlike = JobSpec {
-        start: StartRules { after: after(DependencyKind::Each, first).start.after, ..a_spec(3).start },
+        start: StartRules {
+            after: after(DependencyKind::Each, first).start.after,
+            ..a_spec(3).start
+        },
         ..a_spec(3)
     };
     let wrong = [
@@ -66,16 +101,35 @@ fn a_graph_with_one_invalid_job_is_refused() {
         vec![(first, a_spec(1)), (first, a_spec(1))],
         vec![
             (first, a_spec(1)),
-            (last, JobSpec { inputs: JobInputs { uses: vec![J1], ..a_spec(1).inputs }, ..a_spec(1) }),
+            (
+                last,
+                JobSpec {
+                    inputs: JobInputs {
+                        uses: vec![J1],
+                        ..a_spec(1).inputs
+                    },
+                    ..a_spec(1)
+                },
+            ),
         ],
     ];
     for jobs in &wrong {
         let (outcome, events) = apply(&mut state, &submit_graph(1, GRAPH, b"", jobs));
-        assert!(!matches!(outcome, RequestOutcome::Accepted { .. }), "{outcome:?}");
+        assert!(
+            !matches!(outcome, RequestOutcome::Accepted { .. }),
+            "{outcome:?}"
+        );
         assert_eq!((events, state.jobs.len(), state.last_job_number), (0, 0, 0));
     }
-    let invalid = submit_graph(1, GRAPH, b"", &[(first, a_spec(1)), (last, JobSpec::default())]);
-    let error = LogRequest::decode(&invalid).expect_err("a job without a command").to_string();
+    let invalid = submit_graph(
+        1,
+        GRAPH,
+        b"",
+        &[(first, a_spec(1)), (last, JobSpec::default())],
+    );
+    let error = LogRequest::decode(&invalid)
+        .expect_err("a job without a command")
+        .to_string();
     assert!(error.contains("job 2 of the graph"), "{error}");
 }
 
@@ -83,13 +137,26 @@ fn a_graph_with_one_invalid_job_is_refused() {
 fn a_graph_has_finished_if_only_unneeded_jobs_did_not_run() {
     let mut state = State::default();
     let [main, cleanup, report] = [1, 2, 3].map(|number| JobId([0xD0 + number; 16]));
-    let jobs =
-        [(main, a_spec(1)), (cleanup, after(DependencyKind::Fail, main)), (report, after(DependencyKind::Ok, cleanup))];
+    let jobs = [
+        (main, a_spec(1)),
+        (cleanup, after(DependencyKind::Fail, main)),
+        (report, after(DependencyKind::Ok, cleanup)),
+    ];
     apply(&mut state, &submit_graph(1, GRAPH, b"", &jobs));
-    apply(&mut state, &succeeded(W1, main, &[a_run(0, &[a_result()])]).frame());
+    apply(
+        &mut state,
+        &succeeded(W1, main, &[a_run(0, &[a_result()])]).frame(),
+    );
     let counts = |state: &State| state.graph_counts(&state.graphs[&GRAPH], |job| job.counts());
     let (all, needed) = counts(&state);
-    assert_eq!(all, ChunkCounts { finished: 1, aborted: 2, ..ChunkCounts::default() });
+    assert_eq!(
+        all,
+        ChunkCounts {
+            finished: 1,
+            aborted: 2,
+            ..ChunkCounts::default()
+        }
+    );
     assert_eq!(needed.job_state(), JobState::Finished);
 }
 
@@ -105,7 +172,10 @@ fn a_graph_is_deleted_with_its_last_job() {
         apply(&mut state, &forget(1, job));
     }
     assert!(state.graphs.is_empty() && state.jobs_by_number.is_empty());
-    assert!(matches!(apply(&mut state, &frame).0, RequestOutcome::Refused(_)), "it is not submitted again");
+    assert!(
+        matches!(apply(&mut state, &frame).0, RequestOutcome::Refused(_)),
+        "it is not submitted again"
+    );
 }
 
 #[test]
@@ -121,22 +191,39 @@ fn chunks_that_run_out_of_memory_are_retried_with_more() {
             1,
             J1,
             &JobSpec {
-                limits: ChunkLimits { memory: Some(asked), ..a_spec(4).limits },
-                retry: RetryPolicy { count: 9, ..a_spec(4).retry },
+                limits: ChunkLimits {
+                    memory: Some(asked),
+                    ..a_spec(4).limits
+                },
+                retry: RetryPolicy {
+                    count: 9,
+                    ..a_spec(4).retry
+                },
                 ..a_spec(4)
             },
         ),
     );
-    let oom = wire::result::ChunkResult { cause: wire::Cause::Oom, exit_code: None, signal: Some(9), ..a_result() };
+    let oom = wire::result::ChunkResult {
+        cause: wire::Cause::Oom,
+        exit_code: None,
+        signal: Some(9),
+        ..a_result()
+    };
     let given = |state: &State| state.jobs[&J1].control.memory.expect("the job has a limit");
     // The memory is doubled only once if several chunks fail on the same attempt.
     for chunk in 0..2 {
-        apply(&mut state, &failed(W1, J1, 1, &[a_run(chunk, &[oom])]).frame());
+        apply(
+            &mut state,
+            &failed(W1, J1, 1, &[a_run(chunk, &[oom])]).frame(),
+        );
         assert_eq!(given(&state), asked * 2);
     }
     // A second doubling would exceed the largest worker, so the job gets all memory of that worker.
     apply(&mut state, &failed(W1, J1, 2, &[a_run(0, &[oom])]).frame());
     assert_eq!(given(&state), memory);
-    apply(&mut state, &failed(W1, J1, 1, &[a_run(3, &[exit(1)])]).frame());
+    apply(
+        &mut state,
+        &failed(W1, J1, 1, &[a_run(3, &[exit(1)])]).frame(),
+    );
     assert_eq!(given(&state), memory);
 }

@@ -15,9 +15,16 @@ fn three_masters_elect_one_and_agree() {
     group.run(SECONDS);
     let leader = group.leader();
     group.ask(leader, &submit(1, J1, &a_spec(3)));
-    assert_eq!(group.answers(), [], "no acknowledgement before a majority has the entry");
+    assert_eq!(
+        group.answers(),
+        [],
+        "no acknowledgement before a majority has the entry"
+    );
     group.run(Duration::from_millis(1));
-    assert_eq!(group.answers(), [(leader, "1: job_accepted #1 number 1".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: job_accepted #1 number 1".into())]
+    );
     group.run(SECONDS);
     group.check_equal();
     assert!(group.core(group.follower()).state().jobs.contains_key(&J1));
@@ -34,9 +41,15 @@ fn a_leader_without_followers_acknowledges_nothing() {
     assert_eq!(group.answers(), []);
     group.run(SECONDS);
     // The leader has noticed that it has no followers, and refuses waiting and new requests.
-    assert_eq!(group.answers(), [(leader, "1: error not_leader #1: ".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: error not_leader #1: ".into())]
+    );
     group.ask(leader, &submit(2, J1, &a_spec(3)));
-    assert_eq!(group.answers(), [(leader, "1: error not_leader #2: ".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: error not_leader #2: ".into())]
+    );
 }
 
 #[test]
@@ -46,7 +59,9 @@ fn an_acknowledgement_contains_index_and_term_of_the_entry() {
     let old = group.leader();
     group.ask(old, &submit(1, J1, &a_spec(3)));
     group.run(Duration::from_millis(1));
-    let [first] = group.positions[..] else { panic!("expected one acknowledgement") };
+    let [first] = group.positions[..] else {
+        panic!("expected one acknowledgement")
+    };
     assert_eq!(first.0, group.core(old).term());
     group.crash(old);
     group.run(SECONDS);
@@ -57,7 +72,10 @@ fn an_acknowledgement_contains_index_and_term_of_the_entry() {
     group.ask(new, &submit(2, J1, &a_spec(3)));
     group.ask(new, &cancel(3, J1, 0, 1));
     group.run(Duration::from_millis(1));
-    assert_eq!(group.positions, [first, first, (term, group.core(new).state().index)]);
+    assert_eq!(
+        group.positions,
+        [first, first, (term, group.core(new).state().index)]
+    );
 }
 
 #[test]
@@ -65,10 +83,20 @@ fn a_follower_redirects_clients_to_the_leader() {
     let mut group = Group::new(3);
     group.run(SECONDS);
     let (leader, follower) = (group.leader(), group.follower());
-    for frame in [submit(1, J1, &a_spec(3)), ListJobs::default().frame(CLIENT, 1, 0), watch(1, 0, None, false)] {
+    for frame in [
+        submit(1, J1, &a_spec(3)),
+        ListJobs::default().frame(CLIENT, 1, 0),
+        watch(1, 0, None, false),
+    ] {
         group.ask(follower, &frame);
         let key = wire::z85(&[leader as u8 + 1; 32]);
-        assert_eq!(group.answers(), [(follower, format!("1: error not_leader #1: tcp://m{leader} {key}"))]);
+        assert_eq!(
+            group.answers(),
+            [(
+                follower,
+                format!("1: error not_leader #1: tcp://m{leader} {key}")
+            )]
+        );
     }
 }
 
@@ -84,13 +112,23 @@ fn a_replaced_leader_answers_no_queries() {
     group.run(Duration::from_millis(50));
     assert_eq!(group.answers(), [], "the old leader may be outdated");
     group.run(SECONDS);
-    let refused: Vec<String> = group.answers().into_iter().map(|(_, replies)| replies).collect();
-    assert_eq!(refused, ["1: error not_leader #1: ", "1: error not_leader #2: "]);
+    let refused: Vec<String> = group
+        .answers()
+        .into_iter()
+        .map(|(_, replies)| replies)
+        .collect();
+    assert_eq!(
+        refused,
+        ["1: error not_leader #1: ", "1: error not_leader #2: "]
+    );
 
     let new = group.leader();
     group.ask(new, &submit(3, J1, &a_spec(3)));
     group.run(SECONDS);
-    assert_eq!(group.answers(), [(new, "1: job_accepted #3 number 1".into())]);
+    assert_eq!(
+        group.answers(),
+        [(new, "1: job_accepted #3 number 1".into())]
+    );
     group.cut.clear();
     group.run(SECONDS);
     assert_ne!(group.leader(), old, "the old leader follows");
@@ -110,8 +148,15 @@ fn a_replaced_leader_answers_no_watches_from_later_indexes() {
     group.run(Duration::from_millis(50));
     assert_eq!(group.answers(), [], "the old leader may be outdated");
     group.run(SECONDS);
-    let refused: Vec<String> = group.answers().into_iter().map(|(_, replies)| replies).collect();
-    assert_eq!(refused, ["1: error not_leader #1: ", "1: error not_leader #2: "]);
+    let refused: Vec<String> = group
+        .answers()
+        .into_iter()
+        .map(|(_, replies)| replies)
+        .collect();
+    assert_eq!(
+        refused,
+        ["1: error not_leader #1: ", "1: error not_leader #2: "]
+    );
 }
 
 #[test]
@@ -127,17 +172,26 @@ fn entries_without_a_majority_are_replaced() {
     let new = group.leader();
     group.ask(new, &submit(2, J2, &a_spec(3)));
     group.run(SECONDS);
-    assert_eq!(group.answers(), [(new, "1: job_accepted #2 number 1".into())]);
+    assert_eq!(
+        group.answers(),
+        [(new, "1: job_accepted #2 number 1".into())]
+    );
     group.cut.clear();
     group.start(old);
     group.run(SECONDS);
     group.check_equal();
-    assert_eq!(group.core(old).state().jobs.keys().collect::<Vec<_>>(), [&J2]);
+    assert_eq!(
+        group.core(old).state().jobs.keys().collect::<Vec<_>>(),
+        [&J2]
+    );
     // The repeated request is accepted for the first time.
     let leader = group.leader();
     group.ask(leader, &submit(1, J1, &a_spec(3)));
     group.run(SECONDS);
-    assert_eq!(group.answers(), [(leader, "1: job_accepted #1 number 2".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: job_accepted #1 number 2".into())]
+    );
 }
 
 #[test]
@@ -161,13 +215,18 @@ fn a_follower_that_lags_far_behind_gets_a_snapshot() {
     // Afterwards it is a normal member: it restarts from its own disk and counts for the majority.
     group.crash(late);
     group.start(late);
-    let third = (0..3).find(|n| *n != leader && *n != late).expect("there are three masters");
+    let third = (0..3)
+        .find(|n| *n != leader && *n != late)
+        .expect("there are three masters");
     group.crash(third);
     group.run(SECONDS);
     let leader = group.leader();
     group.ask(leader, &submit(101, job(101), &a_spec(2)));
     group.run(SECONDS);
-    assert_eq!(group.answers(), [(leader, "1: job_accepted #101 number 101".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: job_accepted #101 number 101".into())]
+    );
     group.check_equal();
 }
 
@@ -184,15 +243,30 @@ fn a_large_snapshot_arrives_although_parts_are_lost_or_damaged() {
     group.run(SECONDS);
     for n in 1..=8 {
         // Incompressible arguments.
-        let noise = (0..15_000u64).flat_map(|part| content::hash_bytes(&(n << 32 | part).to_le_bytes()).0);
+        let noise =
+            (0..15_000u64).flat_map(|part| content::hash_bytes(&(n << 32 | part).to_le_bytes()).0);
         let arguments = vec![b"true".to_vec(), noise.map(|byte| byte.max(1)).collect()];
         group.ask(
             leader,
-            &submit(n, job(n), &JobSpec { command: Invocation { arguments, ..a_spec(1).command }, ..a_spec(1) }),
+            &submit(
+                n,
+                job(n),
+                &JobSpec {
+                    command: Invocation {
+                        arguments,
+                        ..a_spec(1).command
+                    },
+                    ..a_spec(1)
+                },
+            ),
         );
         group.run(Duration::from_millis(30));
     }
-    let snapshot = group.members[leader].disk.snapshot.as_ref().expect("a snapshot");
+    let snapshot = group.members[leader]
+        .disk
+        .snapshot
+        .as_ref()
+        .expect("a snapshot");
     assert!(snapshot.len() > 2 * BLOCK_SIZE, "{} bytes", snapshot.len());
 
     // The first response is the outline. Of the blocks, the first is lost and the third is damaged.
@@ -223,7 +297,10 @@ fn a_master_that_lost_acknowledged_entries_stops() {
     group.members[wiped].disk = Recovered::default();
     group.start(wiped);
     group.run(SECONDS);
-    let why = group.members[wiped].halted.clone().expect("the master has stopped");
+    let why = group.members[wiped]
+        .halted
+        .clone()
+        .expect("the master has stopped");
     assert!(why.contains("lost entries that it acknowledged"), "{why}");
 }
 
@@ -246,19 +323,31 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
     group.ask(full, &submit(1, J1, &a_spec(2)));
     assert_eq!(
         group.answers(),
-        [(full, "1: error not_ready #1: the disk of the master is full: another master takes over".into())]
+        [(
+            full,
+            "1: error not_ready #1: the disk of the master is full: another master takes over"
+                .into()
+        )]
     );
     group.run(Duration::from_millis(100));
     let leader = group.leader();
     assert_ne!(leader, full);
     group.ask(leader, &submit(1, J1, &a_spec(2)));
     group.run(SECONDS);
-    assert_eq!(group.answers(), [(leader, "1: job_accepted #1 number 1".into())]);
+    assert_eq!(
+        group.answers(),
+        [(leader, "1: job_accepted #1 number 1".into())]
+    );
     group.check_equal();
     group.crash(leader);
     group.run(SECONDS);
-    let third = (0..3).find(|n| *n != leader && *n != full).expect("there are three masters");
-    assert!([full, third].contains(&group.leader()), "one of the other two leads");
+    let third = (0..3)
+        .find(|n| *n != leader && *n != full)
+        .expect("there are three masters");
+    assert!(
+        [full, third].contains(&group.leader()),
+        "one of the other two leads"
+    );
 }
 
 #[test]
@@ -288,7 +377,12 @@ fn a_crash_while_a_snapshot_is_installed_leaves_no_gap_in_the_log() {
         assert!(group.core(late).state().index > last);
         last = group.core(late).state().index;
         let entries = &group.members[late].disk.entries;
-        assert!(entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index), "the log has no gap");
+        assert!(
+            entries
+                .windows(2)
+                .all(|pair| pair[0].index + 1 == pair[1].index),
+            "the log has no gap"
+        );
         group.crash(late);
     }
 }
@@ -305,8 +399,13 @@ fn a_new_leader_replaces_a_primary_that_died_with_the_old_leader() {
     }
     let beat = |group: &mut Group, masters: &[usize], who: &[NodeId]| {
         for node in who {
-            let fixed = LoadBalancerHeartbeat { boot: boot(1), ..LoadBalancerHeartbeat::DEFAULT };
-            masters.iter().for_each(|master| group.ask(*master, &fixed.frame(*node, b"")));
+            let fixed = LoadBalancerHeartbeat {
+                boot: boot(1),
+                ..LoadBalancerHeartbeat::DEFAULT
+            };
+            masters
+                .iter()
+                .for_each(|master| group.ask(*master, &fixed.frame(*node, b"")));
         }
         group.run(BEAT);
     };
@@ -320,7 +419,10 @@ fn a_new_leader_replaces_a_primary_that_died_with_the_old_leader() {
         beat(&mut group, &left, &both);
         is_replaced(&group)
     });
-    assert!(beats.is_some_and(|beats| beats <= 5), "after {beats:?} of {BEAT:?}");
+    assert!(
+        beats.is_some_and(|beats| beats <= 5),
+        "after {beats:?} of {BEAT:?}"
+    );
 }
 
 #[test]
@@ -341,8 +443,15 @@ fn a_wrong_clock_deletes_nothing_and_is_reported() {
             group.ask(leader, &submit(3, job(led as u64), &a_spec(3)));
             group.run(SECONDS);
             let (state, now) = (group.core(leader).state(), WALL + group.now.0);
-            assert!(state.jobs.contains_key(&J1), "an ended job is kept for days");
-            assert!(state.stamp.0.abs_diff(now) < 60_000_000, "{} s", (state.stamp.0 as i64 - now as i64) / 1_000_000);
+            assert!(
+                state.jobs.contains_key(&J1),
+                "an ended job is kept for days"
+            );
+            assert!(
+                state.stamp.0.abs_diff(now) < 60_000_000,
+                "{} s",
+                (state.stamp.0 as i64 - now as i64) / 1_000_000
+            );
             let wrong = group.core(leader).status(group.now).clocks_wrong;
             assert_eq!(wrong, [(master(0), (error / 1_000_000) as i32)]);
             group.crash(leader);
@@ -367,7 +476,10 @@ fn a_leader_with_a_stalled_disk_hands_over() {
     assert_ne!(new, old);
     group.ask(new, &submit(2, J1, &a_spec(3)));
     group.run(SECONDS);
-    assert_eq!(group.answers().last(), Some(&(new, "1: job_accepted #2 number 1".into())));
+    assert_eq!(
+        group.answers().last(),
+        Some(&(new, "1: job_accepted #2 number 1".into()))
+    );
     group.stalled.clear();
     group.run(SECONDS);
     group.check_equal();

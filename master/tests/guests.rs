@@ -29,42 +29,84 @@ pub fn add_ann(mut master: Scenario) -> Scenario {
 
 /// Ann invites the guest of an allocation, which joins. Returns its record.
 pub fn add_guest(master: &mut Scenario, number: u16) -> NodeRecord {
-    let key = |kind: u8| ClientKey(std::array::from_fn(|at| [kind, number as u8, (number >> 8) as u8][at % 3]));
-    let (node, allocation) = (NodeId(*key(3).0.first_chunk().unwrap()), Some(format!("a-{number}")));
+    let key = |kind: u8| {
+        ClientKey(std::array::from_fn(|at| {
+            [kind, number as u8, (number >> 8) as u8][at % 3]
+        }))
+    };
+    let (node, allocation) = (
+        NodeId(*key(3).0.first_chunk().unwrap()),
+        Some(format!("a-{number}")),
+    );
     let invitation = NewInvitation::new(account("ann"), key(1), Role::Worker, 3_600);
-    let invite = AccessChange::Invite(NewInvitation { allocation: allocation.clone(), ..invitation });
-    assert_eq!(master.receives_from(ANN, change_access(invite)), ["1: committed #1 changed 1"]);
+    let invite = AccessChange::Invite(NewInvitation {
+        allocation: allocation.clone(),
+        ..invitation
+    });
+    assert_eq!(
+        master.receives_from(ANN, change_access(invite)),
+        ["1: committed #1 changed 1"]
+    );
     assert!(master.receives_from(key(1), join(key(2), node))[0].contains("add --guest"));
-    let join = change_access(AccessChange::Join { key: key(2), node, is_guest: true });
-    assert_eq!(master.receives_from(key(1), join), ["1: committed #1 changed 1"]);
-    let mut record = NodeRecord { public_key: key(2), ..a_node(node, Role::Worker, 1) };
+    let join = change_access(AccessChange::Join {
+        key: key(2),
+        node,
+        is_guest: true,
+    });
+    assert_eq!(
+        master.receives_from(key(1), join),
+        ["1: committed #1 changed 1"]
+    );
+    let mut record = NodeRecord {
+        public_key: key(2),
+        ..a_node(node, Role::Worker, 1)
+    };
     record.offer.allocation = allocation;
     record
 }
 
 fn key_count(master: &mut Scenario) -> usize {
-    master.asks_as(ANN, Role::Client, GetOwnAccount).unwrap().keys.len()
+    master
+        .asks_as(ANN, Role::Client, GetOwnAccount)
+        .unwrap()
+        .keys
+        .len()
 }
 
 #[test]
 fn guests_that_come_and_go_reach_no_limit() {
     let mut master = with_ann();
     master.checks_invariants = false;
-    let guests: Vec<NodeRecord> = (0..300).map(|number| add_guest(&mut master, number)).collect();
+    let guests: Vec<NodeRecord> = (0..300)
+        .map(|number| add_guest(&mut master, number))
+        .collect();
     for guest in guests {
         master.registers(W1_PEER, &guest);
-        master.receives(CLIENT_PEER, change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }));
+        master.receives(
+            CLIENT_PEER,
+            change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }),
+        );
         assert!(!master.core.state().nodes.contains_key(&guest.node));
     }
     assert_eq!(key_count(&mut master), 1);
-    assert!(master.asks_as(ANN, Role::Client, ListEvents::default()).unwrap().items.len() < 5);
+    assert!(
+        master
+            .asks_as(ANN, Role::Client, ListEvents::default())
+            .unwrap()
+            .items
+            .len()
+            < 5
+    );
 }
 
 #[test]
 fn a_guest_is_forgotten_after_ten_minutes_of_silence_towards_one_leader() {
     let mut master = with_ann();
     let [silent, alive, _never_registered] = [1, 2, 3].map(|number| add_guest(&mut master, number));
-    master.registers(W1_PEER, &silent).registers(W1_PEER, &alive).registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    master
+        .registers(W1_PEER, &silent)
+        .registers(W1_PEER, &alive)
+        .registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     master.wait(9 * MINUTE);
     let mut master = master.crash_and_restart();
     master.wait(9 * MINUTE);
@@ -72,19 +114,35 @@ fn a_guest_is_forgotten_after_ten_minutes_of_silence_towards_one_leader() {
     master.receives(W1_PEER, heartbeat(alive.node, alive.boot));
     master.wait(2 * MINUTE);
     assert_eq!(key_count(&mut master), 2);
-    let is_listed = [silent.node, alive.node, W1].map(|node| master.core.state().nodes.contains_key(&node));
+    let is_listed =
+        [silent.node, alive.node, W1].map(|node| master.core.state().nodes.contains_key(&node));
     assert_eq!(is_listed, [false, true, true]);
 }
 
 /// Ann's allocator starts workers with 8 CPUs that have an hour left.
 fn a_plan() -> AllocatorPlan {
     let (name, system) = ("a".into(), "slurm".into());
-    AllocatorPlan { name, system, cpus_milli: 8_000, memory: 64 << 30, time_left_ms: 3_600_000, ..Default::default() }
+    AllocatorPlan {
+        name,
+        system,
+        cpus_milli: 8_000,
+        memory: 64 << 30,
+        time_left_ms: 3_600_000,
+        ..Default::default()
+    }
 }
 
 fn demand(master: &mut Scenario) -> WorkerDemand {
     master.receives_from(ANN, change_access(AccessChange::SetAllocator(a_plan())));
-    master.asks_as(ANN, Role::Client, GetDemand { allocator: "a".into() }).unwrap()
+    master
+        .asks_as(
+            ANN,
+            Role::Client,
+            GetDemand {
+                allocator: "a".into(),
+            },
+        )
+        .unwrap()
 }
 
 fn with_cpus(chunks: u32, cpus: u32) -> JobSpec {
@@ -98,17 +156,25 @@ fn a_job_that_only_an_allocator_fits_is_accepted_while_that_runs() {
     let mut master = with_ann();
     let submits = |master: &mut Scenario, number, cpus| {
         master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-        master.receives_from(ANN, submit(1, job(number), &with_cpus(1, cpus))).concat()
+        master
+            .receives_from(ANN, submit(1, job(number), &with_cpus(1, cpus)))
+            .concat()
     };
     assert!(submits(&mut master, 1, 8).contains("no worker has 8 cpus"));
     demand(&mut master);
     let mut master = master.crash_and_restart();
     assert!(submits(&mut master, 1, 8).contains("job_accepted"));
     assert!(submits(&mut master, 2, 9).contains("(largest: a, 8)"));
-    assert!(master.receives(CLIENT_PEER, submit(1, job(3), &with_cpus(1, 8)))[0].contains("no worker"), "not Ann's");
+    assert!(
+        master.receives(CLIENT_PEER, submit(1, job(3), &with_cpus(1, 8)))[0].contains("no worker"),
+        "not Ann's"
+    );
     master.wait(MINUTE);
     assert!(submits(&mut master, 4, 8).contains("no worker has 8 cpus"));
-    let for_all = AccessChange::SetAllocator(AllocatorPlan { serves_all: true, ..a_plan() });
+    let for_all = AccessChange::SetAllocator(AllocatorPlan {
+        serves_all: true,
+        ..a_plan()
+    });
     assert!(master.receives_from(ANN, change_access(for_all))[0].contains("ask an operator"));
 }
 
@@ -121,12 +187,30 @@ fn only_chunks_that_could_start_on_a_new_worker_count() {
     assert_eq!(demand(&mut master).workers, 5);
     master.receives_from(ANN, change_job(job(2), JobStep::SetRunningMax(Some(4))));
     assert_eq!(demand(&mut master).workers, 2);
-    let limit = Some(LimitSetting { amount: Some(6_000) });
-    let changes = vec![QuotaChange::Limit { account: None, kind: LimitKind::Cpus, setting: limit }];
-    master.receives(CLIENT_PEER, change_access(AccessChange::SetQuotas { changes }));
+    let limit = Some(LimitSetting {
+        amount: Some(6_000),
+    });
+    let changes = vec![QuotaChange::Limit {
+        account: None,
+        kind: LimitKind::Cpus,
+        setting: limit,
+    }];
+    master.receives(
+        CLIENT_PEER,
+        change_access(AccessChange::SetQuotas { changes }),
+    );
     assert_eq!(demand(&mut master).workers, 1);
-    master.receives_from(ANN, change_job(job(2), JobStep::SetTimeLimit(Some(3_600_000))));
-    assert_eq!(demand(&mut master), WorkerDemand { too_long: Some(2), ..WorkerDemand::default() });
+    master.receives_from(
+        ANN,
+        change_job(job(2), JobStep::SetTimeLimit(Some(3_600_000))),
+    );
+    assert_eq!(
+        demand(&mut master),
+        WorkerDemand {
+            too_long: Some(2),
+            ..WorkerDemand::default()
+        }
+    );
     master.receives_from(ANN, change_job(job(2), JobStep::Hold));
     assert_eq!(demand(&mut master), WorkerDemand::default());
 }
@@ -139,13 +223,25 @@ fn work_that_connected_workers_will_soon_do_needs_no_allocation() {
     let guest = add_guest(&mut master, 1);
     master.registers(W1_PEER, &guest);
     let with_idle_guest = demand(&mut master);
-    assert_eq!((with_idle_guest.workers, with_idle_guest.registered.len()), (124, 1));
+    assert_eq!(
+        (with_idle_guest.workers, with_idle_guest.registered.len()),
+        (124, 1)
+    );
 
     // Chunks take a second, so a worker ends 480 in a minute.
-    let result = ChunkResult { duration_us: 1_000_000, ..a_result() };
+    let result = ChunkResult {
+        duration_us: 1_000_000,
+        ..a_result()
+    };
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    master.receives(CLIENT_PEER, change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }));
-    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[result; 10])]).frame());
+    master.receives(
+        CLIENT_PEER,
+        change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }),
+    );
+    master.receives(
+        W1_PEER,
+        succeeded(W1, J1, &[a_run(0, &[result; 10])]).frame(),
+    );
     assert_eq!(demand(&mut master).workers, 3);
     master.runs(J1, 10, 17, W1);
     assert_eq!(demand(&mut master).workers, 0);

@@ -6,7 +6,9 @@ use master::core::entry::CANCEL_RUNNING_MAX;
 use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec, WAIT_HINT};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus};
+use wire::{
+    Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus,
+};
 
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -16,9 +18,17 @@ fn a_repeated_submit_gets_the_same_answer_without_an_entry() {
     let first = master.receives(CLIENT_PEER, submit(1, J1, &a_spec(4)));
     assert_eq!(first, ["1: job_accepted #1 number 1"]);
     let index = master.core.state().index;
-    assert_eq!(master.receives(W1_PEER, submit(2, J1, &a_spec(4))), ["3: job_accepted #2 number 1"]);
+    assert_eq!(
+        master.receives(W1_PEER, submit(2, J1, &a_spec(4))),
+        ["3: job_accepted #2 number 1"]
+    );
     let other = master.receives(CLIENT_PEER, submit(3, J1, &a_spec(5)));
-    assert_eq!(other, [format!("1: error exists_different #3: job {J1} already exists as job 1, with other content")]);
+    assert_eq!(
+        other,
+        [format!(
+            "1: error exists_different #3: job {J1} already exists as job 1, with other content"
+        )]
+    );
     assert_eq!(master.core.state().index, index);
 }
 
@@ -30,7 +40,10 @@ fn a_submit_repeated_while_in_progress_is_answered_once() {
     master.persist_one();
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(4)));
     let unwritten = master.unwritten();
-    assert_eq!(master.receives(CLIENT_PEER, submit(1, J1, &a_spec(4))), [""; 0]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, submit(1, J1, &a_spec(4))),
+        [""; 0]
+    );
     assert_eq!(master.unwritten(), unwritten);
     assert_eq!(master.persist_one(), ["1: job_accepted #1 number 1"]);
 }
@@ -38,9 +51,18 @@ fn a_submit_repeated_while_in_progress_is_answered_once() {
 #[test]
 fn the_error_for_an_invalid_job_contains_the_value() {
     let mut master = a_master().build();
-    let spec = JobSpec { host: HostAccess { stdout: Some(b"/logs/%{NOPE}".to_vec()), ..a_spec(1).host }, ..a_spec(1) };
+    let spec = JobSpec {
+        host: HostAccess {
+            stdout: Some(b"/logs/%{NOPE}".to_vec()),
+            ..a_spec(1).host
+        },
+        ..a_spec(1)
+    };
     let replies = master.receives(CLIENT_PEER, submit(1, J1, &spec));
-    assert!(replies[0].starts_with("1: error invalid_request #1: ") && replies[0].contains("NOPE"), "{replies:?}");
+    assert!(
+        replies[0].starts_with("1: error invalid_request #1: ") && replies[0].contains("NOPE"),
+        "{replies:?}"
+    );
     assert_eq!(replies.len(), 1);
 }
 
@@ -48,15 +70,41 @@ fn the_error_for_an_invalid_job_contains_the_value() {
 fn the_error_for_a_missing_input_names_it() {
     let mut master = a_master().build();
     let file = a_file(b"corpus");
-    let input = Input { hash: file.hash, file_length: 6, path: b"in/corpus".to_vec(), ..Input::default() };
-    let spec = |input: Input| JobSpec { inputs: JobInputs { files: vec![input], ..a_spec(1).inputs }, ..a_spec(1) };
-    let unknown = format!("1: error file_unknown #1: input 'in/corpus': no file {} of 6 bytes is stored", file.file);
-    assert_eq!(master.receives(CLIENT_PEER, submit_with(1, J1, &spec(input.clone()), &[file.file])), [unknown]);
+    let input = Input {
+        hash: file.hash,
+        file_length: 6,
+        path: b"in/corpus".to_vec(),
+        ..Input::default()
+    };
+    let spec = |input: Input| JobSpec {
+        inputs: JobInputs {
+            files: vec![input],
+            ..a_spec(1).inputs
+        },
+        ..a_spec(1)
+    };
+    let unknown = format!(
+        "1: error file_unknown #1: input 'in/corpus': no file {} of 6 bytes is stored",
+        file.file
+    );
+    assert_eq!(
+        master.receives(
+            CLIENT_PEER,
+            submit_with(1, J1, &spec(input.clone()), &[file.file])
+        ),
+        [unknown]
+    );
 
     master.receives(CLIENT_PEER, record_file(2, &file));
-    let other = Input { hash: Hash([1; 32]), ..input.clone() };
+    let other = Input {
+        hash: Hash([1; 32]),
+        ..input.clone()
+    };
     let refused = master.receives(CLIENT_PEER, submit_with(3, J1, &spec(other), &[file.file]));
-    assert!(refused[0].starts_with("1: error file_unknown #3"), "{refused:?}");
+    assert!(
+        refused[0].starts_with("1: error file_unknown #3"),
+        "{refused:?}"
+    );
     let accepted = master.receives(CLIENT_PEER, submit_with(4, J1, &spec(input), &[file.file]));
     assert_eq!(accepted, ["1: job_accepted #4 number 1"]);
 }
@@ -64,20 +112,46 @@ fn the_error_for_a_missing_input_names_it() {
 #[test]
 fn a_job_that_no_worker_can_run_is_refused_once_there_are_workers() {
     let mut master = a_master().build();
-    let spec =
-        |cpus: u32| JobSpec { limits: ChunkLimits { cpus_milli: cpus * 1_000, ..a_spec(1).limits }, ..a_spec(1) };
-    assert_eq!(master.receives(CLIENT_PEER, submit(1, J1, &spec(64))), ["1: job_accepted #1 number 1"]);
+    let spec = |cpus: u32| JobSpec {
+        limits: ChunkLimits {
+            cpus_milli: cpus * 1_000,
+            ..a_spec(1).limits
+        },
+        ..a_spec(1)
+    };
+    assert_eq!(
+        master.receives(CLIENT_PEER, submit(1, J1, &spec(64))),
+        ["1: job_accepted #1 number 1"]
+    );
 
-    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(W2, Role::Worker, 1));
+    master
+        .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
+        .registers(W2_PEER, &a_node(W2, Role::Worker, 1));
     let refused = master.receives(CLIENT_PEER, submit(2, J2, &spec(64)));
-    assert_eq!(refused, [format!("1: error impossible #2: no worker has 64 cpus (largest: worker-11, 2){WAIT_HINT}")]);
-    let large = JobSpec { limits: ChunkLimits { memory: Some(5 << 30), ..a_spec(1).limits }, ..a_spec(1) };
+    assert_eq!(
+        refused,
+        [format!(
+            "1: error impossible #2: no worker has 64 cpus (largest: worker-11, 2){WAIT_HINT}"
+        )]
+    );
+    let large = JobSpec {
+        limits: ChunkLimits {
+            memory: Some(5 << 30),
+            ..a_spec(1).limits
+        },
+        ..a_spec(1)
+    };
     let refused = master.receives(CLIENT_PEER, submit(3, J2, &large));
     assert_eq!(
         refused,
-        [format!("1: error impossible #3: no worker has 5 GiB of memory (largest: worker-11, 4 GiB){WAIT_HINT}")]
+        [format!(
+            "1: error impossible #3: no worker has 5 GiB of memory (largest: worker-11, 4 GiB){WAIT_HINT}"
+        )]
     );
-    assert_eq!(master.receives(CLIENT_PEER, submit(4, J2, &spec(2))), ["1: job_accepted #4 number 2"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, submit(4, J2, &spec(2))),
+        ["1: job_accepted #4 number 2"]
+    );
 }
 
 #[test]
@@ -85,14 +159,27 @@ fn a_new_leader_counts_the_workers_that_have_not_found_it_yet() {
     let mut master = a_master().build();
     let mut large = a_node(W2, Role::Worker, 1);
     large.cpus_milli = 64_000;
-    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &large);
+    master
+        .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
+        .registers(W2_PEER, &large);
     let mut master = master.crash_and_restart();
-    let spec = JobSpec { limits: ChunkLimits { cpus_milli: 64_000, ..a_spec(1).limits }, ..a_spec(1) };
+    let spec = JobSpec {
+        limits: ChunkLimits {
+            cpus_milli: 64_000,
+            ..a_spec(1).limits
+        },
+        ..a_spec(1)
+    };
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    assert_eq!(master.receives(CLIENT_PEER, submit(1, J1, &spec)), ["1: job_accepted #1 number 1"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, submit(1, J1, &spec)),
+        ["1: job_accepted #1 number 1"]
+    );
     master.wait(GRACE);
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    assert!(master.receives(CLIENT_PEER, submit(2, J2, &spec))[0].contains("no worker has 64 cpus"));
+    assert!(
+        master.receives(CLIENT_PEER, submit(2, J2, &spec))[0].contains("no worker has 64 cpus")
+    );
 }
 
 #[test]
@@ -108,7 +195,10 @@ fn repeated_results_are_confirmed_without_an_entry() {
 
     // Another run of a finished chunk is metered, once.
     for _ in 0..2 {
-        assert_eq!(master.receives(W2_PEER, failed(W2, J1, 1, &[a_run(1, &[exit(1)])]).frame()), ["4: confirmed 1"]);
+        assert_eq!(
+            master.receives(W2_PEER, failed(W2, J1, 1, &[a_run(1, &[exit(1)])]).frame()),
+            ["4: confirmed 1"]
+        );
         assert_eq!(master.core.state().index, index + 1);
     }
 }
@@ -130,15 +220,28 @@ fn a_batch_repeated_while_in_progress_is_proposed_once() {
 
 #[test]
 fn frequent_results_share_an_entry_and_delay_no_other_requests() {
-    let mut master = a_master().results_interval(Duration::from_millis(5)).build();
+    let mut master = a_master()
+        .results_interval(Duration::from_millis(5))
+        .build();
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
-    let result = |chunk: u32| succeeded(W1, J1, &[a_run(chunk, &[a_result()])]).number(chunk.into()).frame();
-    assert_eq!(master.receives(W1_PEER, result(1)), ["3: confirmed 1"], "the first result is not delayed");
+    let result = |chunk: u32| {
+        succeeded(W1, J1, &[a_run(chunk, &[a_result()])])
+            .number(chunk.into())
+            .frame()
+    };
+    assert_eq!(
+        master.receives(W1_PEER, result(1)),
+        ["3: confirmed 1"],
+        "the first result is not delayed"
+    );
     let index = master.core.state().index;
     assert_eq!(master.receives(W1_PEER, result(2)), [""; 0]);
     assert_eq!(master.wait(Duration::from_millis(4)), [""; 0]);
     assert_eq!(master.receives(W1_PEER, result(3)), [""; 0]);
-    assert_eq!(master.wait(Duration::from_millis(1)), ["3: confirmed 2", "3: confirmed 3"]);
+    assert_eq!(
+        master.wait(Duration::from_millis(1)),
+        ["3: confirmed 2", "3: confirmed 3"]
+    );
     assert_eq!(master.core.state().index, index + 1);
 
     master.receives(W1_PEER, result(4));
@@ -149,33 +252,67 @@ fn frequent_results_share_an_entry_and_delay_no_other_requests() {
 #[test]
 fn remains_are_deleted_first_when_storage_is_full() {
     let mut master = a_master().build();
-    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(STORAGE, Role::Storage, 1));
+    master
+        .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
+        .registers(W2_PEER, &a_node(STORAGE, Role::Storage, 1));
     for (number, job) in [(1, J1), (2, J2)] {
         master.receives(CLIENT_PEER, submit(number, job, &a_spec(1)));
         master.receives(CLIENT_PEER, cancel(number, job, 0, 1));
-        let file = StoredFile { class: FileClass::Result, ..a_file(&job.0) };
-        let bundle = Bundle { file: file.file, stdout_length: 1, ..Bundle::default() };
-        let left = ChunkResult { cause: Cause::Canceled, bundle: Some(bundle), ..a_result() };
-        let mut batch = failed(W1, job, 1, &[a_run(0, &[left])]).file(file).number(number);
+        let file = StoredFile {
+            class: FileClass::Result,
+            ..a_file(&job.0)
+        };
+        let bundle = Bundle {
+            file: file.file,
+            stdout_length: 1,
+            ..Bundle::default()
+        };
+        let left = ChunkResult {
+            cause: Cause::Canceled,
+            bundle: Some(bundle),
+            ..a_result()
+        };
+        let mut batch = failed(W1, job, 1, &[a_run(0, &[left])])
+            .file(file)
+            .number(number);
         batch.fixed.state = StatusState::Canceled as u8;
         master.receives(W1_PEER, batch.frame());
         master.wait(Duration::from_secs(1));
     }
     let left = |master: &Scenario| {
         let jobs = &master.core.state().jobs;
-        [J1, J2]
-            .map(|job| (!jobs[&job].remains.is_empty(), master.core.state().files.get(a_file(&job.0).file).is_some()))
+        [J1, J2].map(|job| {
+            (
+                !jobs[&job].remains.is_empty(),
+                master.core.state().files.get(a_file(&job.0).file).is_some(),
+            )
+        })
     };
-    let heartbeat = |is_full| WorkerStatus { boot: boot(1), is_full, ..WorkerStatus::DEFAULT }.frame(STORAGE, b"");
+    let heartbeat = |is_full| {
+        WorkerStatus {
+            boot: boot(1),
+            is_full,
+            ..WorkerStatus::DEFAULT
+        }
+        .frame(STORAGE, b"")
+    };
     master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(true, true), (true, true)]);
     master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
-    assert_eq!(left(&master), [(false, false), (true, true)], "the oldest first");
+    assert_eq!(
+        left(&master),
+        [(false, false), (true, true)],
+        "the oldest first"
+    );
     master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(60));
-    assert_eq!(left(&master), [(false, false), (true, true)], "there is room again");
+    assert_eq!(
+        left(&master),
+        [(false, false), (true, true)],
+        "there is room again"
+    );
     master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(false, false); 2]);
@@ -188,18 +325,39 @@ fn a_file_needs_a_valid_receipt() {
     let file = a_file(b"x");
     let mut forged = file.clone();
     forged.receipts[0].mac[0] ^= 1;
-    let bare = StoredFile { receipts: vec![], ..file.clone() };
-    let invalid = |request: u64, peer: u64| {
-        format!("{peer}: error receipt_invalid #{request}: file {} of 1 bytes has no valid receipt", file.file)
+    let bare = StoredFile {
+        receipts: vec![],
+        ..file.clone()
     };
-    assert_eq!(master.receives(CLIENT_PEER, record_file(2, &forged)), [invalid(2, 1)]);
-    assert_eq!(master.receives(CLIENT_PEER, record_file(3, &bare)), [invalid(3, 1)]);
+    let invalid = |request: u64, peer: u64| {
+        format!(
+            "{peer}: error receipt_invalid #{request}: file {} of 1 bytes has no valid receipt",
+            file.file
+        )
+    };
+    assert_eq!(
+        master.receives(CLIENT_PEER, record_file(2, &forged)),
+        [invalid(2, 1)]
+    );
+    assert_eq!(
+        master.receives(CLIENT_PEER, record_file(3, &bare)),
+        [invalid(3, 1)]
+    );
     let batch = succeeded(W1, J1, &[a_run(0, &[a_result()])]);
-    assert_eq!(master.receives(W1_PEER, batch.file(forged).frame()), [invalid(1, 3)]);
+    assert_eq!(
+        master.receives(W1_PEER, batch.file(forged).frame()),
+        [invalid(1, 3)]
+    );
 
-    assert_eq!(master.receives(CLIENT_PEER, record_file(4, &file)), ["1: committed #4 changed 1"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, record_file(4, &file)),
+        ["1: committed #4 changed 1"]
+    );
     let index = master.core.state().index;
-    assert_eq!(master.receives(CLIENT_PEER, record_file(5, &file)), ["1: committed #5 changed 0"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, record_file(5, &file)),
+        ["1: committed #5 changed 0"]
+    );
     assert_eq!(master.core.state().index, index);
 }
 
@@ -216,7 +374,10 @@ fn a_hello_is_logged_once_and_answered_with_masters_and_storage_nodes() {
 
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 2));
     let old = master.receives(W1_PEER, hello(6, &a_node(W1, Role::Worker, 1)));
-    assert_eq!(old, ["3: error invalid_request #6: a newer boot of worker-11 is registered: 2"]);
+    assert_eq!(
+        old,
+        ["3: error invalid_request #6: a newer boot of worker-11 is registered: 2"]
+    );
 }
 
 #[test]
@@ -240,9 +401,17 @@ fn a_node_registers_only_itself_in_the_role_of_its_certificate() {
 fn a_heartbeat_of_an_unregistered_boot_is_refused() {
     let mut master = a_master().build();
     let stranger = master.receives(W1_PEER, heartbeat(W1, boot(1)));
-    assert_eq!(stranger, [format!("3: error unknown_node #0: node {W1} is not registered in this boot")]);
+    assert_eq!(
+        stranger,
+        [format!(
+            "3: error unknown_node #0: node {W1} is not registered in this boot"
+        )]
+    );
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    assert_eq!(master.receives(W1_PEER, heartbeat(W1, boot(1))), ["3: heartbeat epoch 0"]);
+    assert_eq!(
+        master.receives(W1_PEER, heartbeat(W1, boot(1))),
+        ["3: heartbeat epoch 0"]
+    );
     assert!(master.receives(W1_PEER, heartbeat(W1, boot(2)))[0].contains("unknown_node"));
 }
 
@@ -257,14 +426,27 @@ fn a_new_leader_accepts_a_loss_only_after_a_grace_period() {
     let statement = lost(1, (boot(1), epoch), (W1, boot(1)), &[an_item(J1, 0, 2, 1)]);
     assert!(master.receives(BALANCER_PEER, statement.clone())[0].starts_with("2: error busy #1"));
     master.wait(GRACE);
-    assert_eq!(master.receives(BALANCER_PEER, statement), ["2: committed #1 changed 2"]);
+    assert_eq!(
+        master.receives(BALANCER_PEER, statement),
+        ["2: committed #1 changed 2"]
+    );
 }
 
 #[test]
 fn requests_beyond_the_backlog_are_refused() {
-    let mut master = a_master().slow_disk().limits(|limits| limits.backlog_max = 3).build();
+    let mut master = a_master()
+        .slow_disk()
+        .limits(|limits| limits.backlog_max = 3)
+        .build();
     master.write_all();
-    let jobs: Vec<_> = (1..=5u8).map(|n| (CLIENT_PEER, submit(n.into(), wire::JobId([n; 16]), &a_spec(1)))).collect();
+    let jobs: Vec<_> = (1..=5u8)
+        .map(|n| {
+            (
+                CLIENT_PEER,
+                submit(n.into(), wire::JobId([n; 16]), &a_spec(1)),
+            )
+        })
+        .collect();
     let busy = |n: u8| format!("1: error busy #{n}: too many requests are in progress");
     assert_eq!(master.receives_all(&jobs), [busy(4), busy(5)]);
     assert_eq!(master.persist_one().len(), 3);
@@ -275,45 +457,88 @@ fn requests_beyond_the_backlog_are_refused() {
 fn a_cancel_is_answered_with_the_number_of_canceled_chunks() {
     let mut master = a_master().build();
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(4)));
-    assert_eq!(master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX)), ["1: committed #2 changed 4"]);
-    assert_eq!(master.receives(CLIENT_PEER, cancel(3, J1, 0, u32::MAX)), ["1: committed #3 changed 0"]);
-    assert_eq!(master.receives(CLIENT_PEER, cancel(4, J2, 0, 1)), [format!("1: error unknown_job #4: no job {J2}")]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX)),
+        ["1: committed #2 changed 4"]
+    );
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(3, J1, 0, u32::MAX)),
+        ["1: committed #3 changed 0"]
+    );
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(4, J2, 0, 1)),
+        [format!("1: error unknown_job #4: no job {J2}")]
+    );
 }
 
 #[test]
 fn a_cancel_is_logged_with_the_running_chunks() {
     let mut master = a_master().build();
     master.makes_primary(1);
-    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(W2, Role::Worker, 1));
+    master
+        .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
+        .registers(W2_PEER, &a_node(W2, Role::Worker, 1));
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(9)));
     let second = Duration::from_secs(1);
     // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these, so it does not run yet.
     for age in [second, 3 * second] {
-        master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 2, 2, 1)], &[age]));
+        master.receives(
+            W1_PEER,
+            heartbeat_running(W1, boot(1), &[an_item(J1, 2, 2, 1)], &[age]),
+        );
     }
-    master.runs_all(&[(J1, 7, 1, W2), (J2, 0, 9, W1), (J1, 2, 2, W1), (J1, 3, 1, W2)]);
+    master.runs_all(&[
+        (J1, 7, 1, W2),
+        (J2, 0, 9, W1),
+        (J1, 2, 2, W1),
+        (J1, 3, 1, W2),
+    ]);
     let forged = cancel_running(0, 9, &[running(0, 9, 1, W2, 1)]);
     let refused = master.receives(CLIENT_PEER, forged);
-    assert!(refused[0].starts_with("1: error"), "only a leader can add running chunks: {refused:?}");
+    assert!(
+        refused[0].starts_with("1: error"),
+        "only a leader can add running chunks: {refused:?}"
+    );
 
-    assert_eq!(master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)), ["1: committed #4 changed 6"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)),
+        ["1: committed #4 changed 6"]
+    );
     let canceled = |master: &Scenario, chunk| {
         let run = master.core.state().jobs[&J1].canceled.of(chunk)?;
-        Some((chunk, run.worker, run.started_at.map_or(0, |at| at.0 - WALL)))
+        Some((
+            chunk,
+            run.worker,
+            run.started_at.map_or(0, |at| at.0 - WALL),
+        ))
     };
-    let answers: Vec<_> = (0..9).filter_map(|chunk| canceled(&master, chunk)).collect();
-    assert_eq!(answers, [(2, W1, master.now.0 - 1_000_000), (3, W1, master.now.0)]);
+    let answers: Vec<_> = (0..9)
+        .filter_map(|chunk| canceled(&master, chunk))
+        .collect();
+    assert_eq!(
+        answers,
+        [(2, W1, master.now.0 - 1_000_000), (3, W1, master.now.0)]
+    );
     let index = master.core.state().index;
-    assert_eq!(master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)), ["1: committed #4 changed 0"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)),
+        ["1: committed #4 changed 0"]
+    );
     assert_eq!(master.core.state().index, index);
 
-    assert_eq!(master.receives(CLIENT_PEER, cancel(5, J1, 0, u32::MAX)), ["1: committed #5 changed 3"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(5, J1, 0, u32::MAX)),
+        ["1: committed #5 changed 3"]
+    );
     assert_eq!(canceled(&master, 7), Some((7, W2, master.now.0)));
     let before = master.core.state().encode();
     let restarted = master.crash_and_restart();
     let job = |bytes: &[u8]| master::core::state::State::decode(bytes).unwrap().jobs[&J1].clone();
-    assert!(job(&before) == restarted.core.state().jobs[&J1], "the log contains the running chunks");
+    assert!(
+        job(&before) == restarted.core.state().jobs[&J1],
+        "the log contains the running chunks"
+    );
 }
 
 #[test]
@@ -323,8 +548,14 @@ fn the_running_ranges_of_a_cancel_are_limited() {
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(3_000)));
     master.receives(W1_PEER, hello(1, &a_node(W1, Role::Worker, 1)));
     let ages: Vec<_> = (0..3_000).map(Duration::from_secs).collect();
-    master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 0, 3_000, 1)], &ages));
-    assert_eq!(master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX)), ["1: committed #2 changed 3000"]);
+    master.receives(
+        W1_PEER,
+        heartbeat_running(W1, boot(1), &[an_item(J1, 0, 3_000, 1)], &ages),
+    );
+    assert_eq!(
+        master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX)),
+        ["1: committed #2 changed 3000"]
+    );
     let canceled = &master.core.state().jobs[&J1].canceled;
     assert_eq!(canceled.ranges().count(), CANCEL_RUNNING_MAX);
     assert!(canceled.of(0).is_some() && canceled.of(2_998).is_none());

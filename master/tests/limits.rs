@@ -17,10 +17,21 @@ fn with_limit(kind: LimitKind, amount: u64) -> Scenario {
     let (mut master, invitation) = (a_master().build(), ClientKey([0xa0; 32]));
     master.receives(CLIENT_PEER, invite(invitation, "ann", Role::Client));
     master.receives_from(invitation, join(ANN, NodeId([0xa1; 16])));
-    let change = QuotaChange::Limit { account: None, kind, setting: Some(LimitSetting { amount: Some(amount) }) };
-    let request = change_access(AccessChange::SetQuotas { changes: vec![change] });
+    let change = QuotaChange::Limit {
+        account: None,
+        kind,
+        setting: Some(LimitSetting {
+            amount: Some(amount),
+        }),
+    };
+    let request = change_access(AccessChange::SetQuotas {
+        changes: vec![change],
+    });
     assert!(master.receives_from(ANN, request.clone())[0].contains("ask an operator"));
-    assert_eq!(master.receives(CLIENT_PEER, request), ["1: committed #1 changed 1"]);
+    assert_eq!(
+        master.receives(CLIENT_PEER, request),
+        ["1: committed #1 changed 1"]
+    );
     master
 }
 
@@ -33,16 +44,29 @@ fn large_jobs_are_refused_when_the_state_of_their_account_is_full_and_the_log_st
     let mut master = with_limit(LimitKind::State, 250_000);
     let mut spec = a_spec(1);
     spec.command.arguments.push(vec![b'x'; 100_000]);
-    assert!([1, 2].iter().all(|number| submits(&mut master, job(*number), &spec).contains("job_accepted")));
+    assert!(
+        [1, 2]
+            .iter()
+            .all(|number| submits(&mut master, job(*number), &spec).contains("job_accepted"))
+    );
     let index = master.core.state().index;
     assert!(submits(&mut master, job(3), &spec).contains("the limit 'state' of ann"));
-    assert!(submits(&mut master, job(2), &spec).contains("job_accepted"), "a repeated request is not new work");
+    assert!(
+        submits(&mut master, job(2), &spec).contains("job_accepted"),
+        "a repeated request is not new work"
+    );
     assert_eq!(master.core.state().index, index);
-    assert!(master.receives(CLIENT_PEER, submit(1, job(4), &spec))[0].contains("job_accepted"), "another account");
+    assert!(
+        master.receives(CLIENT_PEER, submit(1, job(4), &spec))[0].contains("job_accepted"),
+        "another account"
+    );
 
     let mut master = master.crash_and_restart();
     master.receives_from(ANN, cancel(2, job(1), 0, 1));
-    assert!(submits(&mut master, job(3), &spec).contains("the limit 'state'"), "an ended job is still kept");
+    assert!(
+        submits(&mut master, job(3), &spec).contains("the limit 'state'"),
+        "an ended job is still kept"
+    );
     master.receives_from(ANN, forget(3, job(1)));
     assert!(submits(&mut master, job(3), &spec).contains("job_accepted"));
 }
@@ -53,13 +77,38 @@ fn results_are_kept_above_the_limit_of_stored_bytes_but_nothing_new_is_accepted(
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let (small, large) = (a_file(b"small"), a_file(b"larger than the limit"));
     assert!(master.receives_from(ANN, record_file(1, &small))[0].contains("committed"));
-    assert!(master.receives_from(ANN, record_file(2, &large))[0].contains("the limit 'stored' of ann"));
+    assert!(
+        master.receives_from(ANN, record_file(2, &large))[0].contains("the limit 'stored' of ann")
+    );
     submits(&mut master, J1, &a_spec(1));
-    let bundle = Some(wire::result::Bundle { file: large.file, stdout_length: 21, ..Default::default() });
-    let results = succeeded(W1, J1, &[a_run(0, &[wire::result::ChunkResult { bundle, ..a_result() }])]);
-    assert_eq!(master.receives(W1_PEER, results.file(large).frame()), ["3: confirmed 1"]);
+    let bundle = Some(wire::result::Bundle {
+        file: large.file,
+        stdout_length: 21,
+        ..Default::default()
+    });
+    let results = succeeded(
+        W1,
+        J1,
+        &[a_run(
+            0,
+            &[wire::result::ChunkResult {
+                bundle,
+                ..a_result()
+            }],
+        )],
+    );
+    assert_eq!(
+        master.receives(W1_PEER, results.file(large).frame()),
+        ["3: confirmed 1"]
+    );
     assert!(submits(&mut master, J2, &a_spec(1)).contains("the limit 'stored' of ann"));
-    let pin = pin_file(small.file, PinStep::Pin { seconds: 1 << 31, name: None });
+    let pin = pin_file(
+        small.file,
+        PinStep::Pin {
+            seconds: 1 << 31,
+            name: None,
+        },
+    );
     assert!(master.receives_from(ANN, pin)[0].contains("the limit 'stored' of ann"));
 }
 
@@ -67,11 +116,20 @@ fn results_are_kept_above_the_limit_of_stored_bytes_but_nothing_new_is_accepted(
 fn a_job_without_a_time_limit_gets_that_of_its_account_and_cannot_raise_it() {
     let mut master = with_limit(LimitKind::Time, 60_000);
     submits(&mut master, J1, &a_spec(1));
-    assert_eq!(master.core.state().jobs[&J1].control.time_limit_ms, Some(60_000));
+    assert_eq!(
+        master.core.state().jobs[&J1].control.time_limit_ms,
+        Some(60_000)
+    );
     for limit in [None, Some(60_001)] {
-        assert!(master.receives_from(ANN, change_job(J1, JobStep::SetTimeLimit(limit)))[0].contains("limit 'time'"));
+        assert!(
+            master.receives_from(ANN, change_job(J1, JobStep::SetTimeLimit(limit)))[0]
+                .contains("limit 'time'")
+        );
     }
-    assert!(master.receives(CLIENT_PEER, change_job(J1, JobStep::SetTimeLimit(None)))[0].contains("changed 1"));
+    assert!(
+        master.receives(CLIENT_PEER, change_job(J1, JobStep::SetTimeLimit(None)))[0]
+            .contains("changed 1")
+    );
 }
 
 #[test]
@@ -90,11 +148,22 @@ fn more_than_a_thousand_running_jobs_are_counted_and_a_restarted_master_waits_fo
         master.receives(CLIENT_PEER, submit(number, job(number), &a_spec(2)));
     }
     let mut master = master.crash_and_restart();
-    assert_eq!(master.asks(GetStatus).map(drop).map_err(|(code, _)| code), Err(ErrorCode::NotReady));
-    let items: Vec<_> = (0..1_100).map(|number| an_item(job(number), 0, 1, 1)).collect();
-    master.receives(W1_PEER, heartbeat_running(W1, boot(1), &items, &[Duration::ZERO; 1_100]));
+    assert_eq!(
+        master.asks(GetStatus).map(drop).map_err(|(code, _)| code),
+        Err(ErrorCode::NotReady)
+    );
+    let items: Vec<_> = (0..1_100)
+        .map(|number| an_item(job(number), 0, 1, 1))
+        .collect();
+    master.receives(
+        W1_PEER,
+        heartbeat_running(W1, boot(1), &items, &[Duration::ZERO; 1_100]),
+    );
     let status = master.asks(GetStatus).expect("an answer");
-    assert_eq!((status.chunks_running, status.chunks_waiting), (1_100, 1_100));
+    assert_eq!(
+        (status.chunks_running, status.chunks_waiting),
+        (1_100, 1_100)
+    );
 }
 
 #[test]
@@ -102,9 +171,15 @@ fn a_new_key_is_not_announced_to_workers() {
     let mut master = a_master().build();
     master.makes_primary(1);
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    let heartbeat = |master: &mut Scenario| master.receives_frames(&[(W1_PEER, heartbeat(W1, boot(1)))]).remove(0).1;
-    let version =
-        |frame: Vec<u8>| LeaderHeartbeat::decode(&frame, |fixed, _| fixed.nodes_version).expect("a heartbeat");
+    let heartbeat = |master: &mut Scenario| {
+        master
+            .receives_frames(&[(W1_PEER, heartbeat(W1, boot(1)))])
+            .remove(0)
+            .1
+    };
+    let version = |frame: Vec<u8>| {
+        LeaderHeartbeat::decode(&frame, |fixed, _| fixed.nodes_version).expect("a heartbeat")
+    };
     let before = version(heartbeat(&mut master));
     let sent = master.receives(CLIENT_PEER, invite(ANN, "ann", Role::Client));
     assert_eq!(sent, ["2: heartbeat epoch 1", "1: committed #1 changed 1"]);

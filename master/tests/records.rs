@@ -17,11 +17,23 @@ const NEWER_FIELD: [u8; 2] = [30 << 2, 1];
 fn check_golden_state(state: &State) {
     state.check_invariants();
     let (first, second) = (&state.jobs[&J1], &state.jobs[&J2]);
-    assert_eq!((first.owner, first.counts().finished, first.counts().failed), (account("j.smith-2"), 2, 1));
+    assert_eq!(
+        (first.owner, first.counts().finished, first.counts().failed),
+        (account("j.smith-2"), 2, 1)
+    );
     assert_eq!((first.counts().canceled, first.control.priority), (1, -3));
-    assert_eq!((&second.settings.name[..], second.counts().waiting), (&b"second"[..], 2));
+    assert_eq!(
+        (&second.settings.name[..], second.counts().waiting),
+        (&b"second"[..], 2)
+    );
     assert_eq!(state.nodes[&W1].name, "worker-11");
-    assert_eq!(state.files.get(a_file(b"input").file).map(|file| file.length), Some(5));
+    assert_eq!(
+        state
+            .files
+            .get(a_file(b"input").file)
+            .map(|file| file.length),
+        Some(5)
+    );
 }
 
 #[test]
@@ -36,7 +48,11 @@ fn an_old_log_is_applied() {
     let (mut state, mut from) = (State::default(), Reader::new(LOG));
     while !from.is_empty() {
         let applied = state.apply(state.index + 1, from.string().expect("an entry"));
-        assert!(!matches!(applied.outcomes[..], [] | [RequestOutcome::Refused(_)]), "{:?}", applied.outcomes);
+        assert!(
+            !matches!(applied.outcomes[..], [] | [RequestOutcome::Refused(_)]),
+            "{:?}",
+            applied.outcomes
+        );
     }
     check_golden_state(&state);
 }
@@ -45,24 +61,46 @@ fn an_old_log_is_applied() {
 fn a_snapshot_with_an_unknown_field_is_refused() {
     let mut from = Reader::new(SNAPSHOT);
     let mut newer = Writer::new();
-    newer.string(&[from.string().expect("a record"), &NEWER_FIELD].concat()).raw(from.rest());
-    assert_eq!(State::decode(&newer.bytes).err(), Some(wire::DecodeError::UnknownField));
+    newer
+        .string(&[from.string().expect("a record"), &NEWER_FIELD].concat())
+        .raw(from.rest());
+    assert_eq!(
+        State::decode(&newer.bytes).err(),
+        Some(wire::DecodeError::UnknownField)
+    );
 }
 
 #[test]
 fn a_job_with_an_unknown_field_is_refused() {
     let spec = [a_spec(1).to_record(), NEWER_FIELD.into()].concat();
-    let body = JobBody { program: b"", inputs: &[], spec: &spec, additions: b"" }.to_bytes();
-    let in_spec = SubmitJob { job_uuid: J1, chunk_count: 1, ..SubmitJob::DEFAULT }.frame(CLIENT, &body);
+    let body = JobBody {
+        program: b"",
+        inputs: &[],
+        spec: &spec,
+        additions: b"",
+    }
+    .to_bytes();
+    let in_spec = SubmitJob {
+        job_uuid: J1,
+        chunk_count: 1,
+        ..SubmitJob::DEFAULT
+    }
+    .frame(CLIENT, &body);
     // The header states the length of the fixed part.
     let (mut in_fixed_part, size) = (submit(1, J1, &a_spec(1)), Kind::SubmitJob.fixed_size());
     in_fixed_part.insert(size, 1);
-    let at = in_fixed_part.windows(8).position(|bytes| bytes == (size as u64).to_le_bytes()).expect("the length");
+    let at = in_fixed_part
+        .windows(8)
+        .position(|bytes| bytes == (size as u64).to_le_bytes())
+        .expect("the length");
     in_fixed_part[at] += 1;
     // A newer sender that does not use its field.
     let mut unused = in_fixed_part.clone();
     unused[size] = 0;
-    assert!(matches!(Replica::default().one(unused).0, RequestOutcome::Accepted { .. }));
+    assert!(matches!(
+        Replica::default().one(unused).0,
+        RequestOutcome::Accepted { .. }
+    ));
     for request in [in_spec, in_fixed_part] {
         let (outcome, _) = Replica::default().one(request);
         assert!(

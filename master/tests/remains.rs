@@ -7,7 +7,10 @@ use master::core::state::{RequestOutcome, State};
 use wire::job::{JobSpec, RetryPolicy};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Audience, Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime, log};
+use wire::{
+    Audience, Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime,
+    log,
+};
 
 struct Log(State);
 
@@ -39,10 +42,26 @@ impl Log {
     }
 
     /// Like `ends`, with the given run time.
-    fn writes(&mut self, worker: NodeId, attempt: u32, cause: Cause, content: &[u8], duration_us: u64) -> u64 {
+    fn writes(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        cause: Cause,
+        content: &[u8],
+        duration_us: u64,
+    ) -> u64 {
         let file = a_file(content);
-        let bundle = Bundle { file: file.file, stdout_length: 1, ..Bundle::default() };
-        let result = ChunkResult { cause, bundle: Some(bundle), duration_us, ..a_result() };
+        let bundle = Bundle {
+            file: file.file,
+            stdout_length: 1,
+            ..Bundle::default()
+        };
+        let result = ChunkResult {
+            cause,
+            bundle: Some(bundle),
+            duration_us,
+            ..a_result()
+        };
         let runs = [a_run(0, &[result])];
         let mut batch = failed(worker, J1, attempt, &runs).file(file);
         batch.fixed.state = match cause {
@@ -65,11 +84,16 @@ impl Log {
     /// Lists the remains by attempt and worker.
     fn remains(&self) -> Vec<(u32, NodeId)> {
         let all = self.0.jobs[&J1].remains.read(ChunkRange::new(0, 9));
-        all.iter().map(|remains| (remains.attempt, remains.worker)).collect()
+        all.iter()
+            .map(|remains| (remains.attempt, remains.worker))
+            .collect()
     }
 
     fn needed_by(&self, content: &[u8]) -> u64 {
-        self.0.files.get(a_file(content).file).map_or(0, |file| file.needed_by)
+        self.0
+            .files
+            .get(a_file(content).file)
+            .map_or(0, |file| file.needed_by)
     }
 }
 
@@ -77,11 +101,18 @@ impl Log {
 fn remains_never_change_a_state() {
     let mut log = Log::new(a_spec(2));
     log.ends(W1, 1, Cause::Canceled, b"too early");
-    assert_eq!((log.state(), log.remains()), (None, vec![(1, W1)]), "kept even before the cancel is logged");
+    assert_eq!(
+        (log.state(), log.remains()),
+        (None, vec![(1, W1)]),
+        "kept even before the cancel is logged"
+    );
     log.cancel();
     assert_eq!(log.ends(W2, 2, Cause::Canceled, b"a"), 1);
     assert_eq!(log.ends(W2, 2, Cause::Canceled, b"a"), 0, "sent again");
-    assert_eq!((log.state(), log.remains()), (Some(ChunkState::Canceled), vec![(1, W1), (2, W2)]));
+    assert_eq!(
+        (log.state(), log.remains()),
+        (Some(ChunkState::Canceled), vec![(1, W1), (2, W2)])
+    );
     assert_eq!(log.needed_by(b"a"), 1);
 }
 
@@ -91,16 +122,28 @@ fn a_result_that_arrives_after_a_cancel_is_kept_as_remains() {
         let mut log = Log::new(a_spec(2));
         log.cancel();
         assert_eq!(log.ends(W1, 1, cause, b"complete"), 1);
-        assert_eq!((log.state(), log.remains()), (Some(ChunkState::Canceled), vec![(1, W1)]));
+        assert_eq!(
+            (log.state(), log.remains()),
+            (Some(ChunkState::Canceled), vec![(1, W1)])
+        );
     }
 }
 
 #[test]
 fn a_retried_chunk_keeps_the_failed_attempt_as_remains() {
-    let mut log = Log::new(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(1).retry }, ..a_spec(1) });
+    let mut log = Log::new(JobSpec {
+        retry: RetryPolicy {
+            count: 1,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
     log.ends(W1, 1, Cause::Exit, b"first");
     log.ends(W2, 2, Cause::None, b"second");
-    assert_eq!((log.state(), log.remains()), (Some(ChunkState::Finished), vec![(1, W1)]));
+    assert_eq!(
+        (log.state(), log.remains()),
+        (Some(ChunkState::Finished), vec![(1, W1)])
+    );
     let result = log.0.jobs[&J1].results.read(ChunkRange::one(0))[0];
     assert_eq!((result.worker, result.attempt), (W2, 2));
     // A worker that was considered lost reports the same output as the result, so nothing is added.
@@ -113,7 +156,10 @@ fn a_final_failure_is_the_result_and_has_no_remains() {
     let mut log = Log::new(a_spec(1));
     for changed in [1, 0] {
         assert_eq!(log.ends(W1, 1, Cause::Exit, b"log"), changed);
-        assert_eq!((log.state(), log.remains()), (Some(ChunkState::Failed), vec![]));
+        assert_eq!(
+            (log.state(), log.remains()),
+            (Some(ChunkState::Failed), vec![])
+        );
     }
 }
 
@@ -122,11 +168,24 @@ fn remains_are_kept_for_an_archived_chunk() {
     let mut log = Log::new(a_spec(1));
     log.cancel();
     let range = ChunkRange::one(0);
-    let bytes = log.0.jobs[&J1].segment(range).expect("the chunk has ended").encode();
+    let bytes = log.0.jobs[&J1]
+        .segment(range)
+        .expect("the chunk has ended")
+        .encode();
     let file: StoredFile = a_file(&bytes);
-    log.apply(ArchivedSegment { job: J1, range, file }.frame());
+    log.apply(
+        ArchivedSegment {
+            job: J1,
+            range,
+            file,
+        }
+        .frame(),
+    );
     log.ends(W1, 1, Cause::Canceled, b"late");
-    assert_eq!((log.state(), log.remains()), (Some(ChunkState::Canceled), vec![(1, W1)]));
+    assert_eq!(
+        (log.state(), log.remains()),
+        (Some(ChunkState::Canceled), vec![(1, W1)])
+    );
 }
 
 #[test]
@@ -136,13 +195,24 @@ fn remains_are_deleted_before_their_job_or_with_it() {
     log.ends(W1, 1, Cause::Canceled, b"a");
     let expire = |before| {
         let none = WallTime(0);
-        Expiry { jobs_before: none, remains_before: WallTime(before), files_before: none }.frame()
+        Expiry {
+            jobs_before: none,
+            remains_before: WallTime(before),
+            files_before: none,
+        }
+        .frame()
     };
     assert_eq!((log.apply(expire(999_999)), log.needed_by(b"a")), (0, 1));
     assert_eq!((log.apply(expire(1_000_000)), log.needed_by(b"a")), (1, 0));
     assert_eq!(log.remains(), []);
     log.ends(W1, 1, Cause::Canceled, b"b");
-    log.apply(ForgetJob { job_uuid: J1, ..ForgetJob::DEFAULT }.frame(CLIENT, b""));
+    log.apply(
+        ForgetJob {
+            job_uuid: J1,
+            ..ForgetJob::DEFAULT
+        }
+        .frame(CLIENT, b""),
+    );
     assert_eq!(log.needed_by(b"b"), 0);
 }
 
@@ -155,7 +225,14 @@ fn deleted_remains_are_no_longer_shared() {
     let (file, stranger) = (a_file(b"a").file, account("ann"));
     assert!(log.0.may_read(file, stranger));
     let none = WallTime(0);
-    log.apply(Expiry { jobs_before: none, remains_before: WallTime(1_000_000), files_before: none }.frame());
+    log.apply(
+        Expiry {
+            jobs_before: none,
+            remains_before: WallTime(1_000_000),
+            files_before: none,
+        }
+        .frame(),
+    );
     log.apply(forget(1, J1));
     assert!(!log.0.may_read(file, stranger));
 }
@@ -165,16 +242,33 @@ const SO_FAR: Cause = Cause::WorkerLost;
 
 #[test]
 fn a_later_save_replaces_an_earlier_one_and_frees_its_file() {
-    let mut log = Log::new(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(2).retry }, ..a_spec(2) });
+    let mut log = Log::new(JobSpec {
+        retry: RetryPolicy {
+            count: 1,
+            ..a_spec(2).retry
+        },
+        ..a_spec(2)
+    });
     assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 1);
     assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 60), 1);
     assert_eq!((log.needed_by(b"a"), log.needed_by(b"ab")), (0, 1));
-    assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 0, "a delayed older save is ignored");
+    assert_eq!(
+        log.writes(W1, 1, SO_FAR, b"a", 30),
+        0,
+        "a delayed older save is ignored"
+    );
     assert_eq!((log.state(), log.remains()), (None, vec![(1, W1)]));
     // The program fails and runs again.
     log.writes(W1, 1, Cause::Exit, b"abc", 90);
-    assert_eq!((log.needed_by(b"ab"), log.needed_by(b"abc"), log.remains()), (0, 1, vec![(1, W1)]));
-    assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 99), 0, "a save after the end of its run is ignored");
+    assert_eq!(
+        (log.needed_by(b"ab"), log.needed_by(b"abc"), log.remains()),
+        (0, 1, vec![(1, W1)])
+    );
+    assert_eq!(
+        log.writes(W1, 1, SO_FAR, b"ab", 99),
+        0,
+        "a save after the end of its run is ignored"
+    );
 }
 
 #[test]
@@ -183,17 +277,46 @@ fn a_result_replaces_the_partial_output_of_its_run() {
         let mut log = Log::new(a_spec(1));
         log.writes(W1, 1, SO_FAR, b"a", 30);
         log.ends(W1, 1, cause, b"ab");
-        assert_eq!((log.remains(), log.needed_by(b"a"), log.needed_by(b"ab")), (vec![], 0, 1), "{cause}");
-        assert_eq!(log.writes(W2, 2, SO_FAR, b"b", 30), 1, "another attempt, whose worker was lost");
+        assert_eq!(
+            (log.remains(), log.needed_by(b"a"), log.needed_by(b"ab")),
+            (vec![], 0, 1),
+            "{cause}"
+        );
+        assert_eq!(
+            log.writes(W2, 2, SO_FAR, b"b", 30),
+            1,
+            "another attempt, whose worker was lost"
+        );
     }
 }
 
 #[test]
 fn a_chunk_lost_with_its_worker_keeps_output_that_is_recovered_later() {
-    let mut log = Log::new(JobSpec { retry: RetryPolicy { crash_limit: 1, ..a_spec(1).retry }, ..a_spec(1) });
-    log.apply(EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame());
-    log.apply(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)]));
+    let mut log = Log::new(JobSpec {
+        retry: RetryPolicy {
+            crash_limit: 1,
+            ..a_spec(1).retry
+        },
+        ..a_spec(1)
+    });
+    log.apply(
+        EpochGrant {
+            load_balancer: BALANCER,
+            boot: boot(1),
+            epoch: 1,
+        }
+        .frame(),
+    );
+    log.apply(lost(
+        1,
+        (boot(1), 1),
+        (W1, boot(1)),
+        &[an_item(J1, 0, 1, 1)],
+    ));
     assert_eq!(log.state(), Some(ChunkState::Failed));
     assert_eq!(log.writes(W1, 1, SO_FAR, b"last words", 30), 1);
-    assert_eq!((log.state(), log.remains()), (Some(ChunkState::Failed), vec![(1, W1)]));
+    assert_eq!(
+        (log.state(), log.remains()),
+        (Some(ChunkState::Failed), vec![(1, W1)])
+    );
 }

@@ -14,17 +14,43 @@ fn is_applied(state: &mut State, request: Vec<u8>) -> bool {
     let outcome = state.apply(state.index + 1, &entry).outcomes.remove(0);
     state.check_invariants();
     assert!(State::decode(&state.encode()).expect("a valid snapshot") == *state);
-    matches!(outcome, RequestOutcome::Accepted { .. } | RequestOutcome::Changed { changed: 1.. })
+    matches!(
+        outcome,
+        RequestOutcome::Accepted { .. } | RequestOutcome::Changed { changed: 1.. }
+    )
 }
 
 fn cached(job: JobId, earlier: &[JobId]) -> Vec<u8> {
-    submit(1, job, &JobSpec { cache: Some(JobCache { earlier: earlier.to_vec(), is_chosen: true }), ..a_spec(1) })
+    submit(
+        1,
+        job,
+        &JobSpec {
+            cache: Some(JobCache {
+                earlier: earlier.to_vec(),
+                is_chosen: true,
+            }),
+            ..a_spec(1)
+        },
+    )
 }
 
 fn result(job: JobId, file: StoredFile, is_reused: bool) -> Vec<u8> {
-    let bundle = Some(Bundle { file: file.file, stdout_length: 1, ..Bundle::default() });
-    let result = ChunkResult { bundle, cache: Some(CacheMark { key: Hash([5; 32]), is_reused }), ..a_result() };
-    succeeded(W1, job, &[a_run(0, &[result])]).file(file).frame()
+    let bundle = Some(Bundle {
+        file: file.file,
+        stdout_length: 1,
+        ..Bundle::default()
+    });
+    let result = ChunkResult {
+        bundle,
+        cache: Some(CacheMark {
+            key: Hash([5; 32]),
+            is_reused,
+        }),
+        ..a_result()
+    };
+    succeeded(W1, job, &[a_run(0, &[result])])
+        .file(file)
+        .frame()
 }
 
 fn reference(content: &[u8]) -> StoredFile {
@@ -36,7 +62,8 @@ fn three_jobs() -> State {
     let mut state = State::default();
     for (job, content) in [(J1, b"mine"), (OTHER, b"else")] {
         assert!(
-            is_applied(&mut state, cached(job, &[])) && is_applied(&mut state, result(job, a_file(content), false))
+            is_applied(&mut state, cached(job, &[]))
+                && is_applied(&mut state, result(job, a_file(content), false))
         );
     }
     assert!(is_applied(&mut state, cached(J2, &[J1])));
@@ -46,8 +73,16 @@ fn three_jobs() -> State {
 #[test]
 fn only_a_file_of_a_named_job_can_be_reused() {
     let mut state = three_jobs();
-    for (content, is_reused) in [(b"else", true), (b"none", true), (b"else", false), (b"mine", false)] {
-        assert!(!is_applied(&mut state, result(J2, reference(content), is_reused)));
+    for (content, is_reused) in [
+        (b"else", true),
+        (b"none", true),
+        (b"else", false),
+        (b"mine", false),
+    ] {
+        assert!(!is_applied(
+            &mut state,
+            result(J2, reference(content), is_reused)
+        ));
     }
     assert!(is_applied(&mut state, result(J2, reference(b"mine"), true)));
 }
@@ -56,6 +91,15 @@ fn only_a_file_of_a_named_job_can_be_reused() {
 fn the_earlier_job_is_kept_until_the_new_one_holds_its_file() {
     let mut state = three_jobs();
     assert!(!is_applied(&mut state, forget(1, J1)));
-    assert!(is_applied(&mut state, result(J2, reference(b"mine"), true)) && is_applied(&mut state, forget(1, J1)));
-    assert_eq!(state.files.get(a_file(b"mine").file).map(|file| file.needed_by), Some(1));
+    assert!(
+        is_applied(&mut state, result(J2, reference(b"mine"), true))
+            && is_applied(&mut state, forget(1, J1))
+    );
+    assert_eq!(
+        state
+            .files
+            .get(a_file(b"mine").file)
+            .map(|file| file.needed_by),
+        Some(1)
+    );
 }

@@ -27,7 +27,9 @@ impl Site {
     fn new(more_settings: &str) -> Site {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let master = Certificate::new().with("role", "master").with("node", MASTER);
+        let master = Certificate::new()
+            .with("role", "master")
+            .with("node", MASTER);
         let client = Certificate::new().with("role", "client");
         std::fs::create_dir(path("certificates")).unwrap();
         master.save_secret(path("master.key_secret")).unwrap();
@@ -40,7 +42,11 @@ impl Site {
         std::fs::write(path("master.toml"), settings).unwrap();
         std::fs::create_dir(path("data")).unwrap();
         std::fs::write(path("data/FOUNDERS"), format!("{MASTER}\n")).unwrap();
-        Site { dir, master, client }
+        Site {
+            dir,
+            master,
+            client,
+        }
     }
 
     fn data(&self) -> PathBuf {
@@ -49,7 +55,10 @@ impl Site {
 
     fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_zg-master"));
-        command.arg(self.dir.path().join("master.toml")).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .arg(self.dir.path().join("master.toml"))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         command
     }
 
@@ -57,20 +66,41 @@ impl Site {
     fn start(&self) -> Running {
         let mut child = self.command().stderr(Stdio::null()).spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let address =
-            line.trim().strip_prefix("ready: ").unwrap_or_else(|| panic!("unexpected output '{line}'")).to_owned();
+        BufReader::new(child.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let address = line
+            .trim()
+            .strip_prefix("ready: ")
+            .unwrap_or_else(|| panic!("unexpected output '{line}'"))
+            .to_owned();
         let config = EndpointConfig::new(CLIENT, BootNonce(1), self.client.clone());
         let mut endpoint = Endpoint::open(config).unwrap();
-        let peer = endpoint.connect(&address, Some(self.master.public), Role::Master, PeerClass::Control).unwrap();
-        Running { child, endpoint, peer }
+        let peer = endpoint
+            .connect(
+                &address,
+                Some(self.master.public),
+                Role::Master,
+                PeerClass::Control,
+            )
+            .unwrap();
+        Running {
+            child,
+            endpoint,
+            peer,
+        }
     }
 
     /// Starts a master that must fail, and returns its error.
     fn refused(&self) -> String {
         let mut child = self.command().spawn().unwrap();
         let mut replies = String::new();
-        child.stderr.take().unwrap().read_to_string(&mut replies).unwrap();
+        child
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut replies)
+            .unwrap();
         let status = child.wait().unwrap();
         assert_eq!(status.code(), Some(1), "{replies}");
         replies.lines().last().unwrap_or_default().to_owned()
@@ -94,8 +124,10 @@ impl Running {
         let end = clock.now() + PATIENCE;
         let mut next = None;
         while next.is_none() && clock.now() < end {
-            self.endpoint.wait(Some(clock.now() + Duration::from_millis(100)));
-            self.endpoint.drain(1, &mut |_, _, frames| next = Some(frames[0].to_vec()));
+            self.endpoint
+                .wait(Some(clock.now() + Duration::from_millis(100)));
+            self.endpoint
+                .drain(1, &mut |_, _, frames| next = Some(frames[0].to_vec()));
         }
         next.expect("a message from the master")
     }
@@ -107,7 +139,13 @@ impl Running {
 
     /// All jobs of the master.
     fn jobs(&mut self) -> Vec<JobRecord> {
-        self.send(ListJobs { with_ended: true, ..ListJobs::default() }.frame(CLIENT, 9, 0));
+        self.send(
+            ListJobs {
+                with_ended: true,
+                ..ListJobs::default()
+            }
+            .frame(CLIENT, 9, 0),
+        );
         let frame = self.next();
         let Ok(Message::Answer(_, body)) = Message::decode(&frame) else {
             panic!("{}", crate::scenario::describe(PeerId(0), &frame))
@@ -153,7 +191,10 @@ fn acknowledged_jobs_survive_kill_9() {
     let mut master = site.start();
     let jobs = master.jobs();
     assert!(jobs.len() >= 101, "{} jobs came back", jobs.len());
-    let numbered = jobs.iter().zip(1..).all(|(record, n)| record.number == u64::from(n) && record.job == job(n));
+    let numbered = jobs
+        .iter()
+        .zip(1..)
+        .all(|(record, n)| record.number == u64::from(n) && record.job == job(n));
     assert!(numbered, "jobs keep their numbers");
     assert_eq!(jobs[0].counts.waiting, 1_000_000);
     master.send(submit(77, job(5), &a_spec(3)));
@@ -190,7 +231,10 @@ fn a_master_restarts_from_its_snapshot() {
     bytes[3] ^= 1;
     std::fs::write(&newest, bytes).unwrap();
     let replies = site.refused();
-    assert!(replies.contains(newest.to_str().unwrap()) && replies.contains("damaged"), "{replies}");
+    assert!(
+        replies.contains(newest.to_str().unwrap()) && replies.contains("damaged"),
+        "{replies}"
+    );
 }
 
 fn snapshots(data: &Path) -> Vec<PathBuf> {
@@ -208,7 +252,10 @@ fn a_master_does_not_start_in_an_empty_directory() {
     let site = Site::new("");
     std::fs::remove_dir_all(site.data()).unwrap();
     let replies = site.refused();
-    assert!(replies.contains("zg cluster init") && replies.contains("data contains no master"), "{replies}");
+    assert!(
+        replies.contains("zg cluster init") && replies.contains("data contains no master"),
+        "{replies}"
+    );
     assert!(!site.data().exists(), "no directory is created");
 }
 
@@ -225,7 +272,10 @@ fn a_master_with_a_full_disk_keeps_running() {
     let site = Site::new("free_bytes_min = 9000000000000000000\n");
     let mut child = site.command().stdout(Stdio::null()).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let answers = lines.find(|line| line.as_ref().is_ok_and(|line| line.contains("disk is full")));
+    let answers = lines.find(|line| {
+        line.as_ref()
+            .is_ok_and(|line| line.contains("disk is full"))
+    });
     assert!(answers.is_some(), "the log contains the reason");
     kill_process(Pid::from_child(&child), Signal::TERM).expect("the process exists");
     drop(lines);

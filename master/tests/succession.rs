@@ -9,7 +9,12 @@ const SECOND: Duration = Duration::from_secs(1);
 const BEAT: Duration = Duration::from_millis(200);
 
 fn beat(node: NodeId, boot: BootNonce, workers_seen: u32) -> Vec<u8> {
-    LoadBalancerHeartbeat { boot, workers_seen, ..LoadBalancerHeartbeat::DEFAULT }.frame(node, &[])
+    LoadBalancerHeartbeat {
+        boot,
+        workers_seen,
+        ..LoadBalancerHeartbeat::DEFAULT
+    }
+    .frame(node, &[])
 }
 
 /// A master with a primary load balancer and another one.
@@ -53,14 +58,20 @@ fn if_the_primary_restarts_another_load_balancer_takes_over() {
     assert_eq!(speak(&mut master, Some(2), Some(2), SECOND), []);
     master.registers(BALANCER_PEER, &a_node(BALANCER, Role::LoadBalancer, 2));
     let epoch = master.core.state().epoch;
-    assert_eq!((epoch.number, epoch.load_balancer, epoch.boot), (2, AUXILIARY, boot(1)));
+    assert_eq!(
+        (epoch.number, epoch.load_balancer, epoch.boot),
+        (2, AUXILIARY, boot(1))
+    );
 }
 
 #[test]
 fn a_load_balancer_of_another_release_does_not_become_primary() {
     let mut master = a_master().build();
     assert_eq!(master.makes_primary(1), 1);
-    let other = wire::record::NodeRecord { version: "99.0.0".into(), ..a_node(AUXILIARY, Role::LoadBalancer, 1) };
+    let other = wire::record::NodeRecord {
+        version: "99.0.0".into(),
+        ..a_node(AUXILIARY, Role::LoadBalancer, 1)
+    };
     master.registers(W2_PEER, &other);
     assert_eq!(speak(&mut master, None, Some(2), 10 * SECOND), []);
     master.registers(W2_PEER, &a_node(AUXILIARY, Role::LoadBalancer, 2));
@@ -84,14 +95,24 @@ fn a_silent_primary_is_replaced_within_a_second() {
     let mut master = a_master_with_two();
     assert_eq!(speak(&mut master, Some(2), Some(2), 10 * SECOND), []);
     let changes = speak(&mut master, None, Some(2), 10 * SECOND);
-    assert!(matches!(changes[..], [(AUXILIARY, after)] if after < SECOND), "{changes:?}");
+    assert!(
+        matches!(changes[..], [(AUXILIARY, after)] if after < SECOND),
+        "{changes:?}"
+    );
 }
 
 /// Sends heartbeats until the primary is replaced. Returns the time that this took.
-fn after_replacement(master: &mut Scenario, primary: Option<u32>, auxiliary: Option<u32>) -> Duration {
+fn after_replacement(
+    master: &mut Scenario,
+    primary: Option<u32>,
+    auxiliary: Option<u32>,
+) -> Duration {
     let began_at = master.now;
     while speak(master, primary, auxiliary, BEAT).is_empty() {
-        assert!(master.now.since(began_at) < 60 * SECOND, "the primary is not replaced");
+        assert!(
+            master.now.since(began_at) < 60 * SECOND,
+            "the primary is not replaced"
+        );
     }
     master.now.since(began_at)
 }
@@ -102,7 +123,11 @@ fn the_delay_between_repeated_replacements_grows() {
     speak(&mut master, None, Some(2), SECOND);
     let mut reigns = Vec::new();
     for turn in 0..8 {
-        let (primary, auxiliary) = if turn % 2 == 0 { (Some(2), None) } else { (None, Some(2)) };
+        let (primary, auxiliary) = if turn % 2 == 0 {
+            (Some(2), None)
+        } else {
+            (None, Some(2))
+        };
         reigns.push(after_replacement(&mut master, primary, auxiliary).as_millis() / 1000);
     }
     assert_eq!(reigns, [2, 6, 12, 24, 30, 30, 30, 30]);
@@ -114,14 +139,29 @@ fn the_delay_between_repeated_replacements_grows() {
 
 #[test]
 fn a_primary_with_clearly_fewer_workers_is_replaced() {
-    for (primary, auxiliary, is_replaced) in
-        [(0, 1, true), (0, 100, true), (3, 4, true), (80, 100, true), (81, 100, false), (2, 2, false), (4, 3, false)]
-    {
+    for (primary, auxiliary, is_replaced) in [
+        (0, 1, true),
+        (0, 100, true),
+        (3, 4, true),
+        (80, 100, true),
+        (81, 100, false),
+        (2, 2, false),
+        (4, 3, false),
+    ] {
         let mut master = a_master_with_two();
         let changes = speak(&mut master, Some(primary), Some(auxiliary), 10 * SECOND);
         let expected = if is_replaced { 1 } else { 0 };
-        assert_eq!(changes.len(), expected, "{primary} and {auxiliary}: {changes:?}");
-        assert!(changes.iter().all(|(_, after)| (3 * SECOND..4 * SECOND).contains(after)), "{changes:?}");
+        assert_eq!(
+            changes.len(),
+            expected,
+            "{primary} and {auxiliary}: {changes:?}"
+        );
+        assert!(
+            changes
+                .iter()
+                .all(|(_, after)| (3 * SECOND..4 * SECOND).contains(after)),
+            "{changes:?}"
+        );
     }
 }
 

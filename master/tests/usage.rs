@@ -20,29 +20,49 @@ const SECOND_US: u64 = 1_000_000;
 impl Cluster {
     /// A worker reports a run of this length, with this exit code.
     fn reports(&mut self, worker: NodeId, job: JobId, chunk: u32, duration_us: u64, code: u8) {
-        let result = ChunkResult { duration_us, ..if code == 0 { a_result() } else { exit(code) } };
+        let result = ChunkResult {
+            duration_us,
+            ..if code == 0 { a_result() } else { exit(code) }
+        };
         let runs = [a_run(chunk, &[result])];
-        self.apply(if code == 0 { succeeded(worker, job, &runs) } else { failed(worker, job, 1, &runs) }.frame());
+        self.apply(
+            if code == 0 {
+                succeeded(worker, job, &runs)
+            } else {
+                failed(worker, job, 1, &runs)
+            }
+            .frame(),
+        );
     }
 
     /// The hours of each row of the table.
     fn hours(&self, by: UsageGroup) -> Vec<(String, u64)> {
         let rows = self.replica.state.usage.report(by, 0, |_| true);
-        rows.into_iter().map(|row| (row.name, row.used.cpus_held_us / HOUR_US)).collect()
+        rows.into_iter()
+            .map(|row| (row.name, row.used.cpus_held_us / HOUR_US))
+            .collect()
     }
 
     fn changes_project(&mut self, step: ProjectStep) -> RequestOutcome {
-        self.apply(change_access(AccessChange::ChangeProject { name: account("primes"), step }))
+        self.apply(change_access(AccessChange::ChangeProject {
+            name: account("primes"),
+            step,
+        }))
     }
 
     fn units(&self, who: &str) -> u64 {
         let ledger = self.replica.state.ledger.as_ref().expect("it has a ledger");
-        ledger.balances(name(who)).map(|(_, balance)| balance.amount as u64).sum()
+        ledger
+            .balances(name(who))
+            .map(|(_, balance)| balance.amount as u64)
+            .sum()
     }
 }
 
 fn rows(rows: &[(&str, u64)]) -> Vec<(String, u64)> {
-    rows.iter().map(|(name, hours)| (name.to_string(), *hours)).collect()
+    rows.iter()
+        .map(|(name, hours)| (name.to_string(), *hours))
+        .collect()
 }
 
 #[test]
@@ -60,7 +80,10 @@ fn every_run_is_counted_once_whatever_its_outcome_and_old_days_fold_into_months(
     cluster.replica.apply(&[cancel(1, J1, 0, 3), forget(1, J1)]);
     cluster.reports(OF_CLUSTER[1], J1, 2, HOUR_US, 0);
     assert_eq!(cluster.hours(UsageGroup::User), rows(&[("ann", 6)]));
-    assert_eq!(cluster.hours(UsageGroup::Node), rows(&[("worker-21", 4), ("worker-22", 2)]));
+    assert_eq!(
+        cluster.hours(UsageGroup::Node),
+        rows(&[("worker-21", 4), ("worker-22", 2)])
+    );
     assert_eq!(cluster.hours(UsageGroup::Day), rows(&[("1970-01-02", 6)]));
     cluster.replica.waited_us += 100 * DAY_US;
     cluster.tick(1, 0);
@@ -71,21 +94,43 @@ fn every_run_is_counted_once_whatever_its_outcome_and_old_days_fold_into_months(
 fn a_budget_holds_jobs_until_its_next_period_and_only_members_charge_a_project() {
     let mut cluster = Cluster::new();
     cluster.changes_project(ProjectStep::Create(account("bob")));
-    let charged = JobSpec { charge: Some(account("primes")), ..a_spec(9) };
-    let refusal = format!("{:?}", cluster.apply(from_account(ANN, &submit(1, J1, &charged))));
-    assert!(refusal.contains("ann is not a member of project primes"), "{refusal}");
+    let charged = JobSpec {
+        charge: Some(account("primes")),
+        ..a_spec(9)
+    };
+    let refusal = format!(
+        "{:?}",
+        cluster.apply(from_account(ANN, &submit(1, J1, &charged)))
+    );
+    assert!(
+        refusal.contains("ann is not a member of project primes"),
+        "{refusal}"
+    );
     cluster.changes_project(ProjectStep::AddMember(account("ann")));
     cluster.apply(from_account(ANN, &submit(1, J1, &charged)));
     cluster.apply(from_account(ANN, &submit(1, J2, &a_spec(9))));
-    let budget = Some(Budget { limit_us: 2 * HOUR_US, period: BudgetPeriod::Day });
-    cluster.apply(change_access(AccessChange::SetBudget { holder: account("primes"), unit: BudgetUnit::Cpu, budget }));
+    let budget = Some(Budget {
+        limit_us: 2 * HOUR_US,
+        period: BudgetPeriod::Day,
+    });
+    cluster.apply(change_access(AccessChange::SetBudget {
+        holder: account("primes"),
+        unit: BudgetUnit::Cpu,
+        budget,
+    }));
     let held = |cluster: &Cluster| [J1, J2].map(|job| cluster.job(job).dispatch_control().is_held);
     cluster.replica.waited_us += 2 * HOUR_US;
     for (chunk, is_held) in [(0, false), (1, true), (2, true)] {
         cluster.reports(OF_CLUSTER[0], J1, chunk, HOUR_US, 0);
         assert_eq!(held(&cluster), [is_held, false]);
     }
-    assert_eq!((cluster.job(J1).counts().finished, cluster.hours(UsageGroup::Project)), (3, rows(&[("primes", 3)])));
+    assert_eq!(
+        (
+            cluster.job(J1).counts().finished,
+            cluster.hours(UsageGroup::Project)
+        ),
+        (3, rows(&[("primes", 3)]))
+    );
     cluster.replica.waited_us += DAY_US;
     cluster.tick(1, 0);
     assert_eq!(held(&cluster), [false, false]);

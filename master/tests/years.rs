@@ -18,7 +18,10 @@ fn pass_hours(master: &mut Scenario, hours: u32) {
         master.now = master.now + HOUR;
         master.tick();
         while let Some((ticket, bytes)) = master.segments.pop_front() {
-            master.step(Event::SegmentStored { ticket, file: &a_file(&bytes) });
+            master.step(Event::SegmentStored {
+                ticket,
+                file: &a_file(&bytes),
+            });
             master.tick();
         }
     }
@@ -27,9 +30,21 @@ fn pass_hours(master: &mut Scenario, hours: u32) {
 #[test]
 fn a_leap_of_the_clock_brings_a_deletion_forward_by_at_most_a_day() {
     let (mut master, file) = (a_master().build(), a_file(b"pinned for a week"));
-    master.receives_all(&[(CLIENT_PEER, submit(1, J1, &a_spec(1))), (CLIENT_PEER, record_file(2, &file))]);
+    master.receives_all(&[
+        (CLIENT_PEER, submit(1, J1, &a_spec(1))),
+        (CLIENT_PEER, record_file(2, &file)),
+    ]);
     master.receives(CLIENT_PEER, cancel(3, J1, 0, 1));
-    master.receives(CLIENT_PEER, pin_file(file.file, PinStep::Pin { seconds: 7 * 86_400, name: None }));
+    master.receives(
+        CLIENT_PEER,
+        pin_file(
+            file.file,
+            PinStep::Pin {
+                seconds: 7 * 86_400,
+                name: None,
+            },
+        ),
+    );
     master.now = master.now + 40 * 24 * HOUR;
     master.tick();
     for _ in 0..2 {
@@ -37,12 +52,18 @@ fn a_leap_of_the_clock_brings_a_deletion_forward_by_at_most_a_day() {
     }
     let has = |master: &Scenario| {
         let state = master.core.state();
-        (state.jobs.contains_key(&J1), state.files.get(file.file).is_some())
+        (
+            state.jobs.contains_key(&J1),
+            state.files.get(file.file).is_some(),
+        )
     };
     // The leap counts as one day. An unused file stays for a day after its pin, and a job for 30 days.
-    for (hours, expected) in
-        [(7 * 24 - 1, (true, true)), (2, (true, false)), (22 * 24 - 2, (true, false)), (2, (false, false))]
-    {
+    for (hours, expected) in [
+        (7 * 24 - 1, (true, true)),
+        (2, (true, false)),
+        (22 * 24 - 2, (true, false)),
+        (2, (false, false)),
+    ] {
         pass_hours(&mut master, hours);
         assert_eq!(has(&master), expected, "{hours}");
     }
@@ -62,7 +83,10 @@ fn an_idle_master_writes_between_an_entry_an_hour_and_one_a_minute() {
 #[test]
 fn the_state_stops_growing() {
     const DAYS: u64 = 250;
-    let master = a_master().genesis(genesis()).limits(|limits| limits.journal_bytes_max = 20_000).build();
+    let master = a_master()
+        .genesis(genesis())
+        .limits(|limits| limits.journal_bytes_max = 20_000)
+        .build();
     let mut master = add_ann(master);
     master.checks_invariants = false;
     master.registers(PeerId(9), &a_node(STORAGE, Role::Storage, 1));
@@ -71,24 +95,39 @@ fn the_state_stops_growing() {
         for number in day * 20..(day + 1) * 20 {
             let guest = add_guest(&mut master, number as u16);
             master.registers(W1_PEER, &guest);
-            master.receives(CLIENT_PEER, change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }));
+            master.receives(
+                CLIENT_PEER,
+                change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }),
+            );
         }
         let jobs = || (day * 200..(day + 1) * 200).map(|number| (number, job(number)));
-        master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, submit(n, job, &a_spec(1)))).collect::<Vec<_>>());
-        master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, cancel(n, job, 0, 1))).collect::<Vec<_>>());
+        master.receives_all(
+            &jobs()
+                .map(|(n, job)| (CLIENT_PEER, submit(n, job, &a_spec(1))))
+                .collect::<Vec<_>>(),
+        );
+        master.receives_all(
+            &jobs()
+                .map(|(n, job)| (CLIENT_PEER, cancel(n, job, 0, 1)))
+                .collect::<Vec<_>>(),
+        );
         let before = (master.core.state().index, master.action_count);
         pass_hours(&mut master, 24);
         work.push(master.core.state().index - before.0 + master.action_count - before.1);
         if [DAYS / 2, DAYS].contains(&(day + 1)) {
             let state = master.core.state();
             state.check_invariants();
-            assert_eq!((state.last_job_number, state.jobs.len() / 1_000), ((day + 1) * 200, 6));
+            assert_eq!(
+                (state.last_job_number, state.jobs.len() / 1_000),
+                ((day + 1) * 200, 6)
+            );
             sizes.push(state.encode().len() - state.journal.tail.len());
             assert!(state.journal.tail.len() < 21_000);
         }
     }
     // Entries and actions of the ticks in the second and in the last quarter.
-    let [_, early, _, late] = [0, 1, 2, 3].map(|quarter| work[quarter * 62..][..62].iter().sum::<u64>());
+    let [_, early, _, late] =
+        [0, 1, 2, 3].map(|quarter| work[quarter * 62..][..62].iter().sum::<u64>());
     assert!(late <= early + early / 50, "{early}, {late}");
     // The uuids of deleted jobs take 17 bytes each, until there are 200,000. The rest is for the events that every account
     // keeps, for larger numbers, and for the list of the journal's files.

@@ -56,10 +56,16 @@ pub struct Config {
     #[serde(default)]
     pub failure_domain: String,
     /// How long a file is kept after it was reported to a peer as stored. Workers need at least 1800.
-    #[serde(default = "default_lease", deserialize_with = "node::settings::seconds")]
+    #[serde(
+        default = "default_lease",
+        deserialize_with = "node::settings::seconds"
+    )]
     pub lease_s: Duration,
     /// How long deleted files can be restored by hand, if there is room.
-    #[serde(default = "default_trash", deserialize_with = "node::settings::seconds")]
+    #[serde(
+        default = "default_trash",
+        deserialize_with = "node::settings::seconds"
+    )]
     pub trash_s: Duration,
     /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
     #[serde(default)]
@@ -95,8 +101,19 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, SettingsError> {
         let mut config: Self = node::settings::load(path)?;
         config.masters = node::settings::masters(config.masters)?;
-        let Self { dir, certificate, certificates_dir, receipt_key, .. } = &mut config;
-        node::settings::resolve(path, [dir, certificate, receipt_key].into_iter().chain(certificates_dir));
+        let Self {
+            dir,
+            certificate,
+            certificates_dir,
+            receipt_key,
+            ..
+        } = &mut config;
+        node::settings::resolve(
+            path,
+            [dir, certificate, receipt_key]
+                .into_iter()
+                .chain(certificates_dir),
+        );
         Ok(config)
     }
 }
@@ -117,11 +134,20 @@ mod tests {
         let config = Config::load(&path).expect("the example is valid");
         assert_eq!((config.name.as_str(), config.node), ("s1", None));
         assert_eq!(config.receipt_key, dir.path().join("receipt.key"));
-        let addresses = |config: &Config| ["tcp://h:1", "ipc:///s"].map(|setting| config.bulk_address(setting));
+        let addresses =
+            |config: &Config| ["tcp://h:1", "ipc:///s"].map(|setting| config.bulk_address(setting));
         assert_eq!(addresses(&config), ["tcp://h:1", "ipc:///s"]);
         std::fs::write(&path, example() + "bulk_encryption = 'off'").expect("written");
-        assert_eq!(addresses(&Config::load(&path).expect("the example is valid")), ["plain://h:1", "ipc:///s"]);
+        assert_eq!(
+            addresses(&Config::load(&path).expect("the example is valid")),
+            ["plain://h:1", "ipc:///s"]
+        );
         std::fs::write(&path, format!("bidn = 1\n{}", example())).expect("written");
-        assert!(Config::load(&path).expect_err("misspelled key").to_string().contains("bidn"));
+        assert!(
+            Config::load(&path)
+                .expect_err("misspelled key")
+                .to_string()
+                .contains("bidn")
+        );
     }
 }

@@ -10,10 +10,13 @@ pub mod shell;
 
 pub use config::Config;
 pub use core::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed,
+    Storage, StorageLimits,
 };
 
 /// Runs `zg-storage` or `zg storage` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    node::program::main(wire::Role::Storage, arguments, |path| shell::run(&Config::load(path)?))
+    node::program::main(wire::Role::Storage, arguments, |path| {
+        shell::run(&Config::load(path)?)
+    })
 }

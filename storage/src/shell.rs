@@ -7,7 +7,8 @@ use std::sync::Arc;
 use content::{LocalIdentity, Store};
 use node::metrics::{About, Exporter};
 use node::{
-    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity, PeerClass, signal,
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity,
+    PeerClass, signal,
 };
 use wire::record::Placement;
 use wire::{Duration, Instant, PeerId, Role};
@@ -34,29 +35,60 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let store = Arc::new(Store::open(&config.dir, identity.node)?);
     let certificate = Certificate::load(&config.certificate)?;
-    let receipt_key = content::load_receipt_key(&config.receipt_key)
-        .map_err(|error| format!("cannot read the receipt key {}: {error}", config.receipt_key.display()))?;
+    let receipt_key = content::load_receipt_key(&config.receipt_key).map_err(|error| {
+        format!(
+            "cannot read the receipt key {}: {error}",
+            config.receipt_key.display()
+        )
+    })?;
 
     let public_key = certificate.public;
-    let ourselves = LocalIdentity { node: identity.node, boot: identity.boot, certificate: certificate.clone() };
-    let mut binds = vec![Bind { address: config.bind.clone(), class: PeerClass::Control }];
-    let bulk_bind = config.bulk_bind.as_deref().map(|setting| config.bulk_address(setting));
-    binds.extend(bulk_bind.map(|address| Bind { address, class: PeerClass::Bulk }));
+    let ourselves = LocalIdentity {
+        node: identity.node,
+        boot: identity.boot,
+        certificate: certificate.clone(),
+    };
+    let mut binds = vec![Bind {
+        address: config.bind.clone(),
+        class: PeerClass::Control,
+    }];
+    let bulk_bind = config
+        .bulk_bind
+        .as_deref()
+        .map(|setting| config.bulk_address(setting));
+    binds.extend(bulk_bind.map(|address| Bind {
+        address,
+        class: PeerClass::Bulk,
+    }));
     let mut endpoint = Endpoint::open(EndpointConfig {
         binds,
         certificates_dir: config.certificates_dir.clone(),
-        token_check: Some(Arc::new(move |node, token| content::verify_bulk_token(&receipt_key, node, token))),
+        token_check: Some(Arc::new(move |node, token| {
+            content::verify_bulk_token(&receipt_key, node, token)
+        })),
         ..EndpointConfig::new(identity.node, identity.boot, certificate)
     })?;
     let stop = signal::Stop::install(&endpoint.bell());
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
 
     let bound = endpoint.bound();
-    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let announcer = Announcer::new(
+        config.address.as_deref(),
+        config.masters.iter().map(|master| &*master.endpoint),
+    );
     let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
-    let bulk = config.bulk_endpoint.as_deref().map(|setting| config.bulk_address(setting));
-    let bulk = bulk.or_else(|| Some(announcer.endpoint(None, bound.get(1)?))).unwrap_or_default();
-    let about = About { role: Role::Storage, name: config.name.clone(), dir: config.dir.clone() };
+    let bulk = config
+        .bulk_endpoint
+        .as_deref()
+        .map(|setting| config.bulk_address(setting));
+    let bulk = bulk
+        .or_else(|| Some(announcer.endpoint(None, bound.get(1)?)))
+        .unwrap_or_default();
+    let about = About {
+        role: Role::Storage,
+        name: config.name.clone(),
+        dir: config.dir.clone(),
+    };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
     let disk = StoreThreads::start(&store, &ourselves, &endpoint.bell())
         .map_err(|error| format!("cannot start the disk threads: {error}"))?;
@@ -71,7 +103,8 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         bulk_endpoint: bulk,
         public_key,
         pid: std::process::id(),
-        cpus_milli: std::thread::available_parallelism().map_or(0, |cpus| cpus.get() as u32 * 1_000),
+        cpus_milli: std::thread::available_parallelism()
+            .map_or(0, |cpus| cpus.get() as u32 * 1_000),
         memory: memory(),
         placement: Placement {
             weight: config.weight.unwrap_or_else(|| weight(&config.dir)),
@@ -80,7 +113,11 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         receipt_key,
         masters,
         generation: endpoint.generation(),
-        limits: StorageLimits { lease: config.lease_s, trash_time: config.trash_s, ..StorageLimits::default() },
+        limits: StorageLimits {
+            lease: config.lease_s,
+            trash_time: config.trash_s,
+            ..StorageLimits::default()
+        },
     };
     if config.lease_s < LEASE_MIN {
         tracing::warn!(
@@ -91,7 +128,14 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let clock = Clock::new();
     let now = clock.now();
     let core = Storage::new(core_config, now);
-    let mut shell = Shell { endpoint, disk, core, clock, now, actions: Vec::new() };
+    let mut shell = Shell {
+        endpoint,
+        disk,
+        core,
+        clock,
+        now,
+        actions: Vec::new(),
+    };
     let mut probe = node::disk::StallProbe::start(&config.dir)?;
     if node::disk::free_bytes(&config.dir) < node::disk::STORAGE_FREE_BYTES_MIN {
         shell.step(Event::DiskFull, Vec::new());
@@ -129,17 +173,35 @@ impl Shell {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
         let mut messages = Vec::new();
-        self.endpoint.drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
-            // The masters decide what workers may read, even those that serve all accounts.
-            let key = if identity.role == Role::Worker { identity.key } else { identity.account_key() };
-            messages.push((from, key, frames));
-        });
+        self.endpoint
+            .drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
+                // The masters decide what workers may read, even those that serve all accounts.
+                let key = if identity.role == Role::Worker {
+                    identity.key
+                } else {
+                    identity.account_key()
+                };
+                messages.push((from, key, frames));
+            });
         for (from, key, mut frames) in messages {
             let payload = frames.split_off(1);
             let length = payload.first().map_or(0, |payload| payload.len() as u64);
-            self.step(Event::Received { from, key, frame: &frames[0], payload: length }, payload);
+            self.step(
+                Event::Received {
+                    from,
+                    key,
+                    frame: &frames[0],
+                    payload: length,
+                },
+                payload,
+            );
         }
-        while let Some(FinishedOrder { ticket, result, content }) = self.disk.next_finished() {
+        while let Some(FinishedOrder {
+            ticket,
+            result,
+            content,
+        }) = self.disk.next_finished()
+        {
             self.step(Event::Performed { ticket, result }, content);
         }
         self.step(Event::Tick, Vec::new());
@@ -163,7 +225,8 @@ impl Shell {
                 self.send(to, std::mem::take(content).into());
             }
             Action::Order { ticket, order } => {
-                let payload = matches!(order, DiskOrder::Write { .. }).then(|| content.swap_remove(0));
+                let payload =
+                    matches!(order, DiskOrder::Write { .. }).then(|| content.swap_remove(0));
                 self.disk.order(ticket, order, payload);
             }
             Action::Connect { address } => {
@@ -186,7 +249,9 @@ impl Shell {
 
 /// The default weight: the size of the disk in GiB, so that all disks fill up evenly.
 fn weight(dir: &Path) -> u32 {
-    u32::try_from(node::disk::total_bytes(dir) >> 30).unwrap_or(u32::MAX).max(1)
+    u32::try_from(node::disk::total_bytes(dir) >> 30)
+        .unwrap_or(u32::MAX)
+        .max(1)
 }
 
 /// Memory of this machine in bytes.

@@ -5,7 +5,8 @@ use wire::limit::WHOLE_FILE_SIZE_MAX;
 use wire::query::FileVerdicts;
 use wire::record::AdmittedKey;
 use wire::{
-    Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HaveRequest, LeaderHeartbeat, PutBegin, Record, Role,
+    Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HaveRequest, LeaderHeartbeat,
+    PutBegin, Record, Role,
 };
 
 use crate::scenario::*;
@@ -17,17 +18,37 @@ fn file() -> FileId {
 }
 
 fn read() -> Vec<u8> {
-    FileRequest { file_uuid: file(), request: 5, ..FileRequest::DEFAULT }.frame(CLIENT, &[])
+    FileRequest {
+        file_uuid: file(),
+        request: 5,
+        ..FileRequest::DEFAULT
+    }
+    .frame(CLIENT, &[])
 }
 
 /// Delivers the masters' answer to the query with this request number.
 fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String> {
-    let fixed = Answer { request, ..Answer::DEFAULT };
-    node.receives(M1, &fixed.frame(MASTER, &FileVerdicts { are_allowed: are_allowed.into() }.to_record()))
+    let fixed = Answer {
+        request,
+        ..Answer::DEFAULT
+    };
+    node.receives(
+        M1,
+        &fixed.frame(
+            MASTER,
+            &FileVerdicts {
+                are_allowed: are_allowed.into(),
+            }
+            .to_record(),
+        ),
+    )
 }
 
 fn a_node_that_knows_ann() -> Scenario {
-    let limits = storage::StorageLimits { read_bytes_max: 2 * WHOLE_FILE_SIZE_MAX, ..limits() };
+    let limits = storage::StorageLimits {
+        read_bytes_max: 2 * WHOLE_FILE_SIZE_MAX,
+        ..limits()
+    };
     let mut node = a_storage_node(limits, &[M1]);
     node.wait(Duration::from_millis(1));
     assert_eq!(node.learns_keys(&[ANN]), ["admit 1"]);
@@ -37,18 +58,37 @@ fn a_node_that_knows_ann() -> Scenario {
 #[test]
 fn a_file_is_read_after_the_masters_have_agreed() {
     let mut node = a_node_that_knows_ann();
-    for request in [read(), FileRequest { file_uuid: file(), ..FileRequest::DEFAULT }.seed_frame(CLIENT, &[])] {
+    for request in [
+        read(),
+        FileRequest {
+            file_uuid: file(),
+            ..FileRequest::DEFAULT
+        }
+        .seed_frame(CLIENT, &[]),
+    ] {
         for _ in 0..3 {
             node.wait(Duration::from_secs(1));
-            let heartbeat = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
+            let heartbeat = LeaderHeartbeat {
+                is_leader: true,
+                ..LeaderHeartbeat::DEFAULT
+            };
             node.receives(M1, &heartbeat.frame(MASTER, b""));
         }
         let asked = node.receives_from(ANN, &request);
-        assert!(asked.len() == 1 && asked[0].starts_with("to 101: "), "{asked:?}");
+        assert!(
+            asked.len() == 1 && asked[0].starts_with("to 101: "),
+            "{asked:?}"
+        );
         let number = node.last_query.expect("it was asked");
         let served = answer(&mut node, number, &[true]);
-        assert!(served.len() == 1 && served[0].contains(" read "), "{served:?}");
-        assert!(answer(&mut node, number, &[true]).is_empty(), "answered twice");
+        assert!(
+            served.len() == 1 && served[0].contains(" read "),
+            "{served:?}"
+        );
+        assert!(
+            answer(&mut node, number, &[true]).is_empty(),
+            "answered twice"
+        );
     }
     // Requests of operators and nodes need no query.
     assert!(node.receives(wire::PeerId(9), &read())[0].contains(" read "));
@@ -63,7 +103,12 @@ fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
         answer(&mut node, number, verdicts)
     };
     assert!(is_refused(&read(), &[false])[0].contains("file_unknown"));
-    let begin = PutBegin { upload: 1, file_length: 6, hash: hash_bytes(b"a file"), ..PutBegin::DEFAULT };
+    let begin = PutBegin {
+        upload: 1,
+        file_length: 6,
+        hash: hash_bytes(b"a file"),
+        ..PutBegin::DEFAULT
+    };
     assert!(
         is_refused(&begin.frame(CLIENT, &[]), &[false; 2])[0].contains("not_allowed"),
         "a token for reading stores nothing"
@@ -76,8 +121,19 @@ fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
         let number = node.last_query.take().expect("it is asked each time");
         answer(&mut node, number, &[false])
     };
-    is_refused(&HaveRequest { request: 1, num_files: 1, ..HaveRequest::DEFAULT }.frame(CLIENT, &file().0));
-    assert_eq!(node.begun, Some(wire::Hash::NIL), "the disk does not look for a copy");
+    is_refused(
+        &HaveRequest {
+            request: 1,
+            num_files: 1,
+            ..HaveRequest::DEFAULT
+        }
+        .frame(CLIENT, &file().0),
+    );
+    assert_eq!(
+        node.begun,
+        Some(wire::Hash::NIL),
+        "the disk does not look for a copy"
+    );
     assert_eq!(node.looked_for, [FileId::NIL]);
 }
 
@@ -91,12 +147,27 @@ fn without_masters_requests_of_accounts_are_refused_as_busy() {
 
 /// A node that knows the keys 1 to 40: two for each of the accounts 1 to 19, and two of workers that serve everyone.
 fn a_node_that_knows_many() -> Scenario {
-    let mut node = a_storage_node(storage::StorageLimits { uploads_max: 20, ..limits() }, &[M1]);
+    let mut node = a_storage_node(
+        storage::StorageLimits {
+            uploads_max: 20,
+            ..limits()
+        },
+        &[M1],
+    );
     node.wait(Duration::from_millis(1));
     let listed = |number: u8| {
-        let (role, account) = if number > 38 { (Role::Worker, 0) } else { (Role::Client, number.div_ceil(2)) };
+        let (role, account) = if number > 38 {
+            (Role::Worker, 0)
+        } else {
+            (Role::Client, number.div_ceil(2))
+        };
         let (key, account) = (ClientKey([number; 32]), u64::from(account).into());
-        AdmittedKey { key, role: role as u8, account, ..AdmittedKey::default() }
+        AdmittedKey {
+            key,
+            role: role as u8,
+            account,
+            ..AdmittedKey::default()
+        }
     };
     node.learns(&(1..=40).map(listed).collect::<Vec<_>>());
     node
@@ -114,7 +185,11 @@ fn uploads_are_limited_by_account_and_a_tenth_stays_free_for_nodes() {
         }
         !sent[0].contains("busy")
     };
-    assert_eq!([1, 1, 2].map(&mut may_begin), [true, true, false], "both keys belong to one account");
+    assert_eq!(
+        [1, 1, 2].map(&mut may_begin),
+        [true, true, false],
+        "both keys belong to one account"
+    );
     assert_eq!((3..=38).filter(|key| may_begin(*key)).count(), 16);
     assert_eq!([39, 39, 40].map(&mut may_begin), [true, true, false]);
 }
@@ -134,13 +209,28 @@ fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
 #[test]
 fn workers_have_a_copy_checked_at_most_once_an_hour() {
     let (mut node, worker) = (a_node_that_knows_many(), ClientKey([40; 32]));
-    let check = HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }.frame(CLIENT, &file().0);
+    let check = HaveRequest {
+        num_files: 1,
+        is_checked: true,
+        ..HaveRequest::DEFAULT
+    }
+    .frame(CLIENT, &file().0);
     node.receives_from(worker, &check);
     let number = node.last_query.take().expect("it was asked");
     let mut orders = answer(&mut node, number, &[true]);
     for (minutes, was_checked) in [(59, true), (1, false), (0, true)] {
-        assert_eq!(orders[0].ends_with("have 1 read"), was_checked, "{orders:?}");
-        node.performed(ticket(&orders[0]), storage::core::DiskOutput::Had { bits: vec![1], damaged: Vec::new() });
+        assert_eq!(
+            orders[0].ends_with("have 1 read"),
+            was_checked,
+            "{orders:?}"
+        );
+        node.performed(
+            ticket(&orders[0]),
+            storage::core::DiskOutput::Had {
+                bits: vec![1],
+                damaged: Vec::new(),
+            },
+        );
         node.wait(Duration::from_secs(minutes * 60));
         orders = node.receives_from(worker, &check);
     }

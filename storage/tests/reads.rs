@@ -12,23 +12,39 @@ fn file() -> FileId {
 }
 
 fn ranged(request: u64, offset: u64, length: u64) -> Vec<u8> {
-    let fixed = FileRequest { file_uuid: file(), offset, length, request, ..FileRequest::DEFAULT };
+    let fixed = FileRequest {
+        file_uuid: file(),
+        offset,
+        length,
+        request,
+        ..FileRequest::DEFAULT
+    };
     fixed.frame(CLIENT, &[])
 }
 
 fn bare() -> Vec<u8> {
-    let frame = FileRequest { file_uuid: file(), ..FileRequest::DEFAULT }.seed_frame(CLIENT, &[]);
+    let frame = FileRequest {
+        file_uuid: file(),
+        ..FileRequest::DEFAULT
+    }
+    .seed_frame(CLIENT, &[]);
     assert_eq!(frame.len(), 41);
     frame
 }
 
 #[test]
 fn a_request_in_the_original_format_gets_the_short_response_and_the_whole_file() {
-    let limits = storage::StorageLimits { read_bytes_max: WHOLE_FILE_SIZE_MAX, ..limits() };
+    let limits = storage::StorageLimits {
+        read_bytes_max: WHOLE_FILE_SIZE_MAX,
+        ..limits()
+    };
     let mut node = a_storage_node(limits, &[]);
     assert_eq!(node.receives(C, &bare()), ["#1 read Whole"]);
     let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
-    assert_eq!(answered, ["to 1: response of 49 request 0 offset 0 file_length 17 with content"]);
+    assert_eq!(
+        answered,
+        ["to 1: response of 49 request 0 offset 0 file_length 17 with content"]
+    );
 }
 
 #[test]
@@ -37,20 +53,33 @@ fn a_request_for_a_range_gets_the_range_and_the_request_number() {
     let ordered = node.receives(C, &ranged(77, 5, 10));
     assert_eq!(ordered, ["#1 read Part { offset: 5, length: 10 }"]);
     let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
-    assert_eq!(answered, ["to 1: response of 73 request 77 offset 5 file_length 17 with content"]);
+    assert_eq!(
+        answered,
+        ["to 1: response of 73 request 77 offset 5 file_length 17 with content"]
+    );
 }
 
 #[test]
 fn an_outline_can_be_requested_and_is_marked_in_the_response() {
     let mut node = a_storage_node(limits(), &[]);
-    let mut fixed = FileRequest { request: 77, part: FilePart::Outline as u32, ..FileRequest::DEFAULT };
+    let mut fixed = FileRequest {
+        request: 77,
+        part: FilePart::Outline as u32,
+        ..FileRequest::DEFAULT
+    };
     fixed.length = 64;
     let ordered = node.receives(C, &fixed.frame(CLIENT, &[]));
     assert_eq!(ordered, ["#1 read Outline { offset: 0, length: 64 }"]);
     let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
-    assert_eq!(answered, ["to 1: response of 73 outline request 77 offset 0 file_length 17 with content"]);
+    assert_eq!(
+        answered,
+        ["to 1: response of 73 outline request 77 offset 0 file_length 17 with content"]
+    );
     fixed.part = 3;
-    assert_eq!(node.receives(C, &fixed.frame(CLIENT, &[])), ["#2 read Unknown { part: 3 }"]);
+    assert_eq!(
+        node.receives(C, &fixed.frame(CLIENT, &[])),
+        ["#2 read Unknown { part: 3 }"]
+    );
 }
 
 #[test]
@@ -70,9 +99,17 @@ fn reads_are_limited_for_each_peer_and_in_total() {
         assert_eq!(node.receives(C, &ranged(request, 0, BLOCK)).len(), 1);
     }
     let busy = |peer| format!("to {peer}: error busy request 9 regarding 3");
-    assert_eq!(node.receives(C, &ranged(9, 0, 1)), [busy(1)], "two reads for each peer");
+    assert_eq!(
+        node.receives(C, &ranged(9, 0, 1)),
+        [busy(1)],
+        "two reads for each peer"
+    );
     assert_eq!(node.receives(PeerId(2), &ranged(8, 0, BLOCK)).len(), 1);
-    assert_eq!(node.receives(PeerId(2), &ranged(9, 0, 1)), [busy(2)], "three blocks in total");
+    assert_eq!(
+        node.receives(PeerId(2), &ranged(9, 0, 1)),
+        [busy(2)],
+        "three blocks in total"
+    );
     node.performed(1, DiskOutput::Read { file_length: BLOCK });
     assert_eq!(node.receives(C, &ranged(9, 0, 1)).len(), 1);
 }
@@ -80,8 +117,17 @@ fn reads_are_limited_for_each_peer_and_in_total() {
 #[test]
 fn a_have_request_is_answered_with_one_bit_per_file() {
     let mut node = a_storage_node(limits(), &[]);
-    assert_eq!(node.receives(C, &have(3, 2, &[file(), FileId::NIL])), ["#1 have 2"]);
-    let answered = node.performed(1, DiskOutput::Had { bits: vec![0b01], damaged: Vec::new() });
+    assert_eq!(
+        node.receives(C, &have(3, 2, &[file(), FileId::NIL])),
+        ["#1 have 2"]
+    );
+    let answered = node.performed(
+        1,
+        DiskOutput::Had {
+            bits: vec![0b01],
+            damaged: Vec::new(),
+        },
+    );
     assert_eq!(answered, ["to 1: had 2 request 3 [1]"]);
     let malformed = node.receives(C, &have(3, 3, &[file()]));
     assert_eq!(malformed, ["to 1: error malformed request 3 regarding 36"]);
@@ -97,7 +143,14 @@ fn unexpected_messages_are_refused_and_errors_are_not_answered() {
     assert_eq!(refused, ["to 1: error unknown_type request 0 regarding 0"]);
     let refused = node.receives(C, b"garbage");
     assert_eq!(refused, ["to 1: error malformed request 0 regarding 0"]);
-    let error = wire::error_frame(CLIENT, ErrorCode::Malformed, None, 0, wire::JobId::NIL, "malformed");
+    let error = wire::error_frame(
+        CLIENT,
+        ErrorCode::Malformed,
+        None,
+        0,
+        wire::JobId::NIL,
+        "malformed",
+    );
     assert_eq!(node.receives(C, &error), [""; 0]);
 }
 
@@ -108,14 +161,29 @@ fn a_modified_file_is_checked_once_before_it_is_served() {
     node.receives(C, &ranged(1, 0, 10));
     node.receives(C, &ranged(2, 10, 10));
     let refused = node.finished(1, unchecked(file()));
-    assert_eq!(refused, ["#3 check", "to 1: error not_ready request 1 regarding 3"]);
-    assert_eq!(node.finished(2, unchecked(file())), ["to 1: error not_ready request 2 regarding 3"]);
+    assert_eq!(
+        refused,
+        ["#3 check", "to 1: error not_ready request 1 regarding 3"]
+    );
+    assert_eq!(
+        node.finished(2, unchecked(file())),
+        ["to 1: error not_ready request 2 regarding 3"]
+    );
     // Only one check runs at a time, so none starts for the other file until its request is repeated.
     node.receives(C, &ranged(3, 0, 10));
     let other = FileId::of(hash_bytes(b"another"));
-    assert_eq!(node.finished(4, unchecked(other)), ["to 1: error not_ready request 3 regarding 3"]);
-    assert_eq!(node.performed(3, DiskOutput::Checked { is_right: true }), [""; 0]);
+    assert_eq!(
+        node.finished(4, unchecked(other)),
+        ["to 1: error not_ready request 3 regarding 3"]
+    );
+    assert_eq!(
+        node.performed(3, DiskOutput::Checked { is_right: true }),
+        [""; 0]
+    );
     node.receives(C, &ranged(4, 0, 10));
     let refused = node.finished(5, unchecked(other));
-    assert_eq!(refused, ["#6 check", "to 1: error not_ready request 4 regarding 3"]);
+    assert_eq!(
+        refused,
+        ["#6 check", "to 1: error not_ready request 4 regarding 3"]
+    );
 }

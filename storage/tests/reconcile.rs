@@ -3,8 +3,8 @@
 
 use storage::DiskOutput;
 use wire::{
-    Committed, Duration, ErrorCode, FileId, FixedPart, HaveRequest, JobId, Kind, LeaderHeartbeat, PeerId,
-    ReconcileFiles,
+    Committed, Duration, ErrorCode, FileId, FixedPart, HaveRequest, JobId, Kind, LeaderHeartbeat,
+    PeerId, ReconcileFiles,
 };
 
 use wire::limit::COPIES_DEFAULT;
@@ -38,7 +38,10 @@ fn welcome(node: &mut Scenario) {
 fn run(node: &mut Scenario, duration: Duration) -> Vec<String> {
     let mut all = Vec::new();
     for _ in 0..duration.as_secs() {
-        let fixed = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
+        let fixed = LeaderHeartbeat {
+            is_leader: true,
+            ..LeaderHeartbeat::DEFAULT
+        };
         node.receives(M1, &fixed.frame(MASTER, b""));
         for action in node.wait(Duration::from_secs(1)) {
             if let Some(output) = periodic_result(&action) {
@@ -52,7 +55,11 @@ fn run(node: &mut Scenario, duration: Duration) -> Vec<String> {
 
 fn periodic_result(action: &str) -> Option<DiskOutput> {
     match action.split_once(' ')?.1 {
-        "scrub" => Some(DiskOutput::Scrubbed { file: FileId::NIL, length: 0, is_right: true }),
+        "scrub" => Some(DiskOutput::Scrubbed {
+            file: FileId::NIL,
+            length: 0,
+            is_right: true,
+        }),
         "empty trash" => Some(DiskOutput::TrashEmptied { is_full: false }),
         _ => None,
     }
@@ -60,10 +67,18 @@ fn periodic_result(action: &str) -> Option<DiskOutput> {
 
 /// Delivers a page of the leader's list, in which `true` marks a file as unreferenced. The disk then reports the
 /// `missing` and `unlisted` files. Returns the resulting actions.
-fn page(node: &mut Scenario, files: &[(FileId, bool)], missing: &[FileId], unlisted: &[FileId]) -> Vec<String> {
+fn page(
+    node: &mut Scenario,
+    files: &[(FileId, bool)],
+    missing: &[FileId],
+    unlisted: &[FileId],
+) -> Vec<String> {
     let orders = page_from(node, M1, files);
     assert!(orders[0].contains("compare"), "{orders:?}");
-    let compared = DiskOutput::Compared { missing: missing.to_vec(), unlisted: unlisted.to_vec() };
+    let compared = DiskOutput::Compared {
+        missing: missing.to_vec(),
+        unlisted: unlisted.to_vec(),
+    };
     node.performed(ticket(&orders[0]), compared)
 }
 
@@ -71,34 +86,68 @@ fn page_from(node: &mut Scenario, from: PeerId, files: &[(FileId, bool)]) -> Vec
     send_page(node, from, files, false)
 }
 
-fn send_page(node: &mut Scenario, from: PeerId, files: &[(FileId, bool)], are_removed: bool) -> Vec<String> {
+fn send_page(
+    node: &mut Scenario,
+    from: PeerId,
+    files: &[(FileId, bool)],
+    are_removed: bool,
+) -> Vec<String> {
     let mut body: Vec<u8> = files.iter().flat_map(|(file, _)| file.0).collect();
     body.extend(wire::bits(files.iter().map(|(_, is_to_go)| *is_to_go)));
     let (last, num_files) = (FileId([0xFF; 16]), files.len() as u32);
-    let fixed = ReconcileFiles { last, num_files, are_removed, ..ReconcileFiles::DEFAULT };
+    let fixed = ReconcileFiles {
+        last,
+        num_files,
+        are_removed,
+        ..ReconcileFiles::DEFAULT
+    };
     node.receives(from, &fixed.frame(MASTER, &body))
 }
 
 fn committed(node: &mut Scenario, request: u64) -> Vec<String> {
-    let fixed = Committed { request, ..Committed::DEFAULT };
+    let fixed = Committed {
+        request,
+        ..Committed::DEFAULT
+    };
     node.receives(M1, &fixed.frame(MASTER, b""))
 }
 
 fn refuse(node: &mut Scenario, request: u64, code: ErrorCode) -> Vec<String> {
-    let frame = wire::error_frame(MASTER, code, Some(Kind::DropFiles), request, JobId::NIL, "no");
+    let frame = wire::error_frame(
+        MASTER,
+        code,
+        Some(Kind::DropFiles),
+        request,
+        JobId::NIL,
+        "no",
+    );
     node.receives(M1, &frame)
 }
 
 #[test]
 fn a_file_is_deleted_when_the_masters_have_agreed() {
     let mut node = a_node_without_leases();
-    assert_eq!(page_from(&mut node, PeerId(55), &[(A, true)]), [""; 0], "not from the leader");
+    assert_eq!(
+        page_from(&mut node, PeerId(55), &[(A, true)]),
+        [""; 0],
+        "not from the leader"
+    );
     let compare = page_from(&mut node, M1, &[(A, true), (B, false)]);
-    assert_eq!(page_from(&mut node, M1, &[(A, true)]), [""; 0], "one page at a time");
-    let nothing = DiskOutput::Compared { missing: vec![], unlisted: vec![] };
+    assert_eq!(
+        page_from(&mut node, M1, &[(A, true)]),
+        [""; 0],
+        "one page at a time"
+    );
+    let nothing = DiskOutput::Compared {
+        missing: vec![],
+        unlisted: vec![],
+    };
     let drop = "to 101: drop 1 request 1";
     assert_eq!(node.performed(ticket(&compare[0]), nothing), [drop]);
-    assert!(run(&mut node, Duration::from_secs(1)).contains(&drop.into()), "repeated until it is answered");
+    assert!(
+        run(&mut node, Duration::from_secs(1)).contains(&drop.into()),
+        "repeated until it is answered"
+    );
     assert_eq!(committed(&mut node, 99), [""; 0], "another request");
     let discard = committed(&mut node, 1);
     assert!(discard[0].ends_with(" discard 1"), "{discard:?}");
@@ -124,12 +173,20 @@ fn a_file_that_is_being_deleted_does_not_count_as_stored() {
     let mut node = a_node_without_leases();
     let file = sealed(7).file;
     page(&mut node, &[(file, true)], &[], &[]);
-    let refused = |number: u64, kind: u8| vec![format!("to 1: error busy request {number} regarding {kind}")];
+    let refused = |number: u64, kind: u8| {
+        vec![format!(
+            "to 1: error busy request {number} regarding {kind}"
+        )]
+    };
     assert_eq!(node.receives(C, &have(3, 1, &[file])), refused(3, 36));
     assert_eq!(node.receives(C, &begin(5, 7)), refused(1005, 30));
     assert_eq!(node.receives(C, &commit(5, 7)), refused(2005, 34));
     let discard = committed(&mut node, 1);
-    assert_eq!(node.receives(C, &begin(5, 7)), refused(1005, 30), "the disk is deleting the file");
+    assert_eq!(
+        node.receives(C, &begin(5, 7)),
+        refused(1005, 30),
+        "the disk is deleting the file"
+    );
     node.performed(ticket(&discard[0]), DiskOutput::Discarded);
     assert!(node.receives(C, &begin(5, 7))[0].ends_with("begin 1 length Some(7)"));
 }
@@ -140,10 +197,21 @@ fn a_file_is_not_deleted_soon_after_it_was_reported_as_stored() {
     for asked in [have(3, 1, &[file]), begin(5, 7)] {
         let mut node = a_node_without_leases();
         node.receives(C, &asked);
-        assert_eq!(page(&mut node, &[(file, true)], &[], &[]), [""; 0], "an unreferenced file");
-        assert_eq!(page(&mut node, &[], &[], &[file]), [""; 0], "an unlisted file");
+        assert_eq!(
+            page(&mut node, &[(file, true)], &[], &[]),
+            [""; 0],
+            "an unreferenced file"
+        );
+        assert_eq!(
+            page(&mut node, &[], &[], &[file]),
+            [""; 0],
+            "an unlisted file"
+        );
         run(&mut node, 2 * LEASE);
-        assert_eq!(page(&mut node, &[], &[], &[file]), ["to 101: drop 1 request 1"]);
+        assert_eq!(
+            page(&mut node, &[], &[], &[file]),
+            ["to 101: drop 1 request 1"]
+        );
     }
 }
 
@@ -160,20 +228,41 @@ fn no_file_is_deleted_soon_after_a_start_or_a_new_registration() {
     run(&mut node, LEASE);
     // A welcome that only brings a new list of nodes does not renew the leases.
     welcome(&mut node);
-    assert_eq!(page(&mut node, &[(A, true)], &[], &[]), ["to 101: drop 1 request 1"]);
+    assert_eq!(
+        page(&mut node, &[(A, true)], &[], &[]),
+        ["to 101: drop 1 request 1"]
+    );
 }
 
 #[test]
 fn missing_and_damaged_files_are_reported_at_once() {
     let mut node = a_new_node();
     let reported = page(&mut node, &[(A, false), (B, true)], &[A, B], &[]);
-    assert_eq!(reported, ["to 101: drop 1 request 1 lost"], "the other file is unreferenced");
+    assert_eq!(
+        reported,
+        ["to 101: drop 1 request 1 lost"],
+        "the other file is unreferenced"
+    );
     assert_eq!(committed(&mut node, 1), [""; 0], "nothing to delete");
-    let check = HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }.frame(CLIENT, &A.0);
+    let check = HaveRequest {
+        num_files: 1,
+        is_checked: true,
+        ..HaveRequest::DEFAULT
+    }
+    .frame(CLIENT, &A.0);
     let read = node.receives(C, &check);
     assert!(read[0].ends_with("have 1 read"));
-    let reported = node.performed(ticket(&read[0]), DiskOutput::Had { bits: vec![0], damaged: vec![A] });
-    assert_eq!(reported, ["to 1: had 1 request 0 [0]", "to 101: drop 1 request 2 lost"]);
+    let reported = node.performed(
+        ticket(&read[0]),
+        DiskOutput::Had {
+            bits: vec![0],
+            damaged: vec![A],
+        },
+    );
+    assert_eq!(
+        reported,
+        ["to 1: had 1 request 0 [0]", "to 101: drop 1 request 2 lost"]
+    );
 }
 
 #[test]
@@ -183,9 +272,19 @@ fn a_file_that_is_uploaded_during_the_comparison_is_not_missing() {
     let compare = page_from(&mut node, M1, &[(file, false)]);
     let commit = node.receives(C, &commit(5, 7));
     node.performed(ticket(&commit[0]), DiskOutput::Committed(sealed(7)));
-    let compared = DiskOutput::Compared { missing: vec![file], unlisted: vec![] };
-    assert_eq!(node.performed(ticket(&compare[0]), compared), [""; 0], "the comparison was made before the upload");
-    assert_eq!(page(&mut node, &[(file, false)], &[file], &[]), ["to 101: drop 1 request 1 lost"]);
+    let compared = DiskOutput::Compared {
+        missing: vec![file],
+        unlisted: vec![],
+    };
+    assert_eq!(
+        node.performed(ticket(&compare[0]), compared),
+        [""; 0],
+        "the comparison was made before the upload"
+    );
+    assert_eq!(
+        page(&mut node, &[(file, false)], &[file], &[]),
+        ["to 101: drop 1 request 1 lost"]
+    );
 }
 
 #[test]
@@ -193,14 +292,23 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
     let mut node = a_new_node();
     let mut scrubs = Vec::new();
     for second in 0..100 {
-        let fixed = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
+        let fixed = LeaderHeartbeat {
+            is_leader: true,
+            ..LeaderHeartbeat::DEFAULT
+        };
         node.receives(M1, &fixed.frame(MASTER, b""));
         for action in node.wait(Duration::from_secs(1)) {
             if action.ends_with("scrub") {
                 scrubs.push(second);
                 let is_right = scrubs.len() != 3;
-                let reported =
-                    node.performed(ticket(&action), DiskOutput::Scrubbed { file: A, length: 160 << 20, is_right });
+                let reported = node.performed(
+                    ticket(&action),
+                    DiskOutput::Scrubbed {
+                        file: A,
+                        length: 160 << 20,
+                        is_right,
+                    },
+                );
                 assert_eq!(reported.len(), usize::from(!is_right), "{reported:?}");
             }
         }
@@ -213,10 +321,24 @@ fn a_file_that_a_user_deletes_has_a_short_lease() {
     let mut node = a_new_node();
     let page = |node: &mut Scenario, are_removed| {
         let compare = send_page(node, M1, &[(A, true)], are_removed);
-        node.performed(ticket(&compare[0]), DiskOutput::Compared { missing: vec![], unlisted: vec![] })
+        node.performed(
+            ticket(&compare[0]),
+            DiskOutput::Compared {
+                missing: vec![],
+                unlisted: vec![],
+            },
+        )
     };
-    assert_eq!(page(&mut node, true), [""; 0], "a peer may be about to record it");
+    assert_eq!(
+        page(&mut node, true),
+        [""; 0],
+        "a peer may be about to record it"
+    );
     run(&mut node, Duration::from_secs(21));
-    assert_eq!(page(&mut node, false), [""; 0], "without the flag, the full lease applies");
+    assert_eq!(
+        page(&mut node, false),
+        [""; 0],
+        "without the flag, the full lease applies"
+    );
     assert_eq!(page(&mut node, true), ["to 101: drop 1 request 1"]);
 }

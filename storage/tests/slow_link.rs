@@ -28,14 +28,22 @@ pub fn to(server: &str, bytes_per_second: usize) -> SlowLink {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     limit_buffer(listener.as_raw_fd());
     let address = format!("tcp://{}", listener.local_addr().expect("bound"));
-    let server = server.strip_prefix("tcp://").expect("a TCP address").to_owned();
+    let server = server
+        .strip_prefix("tcp://")
+        .expect("a TCP address")
+        .to_owned();
     let carried = Arc::new(AtomicUsize::new(0));
     let count = carried.clone();
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            let Ok(upstream) = TcpStream::connect(&server) else { return };
+            let Ok(upstream) = TcpStream::connect(&server) else {
+                return;
+            };
             for (from, to) in [(&client, &upstream), (&upstream, &client)] {
-                let (from, to) = (from.try_clone().expect("a descriptor"), to.try_clone().expect("a descriptor"));
+                let (from, to) = (
+                    from.try_clone().expect("a descriptor"),
+                    to.try_clone().expect("a descriptor"),
+                );
                 let count = count.clone();
                 thread::spawn(move || forward(from, to, bytes_per_second, &count));
             }

@@ -11,20 +11,37 @@ fn with_an_upload(length: u64) -> Scenario {
     let length_text = format!("#1 begin 1 length Some({length})");
     assert_eq!(node.receives(C, &begin(5, length)), [length_text]);
     let granted = node.performed(1, DiskOutput::Begun);
-    assert_eq!(granted, ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]
+    );
     node
 }
 
 #[test]
 fn an_upload_ends_with_a_receipt() {
     let mut node = with_an_upload(BLOCK + 3);
-    assert_eq!(node.receives_payload(C, &block(5, 0), BLOCK), ["#2 write 1 0+1048576"]);
-    assert_eq!(node.receives_payload(C, &block(5, BLOCK), 3), ["#3 write 1 1048576+3"]);
+    assert_eq!(
+        node.receives_payload(C, &block(5, 0), BLOCK),
+        ["#2 write 1 0+1048576"]
+    );
+    assert_eq!(
+        node.receives_payload(C, &block(5, BLOCK), 3),
+        ["#3 write 1 1048576+3"]
+    );
     let acked = node.performed(2, DiskOutput::Written { contiguous: BLOCK });
     assert_eq!(acked, ["to 1: ack 5 contiguous 1048576 credit 4"]);
-    let acked = node.performed(3, DiskOutput::Written { contiguous: BLOCK + 3 });
+    let acked = node.performed(
+        3,
+        DiskOutput::Written {
+            contiguous: BLOCK + 3,
+        },
+    );
     assert_eq!(acked, ["to 1: ack 5 contiguous 1048579 credit 4"]);
-    assert_eq!(node.receives(C, &commit(5, BLOCK + 3)), ["#4 commit 1 length 1048579"]);
+    assert_eq!(
+        node.receives(C, &commit(5, BLOCK + 3)),
+        ["#4 commit 1 length 1048579"]
+    );
     let done = node.performed(4, DiskOutput::Committed(sealed(BLOCK + 3)));
     assert_eq!(done, ["to 1: done 5 request 2005 length 1048579"]);
 }
@@ -34,7 +51,10 @@ fn a_stored_file_is_committed_without_uploading_it_again() {
     let mut node = a_storage_node(limits(), &[]);
     node.receives(C, &begin(5, 7));
     let granted = node.performed(1, DiskOutput::Exists { length: 7 });
-    assert_eq!(granted, ["to 1: grant 5 request 1005 contiguous 7 credit 0 flags 1"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 5 request 1005 contiguous 7 credit 0 flags 1"]
+    );
     assert_eq!(node.receives(C, &commit(5, 7)), ["#2 commit 2 length 7"]);
     let done = node.performed(2, DiskOutput::Committed(sealed(7)));
     assert_eq!(done, ["to 1: done 5 request 2005 length 7"]);
@@ -49,8 +69,16 @@ fn a_repeated_begin_resumes_the_upload_on_the_new_connection() {
     // The client has reconnected.
     let again = PeerId(2);
     let granted = node.receives(again, &begin(5, 3 * BLOCK));
-    assert_eq!(granted, ["to 2: grant 5 request 1005 contiguous 1048576 credit 3 flags 0"]);
-    let acked = node.performed(3, DiskOutput::Written { contiguous: 2 * BLOCK });
+    assert_eq!(
+        granted,
+        ["to 2: grant 5 request 1005 contiguous 1048576 credit 3 flags 0"]
+    );
+    let acked = node.performed(
+        3,
+        DiskOutput::Written {
+            contiguous: 2 * BLOCK,
+        },
+    );
     assert_eq!(acked, ["to 2: ack 5 contiguous 2097152 credit 4"]);
 }
 
@@ -58,8 +86,14 @@ fn a_repeated_begin_resumes_the_upload_on_the_new_connection() {
 fn a_begin_repeated_before_the_grant_is_refused_as_busy() {
     let mut node = a_storage_node(limits(), &[]);
     assert_eq!(node.receives(C, &begin(5, 7)).len(), 1);
-    assert_eq!(node.receives(C, &begin(5, 7)), ["to 1: error busy request 1005 regarding 30"]);
-    assert_eq!(node.receives_payload(C, &block(5, 0), 7), ["to 1: error busy request 5 regarding 32"]);
+    assert_eq!(
+        node.receives(C, &begin(5, 7)),
+        ["to 1: error busy request 1005 regarding 30"]
+    );
+    assert_eq!(
+        node.receives_payload(C, &block(5, 0), 7),
+        ["to 1: error busy request 5 regarding 32"]
+    );
     assert_eq!(node.performed(1, DiskOutput::Begun).len(), 1);
 }
 
@@ -84,7 +118,11 @@ fn a_repeated_commit_is_performed_once() {
 fn blocks_beyond_the_credit_are_refused() {
     let mut node = with_an_upload(100 * BLOCK);
     for number in 0..4 {
-        assert_eq!(node.receives_payload(C, &block(5, number * BLOCK), BLOCK).len(), 1);
+        assert_eq!(
+            node.receives_payload(C, &block(5, number * BLOCK), BLOCK)
+                .len(),
+            1
+        );
     }
     let refused = node.receives_payload(C, &block(5, 4 * BLOCK), BLOCK);
     assert_eq!(refused, ["to 1: error busy request 5 regarding 32"]);
@@ -95,7 +133,10 @@ fn uploads_share_the_credit() {
     let mut node = with_an_upload(100 * BLOCK);
     node.receives(C, &begin(6, 100 * BLOCK));
     let granted = node.performed(2, DiskOutput::Begun);
-    assert_eq!(granted, ["to 1: grant 6 request 1006 contiguous 0 credit 3 flags 0"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 6 request 1006 contiguous 0 credit 3 flags 0"]
+    );
     let refused = node.receives(C, &begin(7, 1));
     assert_eq!(refused, ["to 1: error busy request 1007 regarding 30"]);
 }
@@ -105,14 +146,20 @@ fn two_clients_can_use_the_same_upload_number() {
     let mut node = with_an_upload(BLOCK);
     let mut other = begin(5, BLOCK);
     other[1] ^= 0xff;
-    assert_eq!(node.receives(PeerId(2), &other), ["#2 begin 2 length Some(1048576)"]);
+    assert_eq!(
+        node.receives(PeerId(2), &other),
+        ["#2 begin 2 length Some(1048576)"]
+    );
 }
 
 #[test]
 fn blocks_and_commits_without_a_begin_are_refused() {
     let mut node = a_storage_node(limits(), &[]);
     let refused = node.receives_payload(C, &block(5, 0), 1);
-    assert_eq!(refused, ["to 1: error upload_unknown request 5 regarding 32"]);
+    assert_eq!(
+        refused,
+        ["to 1: error upload_unknown request 5 regarding 32"]
+    );
     node.receives(C, &commit(5, 1));
     assert_eq!(
         node.finished(1, disk_refuses(ErrorCode::UploadUnknown)),
@@ -126,15 +173,24 @@ fn a_full_disk_ends_the_upload_with_an_error() {
     node.receives(C, &begin(5, BLOCK));
     assert_eq!(
         node.finished(1, disk_refuses(ErrorCode::DiskFull)),
-        ["to 1: error disk_full request 1005 regarding 30", "#2 empty trash"]
+        [
+            "to 1: error disk_full request 1005 regarding 30",
+            "#2 empty trash"
+        ]
     );
 
     let mut node = with_an_upload(2 * BLOCK);
     node.receives_payload(C, &block(5, 0), BLOCK);
     node.receives_payload(C, &block(5, BLOCK), BLOCK);
-    assert_eq!(node.finished(2, disk_refuses(ErrorCode::DiskFull)), ["to 1: error disk_full request 5 regarding 32"]);
+    assert_eq!(
+        node.finished(2, disk_refuses(ErrorCode::DiskFull)),
+        ["to 1: error disk_full request 5 regarding 32"]
+    );
     // The sender has already received an error, so the second one is not sent.
-    assert_eq!(node.finished(3, disk_refuses(ErrorCode::UploadUnknown)), [""; 0]);
+    assert_eq!(
+        node.finished(3, disk_refuses(ErrorCode::UploadUnknown)),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -143,10 +199,16 @@ fn blocks_of_an_aborted_upload_do_not_reduce_the_credit_of_the_next() {
     node.receives_payload(C, &block(5, 0), BLOCK);
     node.receives_payload(C, &block(5, BLOCK), BLOCK);
     node.finished(2, disk_refuses(ErrorCode::DiskFull));
-    assert_eq!(node.receives(C, &begin(5, 2 * BLOCK)), ["#4 begin 2 length Some(2097152)"]);
+    assert_eq!(
+        node.receives(C, &begin(5, 2 * BLOCK)),
+        ["#4 begin 2 length Some(2097152)"]
+    );
     node.finished(3, disk_refuses(ErrorCode::UploadUnknown));
     let granted = node.performed(4, DiskOutput::Begun);
-    assert_eq!(granted, ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]
+    );
 }
 
 #[test]
@@ -159,7 +221,11 @@ fn a_wrong_hash_is_refused_at_the_commit() {
         node.finished(3, disk_refuses(ErrorCode::HashMismatch)),
         ["to 1: error hash_mismatch request 2005 regarding 34"]
     );
-    assert_eq!(node.receives(C, &begin(5, 1)).len(), 1, "the client can start again");
+    assert_eq!(
+        node.receives(C, &begin(5, 1)).len(),
+        1,
+        "the client can start again"
+    );
 }
 
 #[test]
@@ -189,7 +255,10 @@ fn an_idle_upload_is_aborted() {
     assert_eq!(aborted, ["#3 abort 1"]);
     assert_eq!(node.performed(3, DiskOutput::Aborted), [""; 0]);
     let refused = node.receives_payload(C, &block(5, BLOCK), BLOCK);
-    assert_eq!(refused, ["to 1: error upload_unknown request 5 regarding 32"]);
+    assert_eq!(
+        refused,
+        ["to 1: error upload_unknown request 5 regarding 32"]
+    );
 }
 
 #[test]
@@ -198,12 +267,22 @@ fn a_restarted_sender_can_reuse_an_upload_number() {
     node.receives_payload(C, &block(5, 0), BLOCK);
     let again = node.receives(PeerId(2), &begin(5, BLOCK));
     assert_eq!(again, ["#3 abort 1", "#4 begin 2 length Some(1048576)"]);
-    assert_eq!(node.finished(2, disk_refuses(ErrorCode::UploadUnknown)), [""; 0]);
+    assert_eq!(
+        node.finished(2, disk_refuses(ErrorCode::UploadUnknown)),
+        [""; 0]
+    );
     node.performed(3, DiskOutput::Aborted);
     let busy = node.receives(C, &begin(5, 3 * BLOCK));
-    assert_eq!(busy, ["to 1: error busy request 1005 regarding 30"], "the new upload has not begun yet");
+    assert_eq!(
+        busy,
+        ["to 1: error busy request 1005 regarding 30"],
+        "the new upload has not begun yet"
+    );
     let granted = node.performed(4, DiskOutput::Begun);
-    assert_eq!(granted, ["to 2: grant 5 request 1005 contiguous 0 credit 4 flags 0"]);
+    assert_eq!(
+        granted,
+        ["to 2: grant 5 request 1005 contiguous 0 credit 4 flags 0"]
+    );
 }
 
 #[test]
@@ -212,26 +291,63 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
     node.receives(C, &begin(5, 7));
     let unchecked = || Err(DiskError::Unchecked(sealed(7).file));
     assert_eq!(node.finished(1, unchecked()), ["#2 check"]);
-    assert_eq!(node.receives(PeerId(2), &begin(5, 7)), ["to 2: error busy request 1005 regarding 30"]);
-    assert_eq!(node.receives_payload(C, &block(5, 0), 7), ["to 1: error busy request 5 regarding 32"]);
-    assert_eq!(node.receives(C, &commit(5, 7)), ["to 1: error busy request 2005 regarding 34"]);
-    assert_eq!(node.performed(2, DiskOutput::Checked { is_right: true }), ["#3 begin 1 length Some(7)"]);
+    assert_eq!(
+        node.receives(PeerId(2), &begin(5, 7)),
+        ["to 2: error busy request 1005 regarding 30"]
+    );
+    assert_eq!(
+        node.receives_payload(C, &block(5, 0), 7),
+        ["to 1: error busy request 5 regarding 32"]
+    );
+    assert_eq!(
+        node.receives(C, &commit(5, 7)),
+        ["to 1: error busy request 2005 regarding 34"]
+    );
+    assert_eq!(
+        node.performed(2, DiskOutput::Checked { is_right: true }),
+        ["#3 begin 1 length Some(7)"]
+    );
     let granted = node.performed(3, DiskOutput::Exists { length: 7 });
-    assert_eq!(granted, ["to 1: grant 5 request 1005 contiguous 7 credit 0 flags 1"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 5 request 1005 contiguous 7 credit 0 flags 1"]
+    );
     // Before the commit, the file was modified again.
     assert_eq!(node.receives(C, &commit(5, 7)), ["#4 commit 2 length 7"]);
     let refused = node.finished(4, unchecked());
-    assert_eq!(refused, ["#5 check", "to 1: error not_ready request 2005 regarding 34"]);
-    assert_eq!(node.performed(5, DiskOutput::Checked { is_right: true }), [""; 0], "the client repeats the commit");
+    assert_eq!(
+        refused,
+        [
+            "#5 check",
+            "to 1: error not_ready request 2005 regarding 34"
+        ]
+    );
+    assert_eq!(
+        node.performed(5, DiskOutput::Checked { is_right: true }),
+        [""; 0],
+        "the client repeats the commit"
+    );
 }
 
 #[test]
 fn a_client_can_request_a_check_of_the_stored_copy() {
     let mut node = a_storage_node(limits(), &[]);
     let begin = begin_with_flags(5, 7, true);
-    assert_eq!(node.receives(C, &begin), ["#1 begin 1 length Some(7) checked"]);
-    assert_eq!(node.finished(1, Err(DiskError::Unchecked(sealed(7).file))), ["#2 check"]);
-    assert_eq!(node.performed(2, DiskOutput::Checked { is_right: true }), ["#3 begin 1 length Some(7)"]);
+    assert_eq!(
+        node.receives(C, &begin),
+        ["#1 begin 1 length Some(7) checked"]
+    );
+    assert_eq!(
+        node.finished(1, Err(DiskError::Unchecked(sealed(7).file))),
+        ["#2 check"]
+    );
+    assert_eq!(
+        node.performed(2, DiskOutput::Checked { is_right: true }),
+        ["#3 begin 1 length Some(7)"]
+    );
     let granted = node.performed(3, DiskOutput::Begun);
-    assert_eq!(granted, ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]);
+    assert_eq!(
+        granted,
+        ["to 1: grant 5 request 1005 contiguous 0 credit 4 flags 0"]
+    );
 }

@@ -16,51 +16,115 @@ pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
             fs::write(directory.join("fa").join(name), lines).expect("written");
         }
     }
-    let programs = Path::new(env!("CARGO_BIN_EXE_zg")).parent().expect("it is in a directory");
+    let programs = Path::new(env!("CARGO_BIN_EXE_zg"))
+        .parent()
+        .expect("it is in a directory");
     let mut shell = Command::new("bash");
     // Use the same environment as `dev::zg`, which hides the settings of the person who runs the tests.
-    shell.envs(zg(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
-    shell.env("PATH", format!("{}:{PATH}", programs.display())).env("ZG_CLUSTER", &dev.cluster);
-    shell.args(["-c", line]).current_dir(directory).stdin(Stdio::null());
+    shell.envs(
+        zg(&[])
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    shell
+        .env("PATH", format!("{}:{PATH}", programs.display()))
+        .env("ZG_CLUSTER", &dev.cluster);
+    shell
+        .args(["-c", line])
+        .current_dir(directory)
+        .stdin(Stdio::null());
     run(&mut shell)
 }
 
 pub fn arguments_reach_the_program_as_they_were_typed(dev: &Dev) {
     let printed = |line: &str| typed(dev, line).expect_success().text();
-    assert_eq!(printed(r#"zg run -- python3 -c 'print("{} green bottles".format(10))'"#), "10 green bottles\n");
-    assert_eq!(printed(r"zg run -- find /etc/passwd -exec ls {} \;"), "/etc/passwd\n");
-    assert_eq!(printed("zg run -- curl -s -o /dev/null -w '%{http_code}' file:///etc/passwd"), "000");
+    assert_eq!(
+        printed(r#"zg run -- python3 -c 'print("{} green bottles".format(10))'"#),
+        "10 green bottles\n"
+    );
+    assert_eq!(
+        printed(r"zg run -- find /etc/passwd -exec ls {} \;"),
+        "/etc/passwd\n"
+    );
+    assert_eq!(
+        printed("zg run -- curl -s -o /dev/null -w '%{http_code}' file:///etc/passwd"),
+        "000"
+    );
     let words = "'{a:{}}' '%{CHUNK}' '%{nothing}' '100%' '$ZG_CHUNK' '' 'a  b'";
     let expected = "{a:{}}|%{CHUNK}|%{nothing}|100%|$ZG_CHUNK||a  b|";
-    assert_eq!(printed(&format!("zg run -- printf '%s|' {words}")), expected);
+    assert_eq!(
+        printed(&format!("zg run -- printf '%s|' {words}")),
+        expected
+    );
 }
 
 pub fn a_placeholder_in_the_arguments_is_replaced_on_request(dev: &Dev) {
-    let sorted = |line: &str| typed(dev, &format!("set -o pipefail; {line} | sort")).expect_success().text();
+    let sorted = |line: &str| {
+        typed(dev, &format!("set -o pipefail; {line} | sort"))
+            .expect_success()
+            .text()
+    };
     let expected = "1 a.fa\n2 b.fa\n3 c.fa\n";
-    assert_eq!(sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"), expected);
+    assert_eq!(
+        sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"),
+        expected
+    );
     // An input keeps its directory prefix, but the other files of that directory are not sent.
     let line = "find . -name '[ab].fa' | zg run --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
     assert_eq!(sorted(line), "1\n1\n1 ./fa/a.fa\n2 ./fa/b.fa\n");
-    assert_eq!(sorted("zg run --array 5-6 -I @ -- echo @ {} x@@"), "5 {} x55\n6 {} x66\n");
-    assert_eq!(sorted("zg run --array 1-2 --label -- sh -c 'echo a; printf b'"), "1: a\n1: b\n2: a\n2: b\n");
+    assert_eq!(
+        sorted("zg run --array 5-6 -I @ -- echo @ {} x@@"),
+        "5 {} x55\n6 {} x66\n"
+    );
+    assert_eq!(
+        sorted("zg run --array 1-2 --label -- sh -c 'echo a; printf b'"),
+        "1: a\n1: b\n2: a\n2: b\n"
+    );
 
     typed(dev, "zg run -I {} -- true").expect_error(2, &["no argument and no input contains '{}'"]);
-    assert_eq!(sorted("ls $PWD/fa/* | zg run --each-line - -I {} --input {} -- grep -c . {}"), "1\n2\n3\n");
-    typed(dev, "echo none | zg run --each-line - -I {} --input {} -- cat {}").expect_error(3, &["no file none"]);
+    assert_eq!(
+        sorted("ls $PWD/fa/* | zg run --each-line - -I {} --input {} -- grep -c . {}"),
+        "1\n2\n3\n"
+    );
+    typed(
+        dev,
+        "echo none | zg run --each-line - -I {} --input {} -- cat {}",
+    )
+    .expect_error(3, &["no file none"]);
 }
 
 pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
     let unread = typed(dev, "echo hello | zg run -- cat").expect_success();
-    assert_eq!((unread.text().as_str(), unread.stderr.matches("add --stdin -\n").count()), ("", 1), "{unread:?}");
+    assert_eq!(
+        (
+            unread.text().as_str(),
+            unread.stderr.matches("add --stdin -\n").count()
+        ),
+        ("", 1),
+        "{unread:?}"
+    );
     let read = typed(dev, "echo hello | zg run --stdin - -- cat").expect_success();
-    assert_eq!((read.text().as_str(), read.stderr.contains("--stdin")), ("hello\n", false), "{read:?}");
-    assert_eq!(typed(dev, "zg run --stdin - -- cat < fa/b.fa").expect_success().text(), "1\n2\n");
-    typed(dev, "zg run --stdin - --each-line - -- cat < fa/b.fa").expect_error(2, &["--each-line and --stdin"]);
+    assert_eq!(
+        (read.text().as_str(), read.stderr.contains("--stdin")),
+        ("hello\n", false),
+        "{read:?}"
+    );
+    assert_eq!(
+        typed(dev, "zg run --stdin - -- cat < fa/b.fa")
+            .expect_success()
+            .text(),
+        "1\n2\n"
+    );
+    typed(dev, "zg run --stdin - --each-line - -- cat < fa/b.fa")
+        .expect_error(2, &["--each-line and --stdin"]);
 
     // An inherited pipe that stays open and empty does not block the command.
     let mut command = dev.command(&["run", "--", "true"]);
-    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
     let pipe = child.stdin.take();
     assert!(wait_for(&mut child).success());
     drop(pipe);
@@ -69,18 +133,31 @@ pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
 }
 
 pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
-    typed(dev, "zg run --input fa/*.fa -- wc -l").expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
+    typed(dev, "zg run --input fa/*.fa -- wc -l")
+        .expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
     typed(dev, "cd fa && zg run --input *.fa wc -l").expect_error(2, &["--input '*.fa' -- wc -l"]);
     assert_eq!(
-        typed(dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'").expect_success().text(),
+        typed(dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'")
+            .expect_success()
+            .text(),
         "1\n1\n2\n1\n2\n3\n"
     );
     typed(dev, "zg run --input '*.bam' -- true").expect_error(3, &["no file matches '*.bam'"]);
 
     let unsent = typed(dev, "zg run --no-input -- cat fa/a.fa");
-    unsent.expect_error(1, &["fa/a.fa may be missing on the workers", "add --input fa/a.fa:fa/a.fa\n"]);
+    unsent.expect_error(
+        1,
+        &[
+            "fa/a.fa may be missing on the workers",
+            "add --input fa/a.fa:fa/a.fa\n",
+        ],
+    );
     let sent = typed(dev, "zg run --input fa/a.fa:fa/a.fa -- cat fa/a.fa").expect_success();
-    assert_eq!((sent.text().as_str(), sent.stderr.contains("may be missing")), ("1\n", false), "{sent:?}");
+    assert_eq!(
+        (sent.text().as_str(), sent.stderr.contains("may be missing")),
+        ("1\n", false),
+        "{sent:?}"
+    );
 }
 
 pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
@@ -91,19 +168,36 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
         fs::set_permissions(&path, Permissions::from_mode(mode)).expect("ours");
     };
     write("crlf.sh", "#!/bin/sh\r\necho hi\r\n", 0o755);
-    typed(dev, "zg run ./crlf.sh").expect_error(2, &["Windows line endings (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"]);
+    typed(dev, "zg run ./crlf.sh").expect_error(
+        2,
+        &["Windows line endings (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"],
+    );
     write("plain.sh", "#!/bin/sh\n#SBATCH --mem=4G\necho hi\n", 0o644);
-    typed(dev, "zg run $PWD/plain.sh").expect_error(2, &["plain.sh is not executable", "chmod +x /"]);
+    typed(dev, "zg run $PWD/plain.sh")
+        .expect_error(2, &["plain.sh is not executable", "chmod +x /"]);
     let foreign = typed(dev, "zg run ./plain.sh").expect_success();
     assert_eq!(foreign.text(), "hi\n");
-    assert!(foreign.stderr.contains("./plain.sh:2: #SBATCH lines are ignored; write options as #ZG"), "{foreign:?}");
+    assert!(
+        foreign
+            .stderr
+            .contains("./plain.sh:2: #SBATCH lines are ignored; write options as #ZG"),
+        "{foreign:?}"
+    );
     typed(dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
-    typed(dev, "zg run 'echo $ZG_CHUNK'").expect_error(2, &["no program is named", "--shell 'echo $ZG_CHUNK'"]);
+    typed(dev, "zg run 'echo $ZG_CHUNK'")
+        .expect_error(2, &["no program is named", "--shell 'echo $ZG_CHUNK'"]);
 
     write("tool", "#!/bin/sh\necho hi\n", 0o755);
-    typed(dev, "zg run tool").expect_error(127, &["tool is not installed on the worker", "write ./tool"]);
+    typed(dev, "zg run tool").expect_error(
+        127,
+        &["tool is not installed on the worker", "write ./tool"],
+    );
     let ended = typed(dev, "zg run -- sh -c 'exit 127'");
-    assert_eq!((ended.code, ended.stderr.contains("not installed")), (Some(127), false), "{ended:?}");
+    assert_eq!(
+        (ended.code, ended.stderr.contains("not installed")),
+        (Some(127), false),
+        "{ended:?}"
+    );
     write("interpreted", "#!/opt/no-such-interpreter\n", 0o755);
     typed(dev, "zg run ./interpreted").expect_error(127, &["needs /opt/no-such-interpreter"]);
 }
@@ -111,26 +205,49 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
 pub fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker(dev: &Dev) {
     let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
     let output = typed(dev, line).expect_success();
-    assert_eq!((output.text().as_str(), output.stderr.contains("e\n")), ("", false), "{output:?}");
-    let read = |name: &str| fs::read_to_string(dev.folder().join("typed").join(name)).expect("it is there");
-    assert_eq!([read("out-1%"), read("out-2%"), read("err")], ["1\n", "2\n", "e\ne\n"]);
-    typed(dev, "zg run --stdout 'out-%{NUMBER}' -- true").expect_error(2, &["%{NUMBER}", "%{CHUNK}"]);
+    assert_eq!(
+        (output.text().as_str(), output.stderr.contains("e\n")),
+        ("", false),
+        "{output:?}"
+    );
+    let read = |name: &str| {
+        fs::read_to_string(dev.folder().join("typed").join(name)).expect("it is there")
+    };
+    assert_eq!(
+        [read("out-1%"), read("out-2%"), read("err")],
+        ["1\n", "2\n", "e\ne\n"]
+    );
+    typed(dev, "zg run --stdout 'out-%{NUMBER}' -- true")
+        .expect_error(2, &["%{NUMBER}", "%{CHUNK}"]);
 }
 
 pub fn the_sandbox_of_nodes_and_chunks_is_shown(dev: &Dev) {
     let level = dev.node("worker1")["sandbox"].clone();
-    assert!(["full", "user", "none"].contains(&level.as_str().expect("a word")), "{level}");
+    assert!(
+        ["full", "user", "none"].contains(&level.as_str().expect("a word")),
+        "{level}"
+    );
     assert!(dev.node("master1")["sandbox"].is_null());
     let info = dev.zg(&["node", "info", "worker1"]).expect_success().text();
     assert!(
-        info.lines().any(|line| line.split_whitespace().eq(["sandbox", level.as_str().expect("a word")])),
+        info.lines().any(|line| line
+            .split_whitespace()
+            .eq(["sandbox", level.as_str().expect("a word")])),
         "{info}"
     );
     let level_of_run = |flags: &[&str]| {
-        dev.zg(&[&["run"], flags, &["--", "true"]].concat()).expect_success();
+        dev.zg(&[&["run"], flags, &["--", "true"]].concat())
+            .expect_success();
         dev.chunks("last")[0]["sandbox"].clone()
     };
-    assert_eq!((level_of_run(&[]), level_of_run(&["--no-sandbox"])), (level, "none".into()));
+    assert_eq!(
+        (level_of_run(&[]), level_of_run(&["--no-sandbox"])),
+        (level, "none".into())
+    );
     let info = dev.zg(&["chunk", "info", "last.0"]).expect_success().text();
-    assert!(info.lines().any(|line| line.split_whitespace().eq(["sandbox", "none"])), "{info}");
+    assert!(
+        info.lines()
+            .any(|line| line.split_whitespace().eq(["sandbox", "none"])),
+        "{info}"
+    );
 }

@@ -54,8 +54,15 @@ fn expect_within(old: &Value, new: &Value, is_exact: bool, place: &str) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             for (key, value) in old {
-                let found = new.get(key).unwrap_or_else(|| panic!("{place}.{key} is missing"));
-                expect_within(value, found, is_exact && !CHANGING.contains(&&**key), &format!("{place}.{key}"));
+                let found = new
+                    .get(key)
+                    .unwrap_or_else(|| panic!("{place}.{key} is missing"));
+                expect_within(
+                    value,
+                    found,
+                    is_exact && !CHANGING.contains(&&**key),
+                    &format!("{place}.{key}"),
+                );
             }
         }
         (Value::Array(old), Value::Array(new)) if !is_exact || old.len() == new.len() => {
@@ -73,7 +80,10 @@ fn json(me: &Operator, line: &str) -> Value {
 
 fn start_worker(me: &Operator, name: &str) -> Process {
     me.says("invite worker");
-    me.start(name, &format!("join worker.invitation --dir {name} --name {name} --trust-all-accounts"))
+    me.start(
+        name,
+        &format!("join worker.invitation --dir {name} --name {name} --trust-all-accounts"),
+    )
 }
 
 fn record(folder: &Path) {
@@ -83,20 +93,36 @@ fn record(folder: &Path) {
     let mut worker = start_worker(&me, "w");
     me.expect_up(4);
     fs::write(me.home().join("word"), "sesame").expect("written");
-    run(me.command("secret set WORD").stdin(fs::File::open(me.home().join("word")).expect("open"))).expect_success();
+    run(me
+        .command("secret set WORD")
+        .stdin(fs::File::open(me.home().join("word")).expect("open")))
+    .expect_success();
     for line in HISTORY {
         let (first, rest) = line.split_once('|').expect("several words");
         // Jobs keep their environment, and that of this test must not become part of a release.
         let mut command = me.command(first);
-        command.env_clear().env("HOME", me.home()).env("PATH", PATH).env("XDG_RUNTIME_DIR", "/nonexistent");
+        command
+            .env_clear()
+            .env("HOME", me.home())
+            .env("PATH", PATH)
+            .env("XDG_RUNTIME_DIR", "/nonexistent");
         run(command.args(rest.split('|'))).expect_success();
     }
     me.says("node drain w --wait");
     worker.stop();
     let questions = QUESTIONS.iter().chain(&["status", "node list"]);
-    let answers: Map<String, Value> = questions.map(|line| ((*line).to_owned(), json(&me, line))).collect();
-    fs::write(folder.join("answers.json"), format!("{:#}\n", json!(answers))).expect("written");
-    run(me.command("backup --files").arg(folder.join("cluster.backup"))).expect_success();
+    let answers: Map<String, Value> = questions
+        .map(|line| ((*line).to_owned(), json(&me, line)))
+        .collect();
+    fs::write(
+        folder.join("answers.json"),
+        format!("{:#}\n", json!(answers)),
+    )
+    .expect("written");
+    run(me
+        .command("backup --files")
+        .arg(folder.join("cluster.backup")))
+    .expect_success();
 }
 
 #[test]
@@ -104,8 +130,13 @@ fn the_clusters_of_all_releases_go_on() {
     if let Some(folder) = std::env::var_os("RECORD_RELEASE") {
         record(Path::new(&folder));
     }
-    let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases")).expect("listed");
-    for folder in releases.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()) {
+    let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases"))
+        .expect("listed");
+    for folder in releases
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+    {
         let me = Operator::apart();
         fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
         me.says("restore saved --dir a --address 127.0.0.1");
@@ -114,9 +145,15 @@ fn the_clusters_of_all_releases_go_on() {
         me.says("node forget --force first-storage");
         me.says("restore --files saved");
         let answers: Map<String, Value> =
-            serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read")).expect("JSON");
+            serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read"))
+                .expect("JSON");
         for (line, old) in &answers {
-            expect_within(old, &json(&me, line), true, &format!("{folder:?}: zg {line}: "));
+            expect_within(
+                old,
+                &json(&me, line),
+                true,
+                &format!("{folder:?}: zg {line}: "),
+            );
         }
         me.says("ledger audit --accept-restore");
         let _worker = start_worker(&me, "new");

@@ -11,8 +11,9 @@ use crate::processes::Mark;
 
 /// The path in Debian's busybox-static package.
 const BUSYBOX: &str = "/bin/busybox";
-const PROGRAMS: &[&str] =
-    &["awk", "cat", "echo", "env", "grep", "id", "ls", "pwd", "sh", "sleep", "touch", "true", "wc"];
+const PROGRAMS: &[&str] = &[
+    "awk", "cat", "echo", "env", "grep", "id", "ls", "pwd", "sh", "sleep", "touch", "true", "wc",
+];
 
 #[test]
 fn on_one_cluster() {
@@ -33,7 +34,8 @@ fn on_one_cluster() {
 
 pub fn can_run_containers() -> bool {
     let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
-    let can = rustix::process::geteuid().is_root() && is_there("crun") && Path::new(BUSYBOX).exists();
+    let can =
+        rustix::process::geteuid().is_root() && is_there("crun") && Path::new(BUSYBOX).exists();
     if !can {
         eprintln!("skipped: containers need root, crun and {BUSYBOX}");
     }
@@ -42,8 +44,16 @@ pub fn can_run_containers() -> bool {
 
 /// Runs a program that must succeed, and returns its output.
 fn output_of(program: &str, arguments: &[&str], folder: &Path) -> String {
-    let output = Command::new(program).args(arguments).current_dir(folder).output().expect("it starts");
-    assert!(output.status.success(), "{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(program)
+        .args(arguments)
+        .current_dir(folder)
+        .output()
+        .expect("it starts");
+    assert!(
+        output.status.success(),
+        "{program} {arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -58,15 +68,38 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
         std::os::unix::fs::symlink("busybox", programs.join(program)).expect("linked");
     }
     fs::create_dir(folder.join("root/etc")).expect("made");
-    fs::write(folder.join("root/etc/passwd"), "root:x:0:0::/root:/bin/sh\nweb:x:1234:1234::/srv:/bin/sh\n")
-        .expect("written");
-    output_of("tar", &[&["-cPf", "layer.tar", "-C", "root", "."], layer].concat(), &folder);
+    fs::write(
+        folder.join("root/etc/passwd"),
+        "root:x:0:0::/root:/bin/sh\nweb:x:1234:1234::/srv:/bin/sh\n",
+    )
+    .expect("written");
+    output_of(
+        "tar",
+        &[&["-cPf", "layer.tar", "-C", "root", "."], layer].concat(),
+        &folder,
+    );
     let hash = output_of("sha256sum", &["layer.tar"], &folder);
     let hash = hash.split(' ').next().expect("a hash comes first");
-    let config = format!(r#"{{"os":"linux","config":{settings},"rootfs":{{"diff_ids":["sha256:{hash}"]}}}}"#);
+    let config = format!(
+        r#"{{"os":"linux","config":{settings},"rootfs":{{"diff_ids":["sha256:{hash}"]}}}}"#
+    );
     fs::write(folder.join("config.json"), config).expect("written");
-    fs::write(folder.join("manifest.json"), r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#).expect("written");
-    output_of("tar", &["-cf", &format!("../{name}.tar"), "config.json", "layer.tar", "manifest.json"], &folder);
+    fs::write(
+        folder.join("manifest.json"),
+        r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#,
+    )
+    .expect("written");
+    output_of(
+        "tar",
+        &[
+            "-cf",
+            &format!("../{name}.tar"),
+            "config.json",
+            "layer.tar",
+            "manifest.json",
+        ],
+        &folder,
+    );
     folder.with_extension("tar")
 }
 
@@ -74,47 +107,104 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
 fn mounts_below(folder: &Path) -> Vec<String> {
     let folder = folder.to_str().expect("text");
     let entries = fs::read_dir("/proc").expect("it reads").flatten();
-    let tables = entries.filter_map(|entry| fs::read_to_string(entry.path().join("mountinfo")).ok());
+    let tables =
+        entries.filter_map(|entry| fs::read_to_string(entry.path().join("mountinfo")).ok());
     let is_meant = |line: &&str| line.contains(folder) && line.contains("/container/root");
-    tables.flat_map(|table| table.lines().filter(is_meant).map(str::to_owned).collect::<Vec<_>>()).collect()
+    tables
+        .flat_map(|table| {
+            table
+                .lines()
+                .filter(is_meant)
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
+        })
+        .collect()
 }
 
 /// Runs images, and asserts what their programs see and how they end, whichever executor runs them.
 pub fn expect_images_run(dev: &Dev, executor: &str) {
     let settings = r#"{"Env":["PATH=/bin","OF_IMAGE=yes"],"Cmd":["/bin/echo","its own command"]}"#;
     an_image(dev.folder(), "image", settings, &[]);
-    an_image(dev.folder(), "entry", r#"{"Entrypoint":["/bin/sh","-c"],"User":"web","WorkingDir":"/srv"}"#, &[]);
+    an_image(
+        dev.folder(),
+        "entry",
+        r#"{"Entrypoint":["/bin/sh","-c"],"User":"web","WorkingDir":"/srv"}"#,
+        &[],
+    );
     dev.write("in.txt", "an input\n");
     let script = "set -e; test ! -e /mark; touch /mark; cat \"$ZG_INPUT_DIR/in.txt\"
         ! touch \"$ZG_INPUT_DIR/x\" 2> /dev/null
         echo $ZG_CHUNK > \"$ZG_OUTPUT_DIR/out\"; echo $ZG_CHUNK > here.txt; echo to error >&2
         test $(ls /proc | grep -c '^[0-9]*$') -lt 8; echo $OF_IMAGE $OF_JOB $(grep -c : /proc/net/dev)";
-    let run = ["run", "--image", "image.tar", "--array", "1-8", "--input", "in.txt", "--env", "OF_JOB=too"];
-    let outcome = dev.zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat()).expect_success();
+    let run = [
+        "run",
+        "--image",
+        "image.tar",
+        "--array",
+        "1-8",
+        "--input",
+        "in.txt",
+        "--env",
+        "OF_JOB=too",
+    ];
+    let outcome = dev
+        .zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat())
+        .expect_success();
     // Each container has its own root directory and process table, and no network interface except loopback.
     assert_eq!(outcome.text(), "an input\nyes too 1\n".repeat(8));
     assert_eq!(outcome.stderr.matches("to error").count(), 8, "{outcome:?}");
     for chunk in dev.chunks("last") {
         let outputs = chunk["outputs"].as_array().map(Vec::len);
-        assert_eq!((&chunk["executor"], outputs), (&executor.into(), Some(2)), "{chunk}");
+        assert_eq!(
+            (&chunk["executor"], outputs),
+            (&executor.into(), Some(2)),
+            "{chunk}"
+        );
     }
 
     dev.write("own.sh", "#!/bin/sh\necho ${0##*/}; pwd\n");
-    assert_eq!(dev.zg(&["run", "--image", "image.tar", "./own.sh"]).expect_success().text(), "own.sh\n/zg/work\n");
-    assert_eq!(dev.zg(&["run", "--image", "image.tar"]).expect_success().text(), "its own command\n");
-    let script =
-        "id -u; pwd; cat /proc/sys/kernel/hostname; echo x > $ZG_OUTPUT_DIR/o && echo x > $ZG_ERROR_FILE; exit 3";
+    assert_eq!(
+        dev.zg(&["run", "--image", "image.tar", "./own.sh"])
+            .expect_success()
+            .text(),
+        "own.sh\n/zg/work\n"
+    );
+    assert_eq!(
+        dev.zg(&["run", "--image", "image.tar"])
+            .expect_success()
+            .text(),
+        "its own command\n"
+    );
+    let script = "id -u; pwd; cat /proc/sys/kernel/hostname; echo x > $ZG_OUTPUT_DIR/o && echo x > $ZG_ERROR_FILE; exit 3";
     let who = dev.zg(&["run", "--image", "entry.tar", "--", script]);
     // The host name consists of job, chunk and attempt.
     let name = format!("{}.0.1", dev.job("last")["number"]);
-    assert_eq!((who.code, who.text()), (Some(3), format!("1234\n/srv\n{name}\n")), "{who:?}");
-    dev.zg(&["run", "--image", "image.tar", "--", "no-such-program"]).expect_error(127, &["no-such-program"]);
+    assert_eq!(
+        (who.code, who.text()),
+        (Some(3), format!("1234\n/srv\n{name}\n")),
+        "{who:?}"
+    );
+    dev.zg(&["run", "--image", "image.tar", "--", "no-such-program"])
+        .expect_error(127, &["no-such-program"]);
 
-    let job = dev.submit(&["--image", "image.tar", "--", "sh", "-c", "echo data > state; sleep 1000"]);
+    let job = dev.submit(&[
+        "--image",
+        "image.tar",
+        "--",
+        "sh",
+        "-c",
+        "echo data > state; sleep 1000",
+    ]);
     let shell = |script: &str| dev.zg(&["job", "shell", &job, "--", "sh", "-c", script]);
-    dev.wait_until("the container runs", || shell("cat state").text() == "data\n");
+    dev.wait_until("the container runs", || {
+        shell("cat state").text() == "data\n"
+    });
     let beside = shell("echo $OF_IMAGE; pwd; test -e /bin/busybox; exit 7");
-    assert_eq!((beside.code, beside.text().as_str()), (Some(7), "yes\n/zg/work\n"), "{beside:?}");
+    assert_eq!(
+        (beside.code, beside.text().as_str()),
+        (Some(7), "yes\n/zg/work\n"),
+        "{beside:?}"
+    );
     dev.zg(&["job", "cancel", &job]).expect_success();
 
     let cause = |more: &[&str]| {
@@ -122,7 +212,10 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         dev.wait(&job);
         dev.chunks(&job)[0]["cause"].clone()
     };
-    assert_eq!(cause(&["--time-limit", "1s", "--", "sleep", "1000"]), "timeout");
+    assert_eq!(
+        cause(&["--time-limit", "1s", "--", "sleep", "1000"]),
+        "timeout"
+    );
     let grow = "BEGIN { s = \"x\"; while (1) s = s s }";
     assert_eq!(cause(&["--mem", "64MiB", "--", "awk", grow]), "oom");
 }
@@ -134,9 +227,21 @@ fn crun_runs_images(dev: &Dev) {
 fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     an_image(dev.folder(), "plain", "{}", &[]);
     // If a program changes no file, the next program reuses the container's directories, with modes and owners reset.
-    let script = "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
-    let outcome =
-        dev.zg(&["run", "--image", "plain.tar", "--array", "1-20", "--", "sh", "-c", script]).expect_success();
+    let script =
+        "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
+    let outcome = dev
+        .zg(&[
+            "run",
+            "--image",
+            "plain.tar",
+            "--array",
+            "1-20",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ])
+        .expect_success();
     assert_eq!(outcome.text(), "7550\n".repeat(20));
 
     let run = |image: &str, more: &[&str]| dev.zg(&[&["run", "--image", image], more].concat());
@@ -145,29 +250,58 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     // A program that is sent with the job also runs inside the image.
     dev.write("program", "#!/bin/sh\nls /\necho \"$1\"; exit 4\n");
     let shipped = run("plain.tar", &["--", "./program", "an argument"]);
-    assert_eq!((shipped.code, shipped.text().ends_with("an argument\n")), (Some(4), true), "{shipped:?}");
+    assert_eq!(
+        (shipped.code, shipped.text().ends_with("an argument\n")),
+        (Some(4), true),
+        "{shipped:?}"
+    );
 }
 
 fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed(dev: &Dev) {
     // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their time limit.
     let script = "test $ZG_CHUNK -gt 2 || exec sleep 1000";
-    let run = ["--image", "plain.tar", "--array", "1-8", "--time-limit", "2s", "--", "sh", "-c", script];
+    let run = [
+        "--image",
+        "plain.tar",
+        "--array",
+        "1-8",
+        "--time-limit",
+        "2s",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let job = dev.submit(&run);
     dev.wait(&job);
     let chunks = dev.chunks(&job);
     let causes: Vec<_> = chunks.iter().map(|chunk| chunk["cause"].as_str()).collect();
-    assert_eq!(causes, [&[Some("timeout"); 2][..], &[None; 6]].concat(), "{chunks:?}");
+    assert_eq!(
+        causes,
+        [&[Some("timeout"); 2][..], &[None; 6]].concat(),
+        "{chunks:?}"
+    );
 }
 
 fn nothing_of_a_container_outlives_its_chunk_or_its_worker(dev: &Dev) {
     let mark = Mark::new();
     // One process is left behind in a session of its own.
     let script = "busybox setsid sleep 1000 & sleep 1000; exit";
-    let job = dev.submit(&["--image", "plain.tar", "--env", mark.variable(), "--", "sh", "-c", script]);
+    let job = dev.submit(&[
+        "--image",
+        "plain.tar",
+        "--env",
+        mark.variable(),
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
     mark.wait_for(3);
     assert!(!mounts_below(dev.folder()).is_empty());
     let first = mark.processes();
-    let worker = until(|| dev.chunks(&job)[0]["node"].as_str().map(str::to_owned)).expect("it runs");
+    let worker =
+        until(|| dev.chunks(&job)[0]["node"].as_str().map(str::to_owned)).expect("it runs");
     dev.restart(&[&dev.name_of("id", worker)]);
     dev.wait_until("the chunk runs again, and only once", || {
         mark.processes().len() == 3 && mark.processes().iter().all(|pid| !first.contains(pid))
@@ -184,26 +318,57 @@ fn a_hostile_image_fails_its_chunks_and_says_why(dev: &Dev) {
     dev.zg(&["run", "--image", "hostile.tar", "--", "true"])
         .expect_error(126, &["image", "../harm", "outside the image"]);
     dev.write("text", "no image");
-    dev.zg(&["run", "--image", "text", "--", "true"]).expect_error(126, &["image", "docker save"]);
+    dev.zg(&["run", "--image", "text", "--", "true"])
+        .expect_error(126, &["image", "docker save"]);
 
     // A link created in a container never resolves outside it, even when its outputs are collected.
-    let script = "/bin/busybox ln -s /etc link; /bin/busybox ln -s /etc/passwd \"$ZG_OUTPUT_DIR/passwd\"";
-    let outcome = dev.zg(&["run", "--image", "plain.tar", "--output", "link/passwd", "--", "sh", "-c", script]);
+    let script =
+        "/bin/busybox ln -s /etc link; /bin/busybox ln -s /etc/passwd \"$ZG_OUTPUT_DIR/passwd\"";
+    let outcome = dev.zg(&[
+        "run",
+        "--image",
+        "plain.tar",
+        "--output",
+        "link/passwd",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
     assert_ne!(outcome.code, Some(0), "{outcome:?}");
-    assert!(outcome.stderr.contains("no output matches 'link/passwd'"), "{outcome:?}");
+    assert!(
+        outcome.stderr.contains("no output matches 'link/passwd'"),
+        "{outcome:?}"
+    );
 }
 
 /// Configures a worker to run containers through a Docker Engine.
 pub fn use_docker(dev: &Dev, worker: &str, socket: &Path) {
-    dev.configure(&[worker], |settings| format!("docker_socket = '{}'\n{settings}", socket.display()));
+    dev.configure(&[worker], |settings| {
+        format!("docker_socket = '{}'\n{settings}", socket.display())
+    });
 }
 
 fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others(dev: &Dev) {
     use_docker(dev, "worker1", Path::new("/nowhere/docker.sock"));
     let able = dev.node("worker2")["id"].clone();
-    dev.zg(&["run", "--image", "plain.tar", "--array", "1-8", "--", "true"]).expect_success();
+    dev.zg(&[
+        "run",
+        "--image",
+        "plain.tar",
+        "--array",
+        "1-8",
+        "--",
+        "true",
+    ])
+    .expect_success();
     let chunks = dev.chunks("last");
-    assert!(chunks.iter().all(|chunk| chunk["node"] == able && chunk["executor"] == "crun"), "{chunks:?}");
+    assert!(
+        chunks
+            .iter()
+            .all(|chunk| chunk["node"] == able && chunk["executor"] == "crun"),
+        "{chunks:?}"
+    );
 
     use_docker(dev, "worker2", Path::new("/nowhere/docker.sock"));
     let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);

@@ -11,30 +11,53 @@ const STORAGES: [&str; 2] = ["storage1", "storage2"];
 #[test]
 fn on_one_cluster_that_deletes_within_seconds() {
     let dev = Dev::start_with(1, &["--phase", "3", "--no-borrow"]);
-    dev.configure(&["storage1", "storage2", "master1", "master2", "master3"], |settings| {
-        if settings.contains("raft_bind") {
-            format!("{settings}\n[retention]\nidle_files_s = 2\n")
-        } else {
-            format!("lease_s = 2\ntrash_s = 2\n{settings}")
-        }
-    });
-    run_cases(dev, cases![unreferenced_files_are_deleted_from_every_disk, a_damaged_copy_is_found_and_replaced]);
+    dev.configure(
+        &["storage1", "storage2", "master1", "master2", "master3"],
+        |settings| {
+            if settings.contains("raft_bind") {
+                format!("{settings}\n[retention]\nidle_files_s = 2\n")
+            } else {
+                format!("lease_s = 2\ntrash_s = 2\n{settings}")
+            }
+        },
+    );
+    run_cases(
+        dev,
+        cases![
+            unreferenced_files_are_deleted_from_every_disk,
+            a_damaged_copy_is_found_and_replaced
+        ],
+    );
 }
 
 fn put(dev: &Dev, name: &str, pinned: &str) -> String {
     dev.write(name, name.repeat(1_000));
-    dev.json(&["file", "put", "--for", pinned, name])["file"]["id"].as_str().expect("an id").to_owned()
+    dev.json(&["file", "put", "--for", pinned, name])["file"]["id"]
+        .as_str()
+        .expect("an id")
+        .to_owned()
 }
 
 /// The paths of all copies of a file.
 pub fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
-    let path = |name: &str| dev.cluster.join(name).join("files").join(&file[0..2]).join(&file[2..4]);
-    STORAGES.iter().map(|name| path(name).join(format!("{file}.dat"))).filter(|path| path.exists()).collect()
+    let path = |name: &str| {
+        dev.cluster
+            .join(name)
+            .join("files")
+            .join(&file[0..2])
+            .join(&file[2..4])
+    };
+    STORAGES
+        .iter()
+        .map(|name| path(name).join(format!("{file}.dat")))
+        .filter(|path| path.exists())
+        .collect()
 }
 
 fn expect_gone(dev: &Dev, file: &str) {
     dev.wait_until("the file is deleted", || copies(dev, file).is_empty());
-    dev.zg(&["file", "stat", file]).expect_error(3, &["no file", file]);
+    dev.zg(&["file", "stat", file])
+        .expect_error(3, &["no file", file]);
 }
 
 fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
@@ -43,20 +66,30 @@ fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
     let read = put(dev, "read", "0s");
     let script = "sleep 6; cp $ZG_INPUT_DIR/* $ZG_OUTPUT_DIR";
     let job = dev.submit(&["--input", &read, "--", "sh", "-c", script]);
-    dev.zg(&["job", "forget", &job]).expect_error(1, &["has not ended", "cancel"]);
+    dev.zg(&["job", "forget", &job])
+        .expect_error(1, &["has not ended", "cancel"]);
 
     let removal = dev.zg(&["file", "rm", &removed, &read]);
     assert_eq!(removal.code, Some(1), "one file is in use");
     let outcome = removal.text();
-    assert!(outcome.contains(&format!("{removed} deleted\n{read} not deleted")), "{outcome}");
+    assert!(
+        outcome.contains(&format!("{removed} deleted\n{read} not deleted")),
+        "{outcome}"
+    );
     expect_gone(dev, &removed);
     dev.expect_finished(&job);
     expect_gone(dev, &read);
 
     // An output is kept until its job is forgotten.
-    let output = dev.chunks(&job)[0]["outputs"][0]["file"].as_str().expect("an output").to_owned();
+    let output = dev.chunks(&job)[0]["outputs"][0]["file"]
+        .as_str()
+        .expect("an output")
+        .to_owned();
     std::thread::sleep(Duration::from_secs(6));
-    assert_eq!(dev.zg(&["file", "cat", &output]).expect_success().text(), "read".repeat(1_000));
+    assert_eq!(
+        dev.zg(&["file", "cat", &output]).expect_success().text(),
+        "read".repeat(1_000)
+    );
     dev.zg(&["job", "forget", &job]).expect_success();
     expect_gone(dev, output.split('@').next().expect("a file"));
     dev.zg(&["job", "info", &job]).expect_error(3, &["no job"]);
@@ -73,14 +106,20 @@ fn a_damaged_copy_is_found_and_replaced(dev: &Dev) {
     assert!(all.contains("all copies are intact"), "{all}");
     // Corrupt a copy without changing its modification time.
     let damaged = &copies(dev, &file)[1];
-    let (mut bytes, metadata) = (fs::read(damaged).expect("read"), fs::metadata(damaged).expect("there"));
+    let (mut bytes, metadata) = (
+        fs::read(damaged).expect("read"),
+        fs::metadata(damaged).expect("there"),
+    );
     bytes[77] ^= 1;
     fs::write(damaged, &bytes).expect("written by root, or its owner");
     let open = fs::File::options().write(true).open(damaged);
-    open.and_then(|open| open.set_modified(metadata.modified()?)).expect("set");
+    open.and_then(|open| open.set_modified(metadata.modified()?))
+        .expect("set");
 
     let found = dev.zg(&["file", "fsck", &file]).expect_success().text();
     assert!(found.contains("1 of 2 copies are intact"), "{found}");
     let content = "precious".repeat(1_000);
-    dev.wait_until("the copy is replaced", || fs::read(damaged).is_ok_and(|bytes| bytes == content.as_bytes()));
+    dev.wait_until("the copy is replaced", || {
+        fs::read(damaged).is_ok_and(|bytes| bytes == content.as_bytes())
+    });
 }

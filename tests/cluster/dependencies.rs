@@ -4,7 +4,10 @@ use crate::dev::{Dev, run};
 
 /// Returns a shell command that waits until the file `name` exists.
 fn until_there_is(dev: &Dev, name: &str) -> String {
-    format!("while ! [ -e '{}/{name}' ]; do sleep 0.05; done", dev.folder().display())
+    format!(
+        "while ! [ -e '{}/{name}' ]; do sleep 0.05; done",
+        dev.folder().display()
+    )
 }
 
 fn reason(dev: &Dev, job: &str) -> (String, String) {
@@ -18,54 +21,94 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
     // Chunk 1 ends at once, chunk 2 when the file exists.
     let script = format!("[ $ZG_CHUNK = 1 ] || {{ {wait}; }}");
     let first = dev.submit(&["--array", "1-2", "--no-sandbox", "--", "sh", "-c", &script]);
-    let each = dev.submit(&["--array", "1-2", "--after", &format!("each:{first}"), "--", "true"]);
+    let each = dev.submit(&[
+        "--array",
+        "1-2",
+        "--after",
+        &format!("each:{first}"),
+        "--",
+        "true",
+    ]);
     let all = dev.submit(&["--after", &format!("{first},any:{each}"), "--", "true"]);
-    dev.wait_until("the chunk after the ended one finishes", || dev.job(&each)["chunks"]["finished"] == 1);
+    dev.wait_until("the chunk after the ended one finishes", || {
+        dev.job(&each)["chunks"]["finished"] == 1
+    });
     assert_eq!(dev.job(&each)["chunks"]["waiting"], 1);
     let (code, detail) = reason(dev, &all);
-    assert!(code == "dependency" && detail.contains(&first) && detail.contains(&each), "{code}: {detail}");
+    assert!(
+        code == "dependency" && detail.contains(&first) && detail.contains(&each),
+        "{code}: {detail}"
+    );
     dev.write("go", "");
     dev.expect_finished(&all);
     dev.expect_finished(&each);
     assert_eq!(reason(dev, &all).0, "");
-    let refused = dev.zg(&["submit", "--array", "1-3", "--after", &format!("each:{first}"), "--", "true"]);
+    let refused = dev.zg(&[
+        "submit",
+        "--array",
+        "1-3",
+        "--after",
+        &format!("each:{first}"),
+        "--",
+        "true",
+    ]);
     refused.expect_error(2, &["--after", "same array"]);
-    dev.zg(&["submit", "--after", "99999", "--", "true"]).expect_error(3, &["99999"]);
+    dev.zg(&["submit", "--after", "99999", "--", "true"])
+        .expect_error(3, &["99999"]);
 }
 
 pub fn a_job_that_can_never_start_is_aborted_with_the_cause(dev: &Dev) {
     let failed = dev.submit(&["--", "false"]);
-    let after = |kind: &str, job: &str| dev.submit(&["--after", &format!("{kind}:{job}"), "--", "true"]);
+    let after =
+        |kind: &str, job: &str| dev.submit(&["--after", &format!("{kind}:{job}"), "--", "true"]);
     let (ok, fail) = (after("ok", &failed), after("fail", &failed));
     let next = after("ok", &ok);
     dev.expect_finished(&fail);
     assert_eq!(
-        (dev.wait(&ok)["state"].as_str(), dev.wait(&next)["state"].as_str()),
+        (
+            dev.wait(&ok)["state"].as_str(),
+            dev.wait(&next)["state"].as_str()
+        ),
         (Some("aborted"), Some("aborted"))
     );
     let ran = dev.zg(&["run", "--after", &failed, "--", "true"]);
-    assert!(ran.code == Some(1) && ran.stderr.contains(&format!("aborted: it needs job {failed}")), "{ran:?}");
+    assert!(
+        ran.code == Some(1)
+            && ran
+                .stderr
+                .contains(&format!("aborted: it needs job {failed}")),
+        "{ran:?}"
+    );
     let (code, detail) = reason(dev, &next);
-    assert!(code == "dependency" && detail.contains(&format!("job {ok},")), "{code}: {detail}");
+    assert!(
+        code == "dependency" && detail.contains(&format!("job {ok},")),
+        "{code}: {detail}"
+    );
 }
 
 pub fn a_held_job_starts_when_it_is_released(dev: &Dev) {
     let job = dev.submit(&["--hold", "--", "true"]);
     assert_eq!(reason(dev, &job).0, "held");
-    dev.zg(&["job", "set", &job, "--priority", "3", "--running-max", "2"]).expect_success();
+    dev.zg(&["job", "set", &job, "--priority", "3", "--running-max", "2"])
+        .expect_success();
     assert_eq!(dev.job(&job)["state"], "waiting");
     dev.zg(&["job", "release", &job]).expect_success();
     dev.expect_finished(&job);
-    dev.zg(&["job", "hold", &job]).expect_error(1, &["has already ended"]);
+    dev.zg(&["job", "hold", &job])
+        .expect_error(1, &["has already ended"]);
 }
 
 pub fn a_job_waits_for_its_begin_time(dev: &Dev) {
-    dev.zg(&["submit", "--begin", "99999999999h", "--", "true"]).expect_error(2, &["99999999999h", "ten years"]);
-    let waited = dev.zg(&["run", "--begin", "3s", "--", "true"]).expect_success();
+    dev.zg(&["submit", "--begin", "99999999999h", "--", "true"])
+        .expect_error(2, &["99999999999h", "ten years"]);
+    let waited = dev
+        .zg(&["run", "--begin", "3s", "--", "true"])
+        .expect_success();
     assert!(waited.stderr.contains("it begins at"), "{waited:?}");
     let job = dev.submit(&["--begin", "1h", "--", "true"]);
     assert_eq!(reason(dev, &job).0, "begin");
-    dev.zg(&["job", "set", &job, "--begin", "1s"]).expect_success();
+    dev.zg(&["job", "set", &job, "--begin", "1s"])
+        .expect_success();
     dev.expect_finished(&job);
 }
 
@@ -74,31 +117,54 @@ pub fn failures_are_explained_by_their_cause(dev: &Dev) {
     let job = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
     dev.wait(&job);
     let output = dev.zg(&["job", "explain", &job]).text();
-    assert!(output.contains("2 failed with exit 4, e.g. chunk 1: no file 1"), "{output}");
+    assert!(
+        output.contains("2 failed with exit 4, e.g. chunk 1: no file 1"),
+        "{output}"
+    );
 }
 
 pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     dev.write("names", "ann\nbob\neve\n");
     let marker = dev.folder().join("repaired");
-    let script = format!("echo $ZG_CHUNK $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]", marker.display());
-    let each = ["--each-line", "names", "--env", "GREETING=hi", "--no-sandbox"];
+    let script = format!(
+        "echo $ZG_CHUNK $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]",
+        marker.display()
+    );
+    let each = [
+        "--each-line",
+        "names",
+        "--env",
+        "GREETING=hi",
+        "--no-sandbox",
+    ];
     let job = dev.submit(&[&each[..], &["--", "sh", "-c", &script]].concat());
     assert_eq!(dev.wait(&job)["chunks"]["failed"], 2);
     dev.write("repaired", "");
-    let again = dev.json(&["job", "resubmit", &format!("{job}.failed")])["job"]["number"].to_string();
+    let again =
+        dev.json(&["job", "resubmit", &format!("{job}.failed")])["job"]["number"].to_string();
     dev.expect_finished(&again);
-    assert_eq!(dev.zg(&["job", "logs", &again]).text(), "1 ann hi\n2 bob hi\n3 eve hi\n");
-    dev.zg(&["job", "resubmit", &format!("{again}.failed")]).expect_error(3, &["no failed chunks"]);
+    assert_eq!(
+        dev.zg(&["job", "logs", &again]).text(),
+        "1 ann hi\n2 bob hi\n3 eve hi\n"
+    );
+    dev.zg(&["job", "resubmit", &format!("{again}.failed")])
+        .expect_error(3, &["no failed chunks"]);
     let whole = dev.json(&["job", "resubmit", &job])["job"]["number"].to_string();
     assert_eq!(dev.wait(&whole)["chunks"]["finished"], 3);
 }
 
 pub fn some_chunks_of_a_job_are_canceled(dev: &Dev) {
     let job = dev.submit(&["--array", "1-9", "--hold", "--", "true"]);
-    assert_eq!(dev.zg(&["job", "cancel", &format!("{job}.[2-4,7]")]).text(), format!("job {job}: 4 chunks canceled\n"));
+    assert_eq!(
+        dev.zg(&["job", "cancel", &format!("{job}.[2-4,7]")]).text(),
+        format!("job {job}: 4 chunks canceled\n")
+    );
     dev.zg(&["job", "release", &job]).expect_success();
     let counts = dev.wait(&job)["chunks"].clone();
-    assert_eq!((counts["finished"].as_u64(), counts["canceled"].as_u64()), (Some(5), Some(4)));
+    assert_eq!(
+        (counts["finished"].as_u64(), counts["canceled"].as_u64()),
+        (Some(5), Some(4))
+    );
 }
 
 pub fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran(dev: &Dev) {
@@ -106,13 +172,28 @@ pub fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran(dev: &Dev) {
     dev.expect_finished(&job);
     let hour = |zone: &str| {
         let output = run(dev.command(&["job", "info", &job]).env("TZ", zone)).text();
-        let line = output.lines().find(|line| line.starts_with("submitted")).expect("a time").to_owned();
-        line.rsplit(' ').next().and_then(|time| time.split(':').next()?.parse::<u32>().ok()).expect("an hour")
+        let line = output
+            .lines()
+            .find(|line| line.starts_with("submitted"))
+            .expect("a time")
+            .to_owned();
+        line.rsplit(' ')
+            .next()
+            .and_then(|time| time.split(':').next()?.parse::<u32>().ok())
+            .expect("an hour")
     };
     assert_eq!((hour("UTC0") + 9) % 24, hour("JST-9"));
-    let trace: serde_json::Value = serde_json::from_str(&dev.zg(&["job", "timeline", &job]).text()).expect("JSON");
+    let trace: serde_json::Value =
+        serde_json::from_str(&dev.zg(&["job", "timeline", &job]).text()).expect("JSON");
     let events = trace["traceEvents"].as_array().expect("events").clone();
     let bars: Vec<_> = events.iter().filter(|event| event["ph"] == "X").collect();
-    assert!(bars.len() == 3 && bars.iter().all(|bar| bar["dur"].as_u64() >= Some(50_000)), "{trace}");
-    assert!(events.iter().any(|event| event["args"]["name"].as_str().is_some_and(|name| name.starts_with("worker"))));
+    assert!(
+        bars.len() == 3 && bars.iter().all(|bar| bar["dur"].as_u64() >= Some(50_000)),
+        "{trace}"
+    );
+    assert!(events.iter().any(|event| {
+        event["args"]["name"]
+            .as_str()
+            .is_some_and(|name| name.starts_with("worker"))
+    }));
 }

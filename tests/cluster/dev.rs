@@ -46,7 +46,10 @@ impl CommandOutput {
     pub fn expect_error(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         for word in words {
-            assert!(self.stderr.contains(word), "the error does not contain '{word}': {self:?}");
+            assert!(
+                self.stderr.contains(word),
+                "the error does not contain '{word}': {self:?}"
+            );
         }
     }
 
@@ -75,7 +78,12 @@ pub fn run_cases(dev: Dev, cases: &[Case]) {
         }
         eprintln!("  took {:?}", clock.now().since(started_at));
     }
-    assert!(failed.is_empty(), "failed cases: {}\n{}", failed.join(", "), dev.logs());
+    assert!(
+        failed.is_empty(),
+        "failed cases: {}\n{}",
+        failed.join(", "),
+        dev.logs()
+    );
     dev.stop();
 }
 
@@ -102,7 +110,11 @@ impl Dev {
         let mut child = Command::new(ZG)
             .args(["dev", "--workers", &workers.to_string(), "--dir"])
             .arg(&cluster)
-            .args(if arguments.contains(&"--cpus") { &[][..] } else { &["--cpus", "2"] })
+            .args(if arguments.contains(&"--cpus") {
+                &[][..]
+            } else {
+                &["--cpus", "2"]
+            })
             .args(arguments)
             .env("XDG_RUNTIME_DIR", folder.path())
             .env("ZG_LOG", "info")
@@ -120,9 +132,19 @@ impl Dev {
                 let _ = tx.send(std::mem::take(&mut line));
             }
         });
-        let mut dev = Dev { child, reader: Some(reader), folder, cluster };
-        let line = rx.recv_timeout(SOON).unwrap_or_else(|_| panic!("zg dev is not ready: {}", dev.logs()));
-        let ready = line.trim_end().strip_prefix("ready: ZG_CLUSTER=").map(PathBuf::from);
+        let mut dev = Dev {
+            child,
+            reader: Some(reader),
+            folder,
+            cluster,
+        };
+        let line = rx
+            .recv_timeout(SOON)
+            .unwrap_or_else(|_| panic!("zg dev is not ready: {}", dev.logs()));
+        let ready = line
+            .trim_end()
+            .strip_prefix("ready: ZG_CLUSTER=")
+            .map(PathBuf::from);
         dev.cluster = ready.unwrap_or_else(|| panic!("zg dev printed: {line}"));
         dev
     }
@@ -141,7 +163,9 @@ impl Dev {
     /// A `zg` command for this cluster.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = zg(arguments);
-        command.env("ZG_CLUSTER", &self.cluster).current_dir(self.folder());
+        command
+            .env("ZG_CLUSTER", &self.cluster)
+            .current_dir(self.folder());
         command
     }
 
@@ -152,7 +176,13 @@ impl Dev {
     /// Runs a command with `--json` and parses its output.
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = self.zg(&[&["--json"], arguments].concat());
-        assert_eq!(output.code, Some(0), "{arguments:?}: {}\n{}", output.stderr, self.logs());
+        assert_eq!(
+            output.code,
+            Some(0),
+            "{arguments:?}: {}\n{}",
+            output.stderr,
+            self.logs()
+        );
         let value: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
         assert_eq!(value["schema_version"], 1);
         value
@@ -160,17 +190,25 @@ impl Dev {
 
     /// Runs a command that prints a list, and returns the list with this name.
     pub fn list(&self, arguments: &[&str], name: &str) -> Vec<Value> {
-        self.json(arguments)[name].as_array().expect("a list").clone()
+        self.json(arguments)[name]
+            .as_array()
+            .expect("a list")
+            .clone()
     }
 
     /// Stores a file or directory and returns its id.
     pub fn put(&self, name: &str) -> String {
-        self.json(&["file", "put", name])["file"]["id"].as_str().expect("an id").to_owned()
+        self.json(&["file", "put", name])["file"]["id"]
+            .as_str()
+            .expect("an id")
+            .to_owned()
     }
 
     /// The number of storage nodes that have a file.
     pub fn copies(&self, file: &str) -> u64 {
-        self.json(&["file", "stat", file])["file"]["copies"].as_u64().expect("a number")
+        self.json(&["file", "stat", file])["file"]["copies"]
+            .as_u64()
+            .expect("a number")
     }
 
     /// Submits a job and returns its number.
@@ -189,15 +227,35 @@ impl Dev {
     /// Waits until the job has ended and returns its record.
     pub fn wait(&self, job: &str) -> Value {
         let timeout = format!("{}s", SOON.as_secs());
-        let output = self.zg(&["job", "wait", job, "--timeout", &timeout, "--ignore-failures"]);
-        assert_eq!(output.code, Some(0), "{}\n{}\n{}", output.stderr, self.job(job), self.logs());
+        let output = self.zg(&[
+            "job",
+            "wait",
+            job,
+            "--timeout",
+            &timeout,
+            "--ignore-failures",
+        ]);
+        assert_eq!(
+            output.code,
+            Some(0),
+            "{}\n{}\n{}",
+            output.stderr,
+            self.job(job),
+            self.logs()
+        );
         self.job(job)
     }
 
     /// Waits until the job has ended, and asserts that all of its chunks succeeded.
     pub fn expect_finished(&self, job: &str) {
         let record = self.wait(job);
-        assert_eq!(record["state"], "finished", "{record} {:?}\n{}", self.chunks(job), self.logs());
+        assert_eq!(
+            record["state"],
+            "finished",
+            "{record} {:?}\n{}",
+            self.chunks(job),
+            self.logs()
+        );
     }
 
     pub fn nodes(&self) -> Vec<Value> {
@@ -205,19 +263,29 @@ impl Dev {
     }
 
     pub fn node(&self, name: &str) -> Value {
-        self.nodes().into_iter().find(|node| node["name"] == name).unwrap_or_else(|| panic!("no node {name}"))
+        self.nodes()
+            .into_iter()
+            .find(|node| node["name"] == name)
+            .unwrap_or_else(|| panic!("no node {name}"))
     }
 
     /// The name of the first node whose `field` has this value, such as `is_leader` and `true`.
     pub fn name_of(&self, field: &str, value: impl Into<Value>) -> String {
         let value = value.into();
-        let find = || self.nodes().iter().find(|node| node[field] == value)?["name"].as_str().map(str::to_owned);
+        let find = || {
+            self.nodes().iter().find(|node| node[field] == value)?["name"]
+                .as_str()
+                .map(str::to_owned)
+        };
         until(find).unwrap_or_else(|| panic!("no node has {field} = {value}\n{}", self.logs()))
     }
 
     /// Sends a signal to the process of a node.
     pub fn signal(&self, name: &str, number: i32) {
-        signal(self.node(name)["pid"].as_i64().expect("a pid") as libc::pid_t, number);
+        signal(
+            self.node(name)["pid"].as_i64().expect("a pid") as libc::pid_t,
+            number,
+        );
     }
 
     /// Kills nodes outright, as a power cut would, and waits until `zg dev` has restarted them.
@@ -228,16 +296,26 @@ impl Dev {
     /// Ends nodes with a signal, and waits until `zg dev` has restarted them.
     pub fn restart_by(&self, number: i32, names: &[&str]) {
         let pids = |nodes: &[Value]| -> Vec<Value> {
-            let pid = |name: &&str| nodes.iter().find(|node| node["name"] == **name).map(|node| node["pid"].clone());
+            let pid = |name: &&str| {
+                nodes
+                    .iter()
+                    .find(|node| node["name"] == **name)
+                    .map(|node| node["pid"].clone())
+            };
             names.iter().filter_map(pid).collect()
         };
         let before = pids(&self.nodes());
-        before.iter().for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
+        before
+            .iter()
+            .for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
         self.wait_until(&format!("{names:?} are restarted"), || {
             // The masters may be among them, so the query may fail.
             let output = self.zg(&["--json", "node", "list"]);
             let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let now = answer["nodes"].as_array().map(|nodes| pids(nodes)).unwrap_or_default();
+            let now = answer["nodes"]
+                .as_array()
+                .map(|nodes| pids(nodes))
+                .unwrap_or_default();
             now.len() == names.len() && now.iter().all(|pid| !before.contains(pid))
         });
     }
@@ -254,7 +332,11 @@ impl Dev {
 
     /// Waits until `is_true` returns true. `what` completes the sentence "waited too long until".
     pub fn wait_until(&self, what: &str, mut is_true: impl FnMut() -> bool) {
-        assert!(until(|| is_true().then_some(())).is_some(), "waited too long until {what}\n{}", self.logs());
+        assert!(
+            until(|| is_true().then_some(())).is_some(),
+            "waited too long until {what}\n{}",
+            self.logs()
+        );
     }
 
     /// Kills `zg dev` itself, and nothing else.
@@ -276,12 +358,20 @@ impl Dev {
     pub fn logs(&self) -> String {
         let tail = |path: PathBuf| {
             let text = fs::read(&path).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned();
+            let text =
+                String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned();
             format!("== {}\n{text}\n", path.display())
         };
-        let entries = fs::read_dir(self.folder().join("cluster")).into_iter().flatten().flatten();
-        let logs = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "log"));
-        logs.chain([self.folder().join("dev.log")]).map(tail).collect()
+        let entries = fs::read_dir(self.folder().join("cluster"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let logs = entries
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_some_and(|end| end == "log"));
+        logs.chain([self.folder().join("dev.log")])
+            .map(tail)
+            .collect()
     }
 }
 
@@ -299,8 +389,14 @@ impl Drop for Dev {
 /// Returns a `zg` command that finds neither a cluster nor the settings of the person who runs the tests.
 pub fn zg(arguments: &[&str]) -> Command {
     let mut command = Command::new(ZG);
-    command.args(arguments).stdin(Stdio::null()).env_remove("ZG_CLUSTER");
-    command.env("XDG_RUNTIME_DIR", "/nonexistent").env("HOME", "/nonexistent").env("NO_COLOR", "1");
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .env_remove("ZG_CLUSTER");
+    command
+        .env("XDG_RUNTIME_DIR", "/nonexistent")
+        .env("HOME", "/nonexistent")
+        .env("NO_COLOR", "1");
     command.env("PATH", PATH);
     command
 }
@@ -315,15 +411,24 @@ fn run_explaining(command: &mut Command, explain: impl Fn() -> String) -> Comman
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
-    let mut child = command.stdout(file("out")).stderr(file("err")).spawn().expect("it starts");
+    let mut child = command
+        .stdout(file("out"))
+        .stderr(file("err"))
+        .spawn()
+        .expect("it starts");
     let status = until_within(3 * SOON, || child.try_wait().expect("it is ours"));
-    let stderr = String::from_utf8_lossy(&fs::read(path("err")).expect("it was written")).into_owned();
+    let stderr =
+        String::from_utf8_lossy(&fs::read(path("err")).expect("it was written")).into_owned();
     let Some(status) = status else {
         child.kill().expect("it runs");
         child.wait().expect("it is ours");
         panic!("{command:?} does not end: {stderr}\n{}", explain());
     };
-    CommandOutput { code: status.code(), stdout: fs::read(path("out")).expect("it was written"), stderr }
+    CommandOutput {
+        code: status.code(),
+        stdout: fs::read(path("out")).expect("it was written"),
+        stderr,
+    }
 }
 
 /// Waits until a child has ended.
@@ -352,5 +457,8 @@ fn until_within<T>(limit: Duration, mut find: impl FnMut() -> Option<T>) -> Opti
 
 /// A temporary folder whose path is short enough for the addresses of local sockets.
 pub fn short_folder() -> tempfile::TempDir {
-    tempfile::Builder::new().prefix("zg-test-").tempdir_in("/tmp").expect("a folder")
+    tempfile::Builder::new()
+        .prefix("zg-test-")
+        .tempdir_in("/tmp")
+        .expect("a folder")
 }

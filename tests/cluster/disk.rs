@@ -24,7 +24,9 @@ impl SmallDisk {
         let folder = short_folder();
         let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
         let mounted = mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data);
-        mounted.inspect_err(|error| eprintln!("skipped: cannot mount: {error}")).ok()?;
+        mounted
+            .inspect_err(|error| eprintln!("skipped: cannot mount: {error}"))
+            .ok()?;
         Some(SmallDisk { folder })
     }
 
@@ -42,7 +44,9 @@ impl Drop for SmallDisk {
 
 #[test]
 fn on_one_cluster_with_a_small_disk() {
-    let Some(disk) = SmallDisk::mount(256) else { return };
+    let Some(disk) = SmallDisk::mount(256) else {
+        return;
+    };
     let folder = short_folder();
     fs::create_dir(disk.path("c")).expect("made");
     symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
@@ -60,7 +64,12 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
     let starts = dev.write("starts", "");
     let script = format!("echo start >>{}; sleep 3; echo neighbour", starts.display());
     let neighbour = dev.submit(&["--host-tmp", "--", "sh", "-c", &script]);
-    let started = || fs::read_to_string(&starts).expect("it is there").lines().count();
+    let started = || {
+        fs::read_to_string(&starts)
+            .expect("it is there")
+            .lines()
+            .count()
+    };
     dev.wait_until("the neighbour runs", || started() == 1);
     let floods = [
         "head -c 400000000 /dev/zero",
@@ -70,16 +79,44 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
         "exec 3>x; rm x; head -c 400000000 /dev/zero >&3; sleep 60",
     ];
     for flood in floods {
-        let job = dev.submit(&["--retries", "2", "--", "sh", "-c", &format!("echo begun; {flood}")]);
+        let job = dev.submit(&[
+            "--retries",
+            "2",
+            "--",
+            "sh",
+            "-c",
+            &format!("echo begun; {flood}"),
+        ]);
         let record = dev.wait(&job);
         assert_eq!(record["state"], "failed", "{flood}: {record}");
         let chunks = dev.chunks(&job);
-        assert_eq!((&chunks[0]["cause"], &chunks[0]["attempt"]), (&json!("policy"), &json!(1)), "{flood}");
-        let logs = dev.zg(&["job", "logs", &job, "--stderr"]).expect_success().text();
-        assert!(logs.contains("filled the disk of its worker"), "{flood}: {logs}");
-        assert!(dev.zg(&["job", "logs", &job]).expect_success().text().starts_with("begun\n"), "{flood}");
+        assert_eq!(
+            (&chunks[0]["cause"], &chunks[0]["attempt"]),
+            (&json!("policy"), &json!(1)),
+            "{flood}"
+        );
+        let logs = dev
+            .zg(&["job", "logs", &job, "--stderr"])
+            .expect_success()
+            .text();
+        assert!(
+            logs.contains("filled the disk of its worker"),
+            "{flood}: {logs}"
+        );
+        assert!(
+            dev.zg(&["job", "logs", &job])
+                .expect_success()
+                .text()
+                .starts_with("begun\n"),
+            "{flood}"
+        );
         // The space has been freed, so the next job runs.
-        assert_eq!(dev.zg(&["run", "--", "echo", "next"]).expect_success().text(), "next\n");
+        assert_eq!(
+            dev.zg(&["run", "--", "echo", "next"])
+                .expect_success()
+                .text(),
+            "next\n"
+        );
     }
     dev.expect_finished(&neighbour);
     assert_eq!(started(), 1, "the neighbour ran once");
@@ -87,31 +124,61 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
 
 fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
     // The disk has room for one copy of the output, but not for two plus the reserve.
-    let large = dev.submit(&["--", "sh", "-c", "echo begun; head -c 110000000 /dev/zero >\"$ZG_OUTPUT_DIR/x\""]);
+    let large = dev.submit(&[
+        "--",
+        "sh",
+        "-c",
+        "echo begun; head -c 110000000 /dev/zero >\"$ZG_OUTPUT_DIR/x\"",
+    ]);
     dev.wait_until("storage has no room", || {
         let log = |name: &str| fs::read_to_string(dev.cluster.join(name)).expect("a log");
-        ["worker1.log", "worker2.log"].iter().any(|name| log(name).contains("cannot upload outputs yet"))
+        ["worker1.log", "worker2.log"]
+            .iter()
+            .any(|name| log(name).contains("cannot upload outputs yet"))
     });
     // Both workers have small outputs to store.
-    dev.zg(&["run", "--array", "1-8", "--", "echo", "next"]).expect_success();
-    assert_ne!(dev.job(&large)["state"], "failed", "the worker gave up too soon");
+    dev.zg(&["run", "--array", "1-8", "--", "echo", "next"])
+        .expect_success();
+    assert_ne!(
+        dev.job(&large)["state"],
+        "failed",
+        "the worker gave up too soon"
+    );
     assert_eq!(dev.wait(&large)["state"], "failed");
     assert_eq!(dev.chunks(&large)[0]["cause"], "policy");
-    let logs = dev.zg(&["job", "logs", &large, "--stderr"]).expect_success().text();
-    assert!(logs.contains("storage has no room for the outputs"), "{logs}");
-    assert_eq!(dev.zg(&["job", "logs", &large]).expect_success().text(), "begun\n");
+    let logs = dev
+        .zg(&["job", "logs", &large, "--stderr"])
+        .expect_success()
+        .text();
+    assert!(
+        logs.contains("storage has no room for the outputs"),
+        "{logs}"
+    );
+    assert_eq!(
+        dev.zg(&["job", "logs", &large]).expect_success().text(),
+        "begun\n"
+    );
 }
 
 #[test]
 fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
-    let Some(disk) = SmallDisk::mount(150) else { return };
+    let Some(disk) = SmallDisk::mount(150) else {
+        return;
+    };
     let arguments = ["--phase", "3", "--no-borrow"];
     let dev = Dev::start_with(1, &arguments);
     // Clients ask the first storage node first.
     let name = dev.name_of("role", "storage");
     let folder = dev.stop();
     let (before, now) = (folder.path().join("cluster").join(&name), disk.path("s"));
-    assert!(Command::new("cp").arg("-a").args([&before, &now]).status().expect("cp runs").success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([&before, &now])
+            .status()
+            .expect("cp runs")
+            .success()
+    );
     fs::remove_dir_all(&before).expect("removed");
     symlink(&now, &before).expect("linked");
 
@@ -119,5 +186,8 @@ fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
     dev.write("large", vec![7; 40_000_000]);
     let id = dev.put("large");
     assert_eq!(dev.copies(&id), 1, "{}", dev.logs());
-    assert_eq!(dev.zg(&["file", "cat", &id]).expect_success().stdout.len(), 40_000_000);
+    assert_eq!(
+        dev.zg(&["file", "cat", &id]).expect_success().stdout.len(),
+        40_000_000
+    );
 }

@@ -28,20 +28,42 @@ impl Engine {
             return None;
         }
         let folder = tempfile::tempdir().expect("a folder");
-        let engine =
-            Self { daemon: Self::daemon(folder.path()), socket: folder.path().join("socket"), _folder: folder };
+        let engine = Self {
+            daemon: Self::daemon(folder.path()),
+            socket: folder.path().join("socket"),
+            _folder: folder,
+        };
         engine.wait();
         Some(engine)
     }
 
     fn daemon(folder: &Path) -> Child {
         let at = |name: &str| folder.join(name);
-        let log = File::options().create(true).append(true).open(at("log")).expect("a log");
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(at("log"))
+            .expect("a log");
         let mut dockerd = Command::new("dockerd");
-        dockerd.args(["--iptables=false", "--ip6tables=false", "--bridge=none", "--host"]);
+        dockerd.args([
+            "--iptables=false",
+            "--ip6tables=false",
+            "--bridge=none",
+            "--host",
+        ]);
         dockerd.arg(format!("unix://{}", at("socket").display()));
-        dockerd.arg("--data-root").arg(at("data")).arg("--exec-root").arg(at("exec")).arg("--pidfile").arg(at("pid"));
-        dockerd.stdout(log.try_clone().expect("a log")).stderr(log).spawn().expect("dockerd starts")
+        dockerd
+            .arg("--data-root")
+            .arg(at("data"))
+            .arg("--exec-root")
+            .arg(at("exec"))
+            .arg("--pidfile")
+            .arg(at("pid"));
+        dockerd
+            .stdout(log.try_clone().expect("a log"))
+            .stderr(log)
+            .spawn()
+            .expect("dockerd starts")
     }
 
     fn wait(&self) {
@@ -61,7 +83,8 @@ impl Engine {
     fn restart(&mut self) {
         let note = self.socket.with_file_name("exec/containerd/containerd.pid");
         let pid = fs::read_to_string(&note).expect("it had one");
-        let pid = rustix::process::Pid::from_raw(pid.trim().parse().expect("a number")).expect("a pid");
+        let pid =
+            rustix::process::Pid::from_raw(pid.trim().parse().expect("a number")).expect("a pid");
         // The process may have ended already.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         // Remove the pid file, or the new engine would mistake a zombie for a running containerd.
@@ -73,13 +96,22 @@ impl Engine {
     /// The output of the `docker` command; `None` if it fails.
     fn docker(&self, arguments: &[&str]) -> Option<String> {
         let mut docker = Command::new("docker");
-        let outcome = docker.arg("--host").arg(format!("unix://{}", self.socket.display())).args(arguments).output();
+        let outcome = docker
+            .arg("--host")
+            .arg(format!("unix://{}", self.socket.display()))
+            .args(arguments)
+            .output();
         let outcome = outcome.expect("docker starts");
-        outcome.status.success().then(|| String::from_utf8_lossy(&outcome.stdout).trim().to_owned())
+        outcome
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&outcome.stdout).trim().to_owned())
     }
 
     fn containers(&self) -> Vec<String> {
-        let listed = self.docker(&["ps", "--all", "--format", "{{.Names}}"]).expect("it answers");
+        let listed = self
+            .docker(&["ps", "--all", "--format", "{{.Names}}"])
+            .expect("it answers");
         listed.lines().map(str::to_owned).collect()
     }
 
@@ -88,11 +120,23 @@ impl Engine {
     fn slot_and_container(&self) -> (libc::pid_t, libc::pid_t) {
         let socket = self.socket.to_str().expect("text");
         let find = || {
-            let is_meant = |words: &[String]| ["run", socket].iter().all(|word| words.iter().any(|it| it == word));
+            let is_meant = |words: &[String]| {
+                ["run", socket]
+                    .iter()
+                    .all(|word| words.iter().any(|it| it == word))
+            };
             let (container, _) = command_lines().find(|(_, words)| is_meant(words))?;
             let stat = fs::read_to_string(format!("/proc/{container}/stat")).ok()?;
             // The name in parentheses is followed by the state and then the parent's pid.
-            Some((stat.rsplit(')').next()?.split_whitespace().nth(1)?.parse().ok()?, container))
+            Some((
+                stat.rsplit(')')
+                    .next()?
+                    .split_whitespace()
+                    .nth(1)?
+                    .parse()
+                    .ok()?,
+                container,
+            ))
         };
         until(find).expect("a container runs")
     }
@@ -111,37 +155,70 @@ impl Drop for Engine {
 
 #[test]
 fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_or_its_worker() {
-    let Some(mut engine) = Engine::start() else { return };
+    let Some(mut engine) = Engine::start() else {
+        return;
+    };
     let dev = Dev::start(1);
     use_docker(&dev, "worker1", &engine.socket);
     expect_images_run(&dev, "docker");
     // Files written to the image's own directories stay inside the engine, so they cannot be outputs.
-    let lost = dev.zg(&["run", "--image", "entry.tar", "--output", "*.txt", "--", "echo x > x.txt"]);
+    let lost = dev.zg(&[
+        "run",
+        "--image",
+        "entry.tar",
+        "--output",
+        "*.txt",
+        "--",
+        "echo x > x.txt",
+    ]);
     lost.expect_error(126, &["/srv", "$ZG_OUTPUT_DIR"]);
     let busy = "BEGIN { for (i = 0; i < 20000000; i++) n += i }";
-    dev.zg(&["run", "--image", "image.tar", "--", "awk", busy]).expect_success();
+    dev.zg(&["run", "--image", "image.tar", "--", "awk", busy])
+        .expect_success();
     let chunk = dev.chunks("last")[0].clone();
-    assert!(chunk["cpu_us"].as_u64().is_some_and(|cpu_us| cpu_us > 100_000), "{chunk}");
+    assert!(
+        chunk["cpu_us"]
+            .as_u64()
+            .is_some_and(|cpu_us| cpu_us > 100_000),
+        "{chunk}"
+    );
     engine.expect_containers(0);
 
-    let submit = || dev.submit(&["--image", "image.tar", "--", "sh", "-c", "echo begun; sleep 1000; exit"]);
+    let submit = || {
+        dev.submit(&[
+            "--image",
+            "image.tar",
+            "--",
+            "sh",
+            "-c",
+            "echo begun; sleep 1000; exit",
+        ])
+    };
     // The process of a slot dies. The worker removes its container, and the chunk runs again.
     let job = submit();
     engine.expect_containers(1);
     let (slot, _) = engine.slot_and_container();
     signal(slot, libc::SIGKILL);
-    dev.wait_until("the next attempt starts", || dev.chunks(&job)[0]["attempt"] == 2);
+    dev.wait_until("the next attempt starts", || {
+        dev.chunks(&job)[0]["attempt"] == 2
+    });
     dev.zg(&["job", "cancel", &job]).expect_success();
     engine.expect_containers(0);
 
     // The engine dies while its container keeps running. The chunk fails, but its output so far is kept. The slot is
     // free once both the engine and the container are gone.
     let job = submit();
-    dev.wait_until("the container writes", || dev.zg(&["job", "logs", &job]).text().contains("begun"));
+    dev.wait_until("the container writes", || {
+        dev.zg(&["job", "logs", &job]).text().contains("begun")
+    });
     engine.end(libc::SIGKILL);
     dev.wait(&job);
     let chunk = dev.chunks(&job)[0].clone();
-    assert_eq!((&chunk["state"], &chunk["signal"]), (&"failed".into(), &9.into()), "{chunk}");
+    assert_eq!(
+        (&chunk["state"], &chunk["signal"]),
+        (&"failed".into(), &9.into()),
+        "{chunk}"
+    );
     let logs = dev.zg(&["job", "logs", "--stderr", &job]);
     assert!(logs.text().contains("the container is lost"), "{logs:?}");
     // A chunk that arrives while the engine is down waits for it.
@@ -160,7 +237,11 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.signal("worker1", libc::SIGSTOP);
     signal(slot, libc::SIGKILL);
     signal(container, libc::SIGKILL);
-    assert_eq!(engine.containers().len(), 1, "the container keeps running in the engine");
+    assert_eq!(
+        engine.containers().len(),
+        1,
+        "the container keeps running in the engine"
+    );
     dev.restart(&["worker1"]);
     dev.wait_until("only the next attempt's container runs", || {
         let now = engine.docker(&["ps", "--all", "--quiet", "--no-trunc"]);

@@ -33,45 +33,98 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
     let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
     let doctor = || dev.command(&["doctor"]);
     let said = dev.zg(&["doctor"]).expect_success().text();
-    assert!(["no backup", "only one operator's key", "no problems"].iter().all(|it| said.contains(it)), "{said}");
+    assert!(
+        ["no backup", "only one operator's key", "no problems"]
+            .iter()
+            .all(|it| said.contains(it)),
+        "{said}"
+    );
     dev.zg(&["backup", "saved"]).expect_success();
-    assert!(!dev.zg(&["doctor"]).expect_success().text().contains("backup"));
+    assert!(
+        !dev.zg(&["doctor"])
+            .expect_success()
+            .text()
+            .contains("backup")
+    );
 
     let at = |offset: &str| {
         let mut command = Command::new("faketime");
-        command.args(["-f", offset]).arg(program("zg")).arg("doctor").env("ZG_CLUSTER", &dev.cluster);
+        command
+            .args(["-f", offset])
+            .arg(program("zg"))
+            .arg("doctor")
+            .env("ZG_CLUSTER", &dev.cluster);
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         command
     };
-    expect_named(|| at("+2d"), &["the clock of this machine is", "ahead", "timedatectl"]);
+    expect_named(
+        || at("+2d"),
+        &["the clock of this machine is", "ahead", "timedatectl"],
+    );
 
-    dev.configure(&["storage1"], |settings| format!("endpoint = \"tcp://127.0.0.1:1\"\n{settings}"));
-    expect_named(doctor, &["cannot reach storage storage1 at tcp://127.0.0.1:1", "set address"]);
-    dev.configure(&["storage1"], |settings| settings.replace("127.0.0.1:1\"", "storage.example:1\""));
+    dev.configure(&["storage1"], |settings| {
+        format!("endpoint = \"tcp://127.0.0.1:1\"\n{settings}")
+    });
+    expect_named(
+        doctor,
+        &[
+            "cannot reach storage storage1 at tcp://127.0.0.1:1",
+            "set address",
+        ],
+    );
+    dev.configure(&["storage1"], |settings| {
+        settings.replace("127.0.0.1:1\"", "storage.example:1\"")
+    });
     if is_root() {
         let _silent = UdpSocket::bind("127.53.53.53:53").expect("the port is free");
         let servers = dev.write("resolv.conf", "nameserver 127.53.53.53\n");
         let without_dns = || {
             let mut command = Command::new("unshare");
-            command.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/resolv.conf && exec \"$1\" doctor"]);
-            command.arg(&servers).arg(program("zg")).env("ZG_CLUSTER", &dev.cluster);
+            command.args([
+                "--mount",
+                "sh",
+                "-c",
+                "mount --bind \"$0\" /etc/resolv.conf && exec \"$1\" doctor",
+            ]);
+            command
+                .arg(&servers)
+                .arg(program("zg"))
+                .env("ZG_CLUSTER", &dev.cluster);
             command
         };
-        expect_named(without_dns, &["storage.example", "the DNS server is silent"]);
+        expect_named(
+            without_dns,
+            &["storage.example", "the DNS server is silent"],
+        );
     }
-    dev.configure(&["storage1"], |settings| settings.split_once('\n').expect("two lines").1.into());
+    dev.configure(&["storage1"], |settings| {
+        settings.split_once('\n').expect("two lines").1.into()
+    });
 
     let [first, second] = ["master1", "master2"].map(|name| pid(&dev, name));
     signal(first, libc::SIGSTOP);
-    expect_named(doctor, &["master master1 does not answer", "zg node remove-master master1"]);
+    expect_named(
+        doctor,
+        &[
+            "master master1 does not answer",
+            "zg node remove-master master1",
+        ],
+    );
     signal(second, libc::SIGSTOP);
     expect_named(doctor, &["no majority: 1 of 3", "zg restore"]);
-    dev.zg(&["status"]).expect_error(1, &["no majority: 1 of 3"]);
-    for (name, line) in [("master3", "no master leads"), ("worker1", "no leading"), ("storage1", "no leading")] {
+    dev.zg(&["status"])
+        .expect_error(1, &["no majority: 1 of 3"]);
+    for (name, line) in [
+        ("master3", "no master leads"),
+        ("worker1", "no leading"),
+        ("storage1", "no leading"),
+    ] {
         let log = fs::read_to_string(dev.cluster.join(format!("{name}.log"))).expect("a log");
         assert!((1..=2).contains(&log.matches(line).count()), "{log}");
     }
-    [first, second].into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
+    [first, second]
+        .into_iter()
+        .for_each(|pid| signal(pid, libc::SIGCONT));
     dev.wait_until("all is well", || dev.zg(&["doctor"]).code == Some(0));
 }
 
@@ -82,32 +135,55 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
     }
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     // A node that saves a new list of masters meanwhile would hang, and count as lost instead.
-    let contacts = |name: &str| fs::read_to_string(dev.cluster.join(name).join("CONTACTS")).unwrap_or_default();
+    let contacts = |name: &str| {
+        fs::read_to_string(dev.cluster.join(name).join("CONTACTS")).unwrap_or_default()
+    };
     dev.wait_until("they know all masters", || {
-        ["worker1", "storage1"].iter().all(|it| contacts(it).matches("master tcp").count() == 3)
+        ["worker1", "storage1"]
+            .iter()
+            .all(|it| contacts(it).matches("master tcp").count() == 3)
     });
     let leader = dev.name_of("is_leader", true);
     let stall = |name: &str| {
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=200s", "-p"]);
-        Process::of(strace.arg(pid(&dev, name).to_string()), &dev.folder().join(format!("{name}.strace")))
+        strace.args([
+            "-f",
+            "-e",
+            "trace=fsync,fdatasync",
+            "-e",
+            "inject=fsync,fdatasync:delay_enter=200s",
+            "-p",
+        ]);
+        Process::of(
+            strace.arg(pid(&dev, name).to_string()),
+            &dev.folder().join(format!("{name}.strace")),
+        )
     };
     let stalls = [&*leader, "worker1", "storage1"].map(stall);
-    let words = [&*leader, "worker1", "storage1"].map(|name| format!("the disk of {name} is stalled"));
+    let words =
+        [&*leader, "worker1", "storage1"].map(|name| format!("the disk of {name} is stalled"));
     expect_named(|| dev.command(&["doctor"]), &[&words[1], &words[2]]);
     let job = dev.submit(&["--array", "1-8", "--", "echo", "ran"]);
     expect_named(|| dev.command(&["doctor"]), &[&words[0], "dmesg"]);
     dev.expect_finished(&job);
     assert_ne!(dev.name_of("is_leader", true), leader);
     let healthy = dev.node("worker2")["id"].clone();
-    assert!(dev.chunks(&job).iter().all(|chunk| chunk["node"] == healthy), "{:?}", dev.chunks(&job));
+    assert!(
+        dev.chunks(&job)
+            .iter()
+            .all(|chunk| chunk["node"] == healthy),
+        "{:?}",
+        dev.chunks(&job)
+    );
     drop(stalls);
     dev.wait_until("all is well", || dev.zg(&["doctor"]).code == Some(0));
 }
 
 #[test]
 fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
-    let Some(disk) = SmallDisk::mount(400) else { return };
+    let Some(disk) = SmallDisk::mount(400) else {
+        return;
+    };
     let me = Operator(short_folder());
     let _first = me.start("a", "server init --dir a --name a");
     me.expect_up(3);
@@ -116,26 +192,50 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
     let _second = me.start("b", "join server.invitation --dir b --name b");
     me.expect_up(6);
     let start = |name: &str, kind: &str| {
-        me.start(name, &format!("join {kind}.invitation --dir {} --name {name}", disk.path(name).display()))
+        me.start(
+            name,
+            &format!(
+                "join {kind}.invitation --dir {} --name {name}",
+                disk.path(name).display()
+            ),
+        )
     };
     let mut small = [start("c", "server"), start("w", "worker")];
     me.expect_up(10);
     me.says("run -- echo before");
     small.iter_mut().for_each(Process::stop);
-    let zeros = || std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(disk.path("zeros"))?);
+    let zeros = || {
+        std::io::copy(
+            &mut std::io::repeat(0),
+            &mut fs::File::create(disk.path("zeros"))?,
+        )
+    };
     for _ in 0..2 {
         fs::remove_file(disk.path("zeros")).ok();
         zeros().expect_err("the disk is full");
         small = [start("c", "server"), start("w", "worker")];
-        let words = ["c-master", "c-storage", "w"].map(|name| format!("the disk of {name} is full"));
-        expect_named(|| me.command("doctor"), &[&words[0], &words[1], &words[2], "df -h"]);
-        let is_shown = |list: &String| list.matches(" full ").count() == 3 && !list.contains("lost");
-        assert!(until(|| Some(me.says("node list")).filter(is_shown)).is_some(), "{}", me.says("node list"));
+        let words =
+            ["c-master", "c-storage", "w"].map(|name| format!("the disk of {name} is full"));
+        expect_named(
+            || me.command("doctor"),
+            &[&words[0], &words[1], &words[2], "df -h"],
+        );
+        let is_shown =
+            |list: &String| list.matches(" full ").count() == 3 && !list.contains("lost");
+        assert!(
+            until(|| Some(me.says("node list")).filter(is_shown)).is_some(),
+            "{}",
+            me.says("node list")
+        );
         assert_eq!(me.says("job logs 1"), "before\n");
         small.iter_mut().for_each(Process::stop);
     }
     let _small = [start("c", "server"), start("w", "worker")];
     fs::remove_file(disk.path("zeros")).expect("removed");
     assert_eq!(me.says("run -- echo after"), "after\n");
-    assert!(until(|| (me.zg("doctor").code == Some(0)).then_some(())).is_some(), "{}", me.zg("doctor").text());
+    assert!(
+        until(|| (me.zg("doctor").code == Some(0)).then_some(())).is_some(),
+        "{}",
+        me.zg("doctor").text()
+    );
 }

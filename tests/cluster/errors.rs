@@ -13,78 +13,192 @@ const UNKNOWN: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff";
 #[test]
 fn without_a_cluster_zg_says_how_to_start_one() {
     let outcome = run(&mut zg(&["job", "list"]));
-    outcome.expect_error(1, &["no cluster", "zg dev --phase 1 --workers 2", "ZG_CLUSTER"]);
+    outcome.expect_error(
+        1,
+        &["no cluster", "zg dev --phase 1 --workers 2", "ZG_CLUSTER"],
+    );
     let outcome = run(&mut zg(&["--cluster", "/nowhere", "status"]));
     outcome.expect_error(1, &["/nowhere", "does not exist"]);
     let outcome = run(&mut zg(&["--json", "status"]));
     let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
     assert_eq!(error["error"]["code"], "cluster_unknown");
-    assert!(error["error"]["message"].as_str().is_some_and(|message| !message.is_empty()));
+    assert!(
+        error["error"]["message"]
+            .as_str()
+            .is_some_and(|message| !message.is_empty())
+    );
 }
 
 #[test]
 fn a_wrong_command_line_is_refused_without_a_cluster() {
-    let refused = |arguments: &[&str], words: &[&str]| run(&mut zg(arguments)).expect_error(2, words);
+    let refused =
+        |arguments: &[&str], words: &[&str]| run(&mut zg(arguments)).expect_error(2, words);
     refused(&["submit", "--nonsense", "--", "true"], &["--nonsense"]);
-    refused(&["submit", "--array", "0-1099511627775", "--", "true"], &["1099511627776 chunks", "4294967295"]);
-    refused(&["submit", "--array", "5-1", "--", "true"], &["'5-1' is empty"]);
+    refused(
+        &["submit", "--array", "0-1099511627775", "--", "true"],
+        &["1099511627776 chunks", "4294967295"],
+    );
+    refused(
+        &["submit", "--array", "5-1", "--", "true"],
+        &["'5-1' is empty"],
+    );
     refused(&["submit", "--array", "", "--", "true"], &["--array"]);
     refused(&["submit", "--mem", "4GB", "--", "true"], &["'4GB'"]);
-    refused(&["submit", "--mem", "4000", "--", "true"], &["less than 4 MiB", "in bytes"]);
-    refused(&["submit", "--array", "-5-1", "--", "true"], &["invalid array '-5-1'"]);
-    refused(&["submit", "--time-limit", "0s", "--", "true"], &["'0s'", "must be positive"]);
+    refused(
+        &["submit", "--mem", "4000", "--", "true"],
+        &["less than 4 MiB", "in bytes"],
+    );
+    refused(
+        &["submit", "--array", "-5-1", "--", "true"],
+        &["invalid array '-5-1'"],
+    );
+    refused(
+        &["submit", "--time-limit", "0s", "--", "true"],
+        &["'0s'", "must be positive"],
+    );
     refused(&["chunk", "list", "all"], &["'all'", "36.1"]);
     refused(&["submit"], &["COMMAND"]);
-    refused(&["dev", "--phase", "3", "--masters", "1"], &["phase 3", "zg dev --phase 2"]);
+    refused(
+        &["dev", "--phase", "3", "--masters", "1"],
+        &["phase 3", "zg dev --phase 2"],
+    );
     refused(&["job", "wait", "5-1"], &["'5-1'"]);
 }
 
 #[test]
 fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
-    let full = || File::options().write(true).open("/dev/full").expect("there is one");
-    let outcome = zg(&["--json", "version"]).stdout(full()).output().expect("it starts");
+    let full = || {
+        File::options()
+            .write(true)
+            .open("/dev/full")
+            .expect("there is one")
+    };
+    let outcome = zg(&["--json", "version"])
+        .stdout(full())
+        .output()
+        .expect("it starts");
     assert_eq!(outcome.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&outcome.stderr).contains("cannot print"), "{outcome:?}");
-    let status = zg(&["--cluster", "/nowhere", "status"]).stderr(full()).status().expect("it starts");
-    assert_eq!(status.code(), Some(1), "the exit code is that of the first error");
+    assert!(
+        String::from_utf8_lossy(&outcome.stderr).contains("cannot print"),
+        "{outcome:?}"
+    );
+    let status = zg(&["--cluster", "/nowhere", "status"])
+        .stderr(full())
+        .status()
+        .expect("it starts");
+    assert_eq!(
+        status.code(),
+        Some(1),
+        "the exit code is that of the first error"
+    );
 }
 
 pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
-    let jobs_and_files =
-        || [dev.list(&["job", "list", "--all"], "jobs").len(), dev.list(&["file", "ls", "--all"], "files").len()];
+    let jobs_and_files = || {
+        [
+            dev.list(&["job", "list", "--all"], "jobs").len(),
+            dev.list(&["file", "ls", "--all"], "files").len(),
+        ]
+    };
     let before = jobs_and_files();
-    let refused = |code, arguments: &[&str], words: &[&str]| dev.zg(arguments).expect_error(code, words);
-    refused(3, &["submit", "--input", "missing file.txt", "--", "true"], &["missing file.txt"]);
-    refused(3, &["submit", "--stdin", "/no/such/input", "--", "true"], &["/no/such/input"]);
+    let refused =
+        |code, arguments: &[&str], words: &[&str]| dev.zg(arguments).expect_error(code, words);
+    refused(
+        3,
+        &["submit", "--input", "missing file.txt", "--", "true"],
+        &["missing file.txt"],
+    );
+    refused(
+        3,
+        &["submit", "--stdin", "/no/such/input", "--", "true"],
+        &["/no/such/input"],
+    );
     std::fs::create_dir(dev.folder().join("folder")).expect("made");
-    refused(2, &["submit", "--stdin", "folder", "--", "cat"], &["folder is a directory", "--input"]);
-    refused(3, &["submit", "--input", UNKNOWN, "--", "true"], &[UNKNOWN, "zg file ls"]);
-    refused(2, &["submit", "--cwd", "x/%{CHNUK}", "--", "true"], &["%{CHNUK}", "%{CHUNK}"]);
-    refused(2, &["submit", "--cpus", "4000", "--", "true"], &["4000 cpus", "worker"]);
-    refused(2, &["submit", "--cpus", "4000", "--input", "dev.log", "--", "true"], &["4000 cpus", "worker"]);
-    refused(2, &["submit", "--output", "[", "--", "true"], &["'['", "--output", "unclosed"]);
-    refused(2, &["submit", "--env", "", "--", "true"], &["no name", "NAME=VALUE"]);
-    refused(2, &["submit", "--input", "dev.log:../x", "--", "true"], &["../x"]);
+    refused(
+        2,
+        &["submit", "--stdin", "folder", "--", "cat"],
+        &["folder is a directory", "--input"],
+    );
+    refused(
+        3,
+        &["submit", "--input", UNKNOWN, "--", "true"],
+        &[UNKNOWN, "zg file ls"],
+    );
+    refused(
+        2,
+        &["submit", "--cwd", "x/%{CHNUK}", "--", "true"],
+        &["%{CHNUK}", "%{CHUNK}"],
+    );
+    refused(
+        2,
+        &["submit", "--cpus", "4000", "--", "true"],
+        &["4000 cpus", "worker"],
+    );
+    refused(
+        2,
+        &[
+            "submit", "--cpus", "4000", "--input", "dev.log", "--", "true",
+        ],
+        &["4000 cpus", "worker"],
+    );
+    refused(
+        2,
+        &["submit", "--output", "[", "--", "true"],
+        &["'['", "--output", "unclosed"],
+    );
+    refused(
+        2,
+        &["submit", "--env", "", "--", "true"],
+        &["no name", "NAME=VALUE"],
+    );
+    refused(
+        2,
+        &["submit", "--input", "dev.log:../x", "--", "true"],
+        &["../x"],
+    );
 
     let large = dev.write("arguments", "");
-    refused(2, &["submit", "--each-line", "arguments", "--", "echo"], &["arguments", "no lines"]);
-    File::create(&large).and_then(|file| file.set_len(3 << 30)).expect("a sparse file");
-    refused(2, &["submit", "--each-line", "arguments", "--", "echo"], &["3221225472 bytes", "the limit for a table"]);
+    refused(
+        2,
+        &["submit", "--each-line", "arguments", "--", "echo"],
+        &["arguments", "no lines"],
+    );
+    File::create(&large)
+        .and_then(|file| file.set_len(3 << 30))
+        .expect("a sparse file");
+    refused(
+        2,
+        &["submit", "--each-line", "arguments", "--", "echo"],
+        &["3221225472 bytes", "the limit for a table"],
+    );
     let long = "x".repeat(100_000);
-    let words: Vec<&str> = ["submit", "--", "echo"].into_iter().chain([long.as_str(); 12]).collect();
+    let words: Vec<&str> = ["submit", "--", "echo"]
+        .into_iter()
+        .chain([long.as_str(); 12])
+        .collect();
     refused(2, &words, &["1200017 bytes", "the limit is 1048576"]);
     assert_eq!(jobs_and_files(), before);
 }
 
 pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
-    dev.zg(&["job", "info", "7777"]).expect_error(3, &["7777", "zg job list --all"]);
-    dev.zg(&["chunk", "list", "7777"]).expect_error(3, &["7777"]);
-    dev.zg(&["node", "info", "worker9"]).expect_error(3, &["no node 'worker9'", "zg node list"]);
-    dev.zg(&["file", "stat", UNKNOWN]).expect_error(3, &[UNKNOWN]);
-    dev.zg(&["file", "cat", UNKNOWN]).expect_error(3, &[UNKNOWN]);
-    dev.zg(&["file", "get", UNKNOWN, "got"]).expect_error(3, &[UNKNOWN]);
-    assert!(!dev.folder().join("got").exists(), "nothing half-done is left");
-    dev.zg(&["file", "put", "no such file"]).expect_error(3, &["no such file", "ls -la"]);
+    dev.zg(&["job", "info", "7777"])
+        .expect_error(3, &["7777", "zg job list --all"]);
+    dev.zg(&["chunk", "list", "7777"])
+        .expect_error(3, &["7777"]);
+    dev.zg(&["node", "info", "worker9"])
+        .expect_error(3, &["no node 'worker9'", "zg node list"]);
+    dev.zg(&["file", "stat", UNKNOWN])
+        .expect_error(3, &[UNKNOWN]);
+    dev.zg(&["file", "cat", UNKNOWN])
+        .expect_error(3, &[UNKNOWN]);
+    dev.zg(&["file", "get", UNKNOWN, "got"])
+        .expect_error(3, &[UNKNOWN]);
+    assert!(
+        !dev.folder().join("got").exists(),
+        "nothing half-done is left"
+    );
+    dev.zg(&["file", "put", "no such file"])
+        .expect_error(3, &["no such file", "ls -la"]);
     let outcome = dev.zg(&["--json", "job", "info", "7777"]);
     let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
     assert_eq!(error["error"]["code"], "unknown_job");
@@ -92,9 +206,15 @@ pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
 
 pub fn a_closed_pipe_ends_a_list_without_an_error(dev: &Dev) {
     let mut command = dev.command(&["job", "list", "--all"]);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("starts");
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("starts");
     let mut line = String::new();
-    BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("a title");
+    BufReader::new(child.stdout.take().expect("piped"))
+        .read_line(&mut line)
+        .expect("a title");
     let output = child.wait_with_output().expect("ends");
     assert!(line.contains("STATE"), "{line}");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");

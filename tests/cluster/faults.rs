@@ -29,9 +29,12 @@ fn on_one_cluster() {
 
 fn all_are_up(dev: &Dev) {
     dev.wait_until("all nodes are up", || {
-        let answer: Value = serde_json::from_slice(&dev.zg(&["--json", "node", "list"]).stdout).unwrap_or_default();
+        let answer: Value =
+            serde_json::from_slice(&dev.zg(&["--json", "node", "list"]).stdout).unwrap_or_default();
         let count = |field: &str, value: &str| {
-            answer["nodes"].as_array().map_or(0, |nodes| nodes.iter().filter(|node| node[field] == value).count())
+            answer["nodes"].as_array().map_or(0, |nodes| {
+                nodes.iter().filter(|node| node[field] == value).count()
+            })
         };
         count("state", "up") == 9 && count("state", "lost") == 0
     });
@@ -57,18 +60,37 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
     // Each chunk appends its number when it starts, so the file lists every start, even those that the cluster did not
     // record.
     let started = || std::fs::read_to_string(&journal).unwrap_or_default();
-    dev.wait_until("a third of the chunks have started", || started().lines().count() as u64 >= CHUNKS / 3);
-    let victims = [dev.name_of("is_leader", true), dev.name_of("is_primary", true), "storage1".to_owned()];
-    victims.iter().for_each(|name| dev.signal(name, libc::SIGKILL));
-    assert!((started().lines().count() as u64) < CHUNKS, "they died too late to show anything");
+    dev.wait_until("a third of the chunks have started", || {
+        started().lines().count() as u64 >= CHUNKS / 3
+    });
+    let victims = [
+        dev.name_of("is_leader", true),
+        dev.name_of("is_primary", true),
+        "storage1".to_owned(),
+    ];
+    victims
+        .iter()
+        .for_each(|name| dev.signal(name, libc::SIGKILL));
+    assert!(
+        (started().lines().count() as u64) < CHUNKS,
+        "they died too late to show anything"
+    );
     let meanwhile = dev.submit(&["--", "true"]);
     dev.expect_finished(&job);
     dev.expect_finished(&meanwhile);
 
     let mut starts = BTreeMap::new();
-    started().lines().for_each(|chunk| *starts.entry(chunk.to_owned()).or_insert(0) += 1);
-    assert!(starts.len() as u64 == CHUNKS && starts.values().all(|count| *count == 1), "{starts:?}");
-    assert_eq!(dev.zg(&["job", "logs", &job]).expect_success().text(), "out\n".repeat(CHUNKS as usize));
+    started()
+        .lines()
+        .for_each(|chunk| *starts.entry(chunk.to_owned()).or_insert(0) += 1);
+    assert!(
+        starts.len() as u64 == CHUNKS && starts.values().all(|count| *count == 1),
+        "{starts:?}"
+    );
+    assert_eq!(
+        dev.zg(&["job", "logs", &job]).expect_success().text(),
+        "out\n".repeat(CHUNKS as usize)
+    );
     mark.expect_gone();
     all_are_up(dev);
 }
@@ -91,31 +113,63 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped(dev: &Dev) {
     let before = dev.put("before");
     dev.wait_until("the file has two copies", || dev.copies(&before) == 2);
     dev.signal("storage2", libc::SIGSTOP);
-    assert_eq!(dev.zg(&["file", "cat", &before]).expect_success().text(), "before");
+    assert_eq!(
+        dev.zg(&["file", "cat", &before]).expect_success().text(),
+        "before"
+    );
     let meanwhile = dev.put("meanwhile");
-    let run = ["run", "--input", "before", "--input", "meanwhile", "--", "sh", "-c", "cat $ZG_INPUT_DIR/*"];
+    let run = [
+        "run",
+        "--input",
+        "before",
+        "--input",
+        "meanwhile",
+        "--",
+        "sh",
+        "-c",
+        "cat $ZG_INPUT_DIR/*",
+    ];
     assert_eq!(dev.zg(&run).expect_success().text(), "beforemeanwhile");
     dev.signal("storage2", libc::SIGCONT);
-    dev.wait_until("the new file has two copies", || dev.copies(&meanwhile) == 2);
+    dev.wait_until("the new file has two copies", || {
+        dev.copies(&meanwhile) == 2
+    });
 }
 
 fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &Dev) {
     all_are_up(dev);
     let job = dev.submit(&["--array", "1-16", "--", "sleep", "0.5"]);
-    dev.wait_until("the worker runs chunks", || dev.node("worker1")["chunks_running"].as_u64() > Some(0));
-    dev.zg(&["node", "drain", "worker1", "--wait"]).expect_success();
+    dev.wait_until("the worker runs chunks", || {
+        dev.node("worker1")["chunks_running"].as_u64() > Some(0)
+    });
+    dev.zg(&["node", "drain", "worker1", "--wait"])
+        .expect_success();
     let worker = dev.node("worker1");
-    assert_eq!((&worker["state"], &worker["chunks_running"]), (&"draining".into(), &0.into()));
+    assert_eq!(
+        (&worker["state"], &worker["chunks_running"]),
+        (&"draining".into(), &0.into())
+    );
     let primary = dev.name_of("is_primary", true);
-    dev.zg(&["node", "drain", &primary, "--wait"]).expect_success();
+    dev.zg(&["node", "drain", &primary, "--wait"])
+        .expect_success();
     assert_ne!(dev.name_of("is_primary", true), primary);
 
     dev.expect_finished(&job);
-    assert!(dev.chunks(&job).iter().all(|chunk| chunk["attempt"] == 1), "{:?}", dev.chunks(&job));
+    assert!(
+        dev.chunks(&job).iter().all(|chunk| chunk["attempt"] == 1),
+        "{:?}",
+        dev.chunks(&job)
+    );
     let second = dev.submit(&["--array", "1-8", "--", "true"]);
     dev.expect_finished(&second);
     let other = dev.node("worker2")["id"].clone();
-    assert!(dev.chunks(&second).iter().all(|chunk| chunk["node"] == other), "{:?}", dev.chunks(&second));
+    assert!(
+        dev.chunks(&second)
+            .iter()
+            .all(|chunk| chunk["node"] == other),
+        "{:?}",
+        dev.chunks(&second)
+    );
 
     // A restart does not end the drain.
     dev.restart(&["worker1"]);
@@ -124,9 +178,12 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &D
         dev.zg(&["node", "undrain", name]).expect_success();
     }
     assert_eq!(dev.node("worker1")["state"], "up");
-    dev.zg(&["node", "drain", "master1"]).expect_error(2, &["master1 is a master"]);
-    dev.zg(&["node", "forget", "master1"]).expect_error(2, &["zg node remove-master"]);
-    dev.zg(&["node", "forget", "worker1"]).expect_error(2, &["worker1 is running", "stop it first"]);
+    dev.zg(&["node", "drain", "master1"])
+        .expect_error(2, &["master1 is a master"]);
+    dev.zg(&["node", "forget", "master1"])
+        .expect_error(2, &["zg node remove-master"]);
+    dev.zg(&["node", "forget", "worker1"])
+        .expect_error(2, &["worker1 is running", "stop it first"]);
 }
 
 fn files_of_a_forgotten_storage_node_are_copied_to_its_successor(dev: &Dev) {
@@ -136,12 +193,17 @@ fn files_of_a_forgotten_storage_node_are_copied_to_its_successor(dev: &Dev) {
     dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
     let gone = dev.node("storage1")["pid"].as_i64().expect("a pid") as libc::pid_t;
     dev.signal("storage1", libc::SIGSTOP);
-    dev.wait_until("the storage node is lost", || dev.node("storage1")["state"] == "lost");
+    dev.wait_until("the storage node is lost", || {
+        dev.node("storage1")["state"] == "lost"
+    });
     dev.zg(&["node", "forget", "storage1"]).expect_success();
     assert_eq!(dev.copies(&file), 1);
 
     dev.zg(&["invite", "storage"]).expect_success();
-    let (invitation, dir) = (dev.folder().join("storage.invitation"), dev.folder().join("s3"));
+    let (invitation, dir) = (
+        dev.folder().join("storage.invitation"),
+        dev.folder().join("s3"),
+    );
     let successor = Process::join("zg-storage", &invitation, &dir);
     dev.wait_until("the file has two copies again", || dev.copies(&file) == 2);
     crate::processes::signal(gone, libc::SIGCONT);

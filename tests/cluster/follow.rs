@@ -6,8 +6,7 @@ use std::process::{Child, ChildStdout, Stdio};
 use crate::dev::{Dev, until, wait_for};
 
 /// Writes a line every 200 ms until the file `$0` exists.
-const SCRIPT: &str =
-    r#"i=0; while [ ! -e "$0" ]; do i=$((i+1)); echo "line $i"; sleep 0.2; done; echo end; echo told >&2"#;
+const SCRIPT: &str = r#"i=0; while [ ! -e "$0" ]; do i=$((i+1)); echo "line $i"; sleep 0.2; done; echo end; echo told >&2"#;
 
 /// A command whose output is read line by line.
 struct Reader {
@@ -17,7 +16,11 @@ struct Reader {
 
 impl Reader {
     fn start(dev: &Dev, arguments: &[&str]) -> Reader {
-        let mut child = dev.command(arguments).stdout(Stdio::piped()).spawn().expect("it starts");
+        let mut child = dev
+            .command(arguments)
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         Reader { child, lines }
     }
@@ -25,7 +28,10 @@ impl Reader {
     /// Reads `line N` for each number in the range.
     fn expect_lines(&mut self, numbers: std::ops::Range<usize>) {
         numbers.for_each(|number| {
-            assert_eq!(self.lines.next().expect("there is more").expect("text"), format!("line {number}"));
+            assert_eq!(
+                self.lines.next().expect("there is more").expect("text"),
+                format!("line {number}")
+            );
         });
     }
 
@@ -34,7 +40,9 @@ impl Reader {
         let rest: Vec<String> = self.lines.map(|line| line.expect("text")).collect();
         let (end, lines) = rest.split_last().expect("it ends");
         assert_eq!(end, "end");
-        let expected: Vec<String> = (first..first + lines.len()).map(|number| format!("line {number}")).collect();
+        let expected: Vec<String> = (first..first + lines.len())
+            .map(|number| format!("line {number}"))
+            .collect();
         assert_eq!(lines, expected);
         assert!(wait_for(&mut self.child).success());
     }
@@ -43,30 +51,75 @@ impl Reader {
 pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     let go = dev.folder().join("end of lines");
     let path = go.to_string_lossy().into_owned();
-    let mut run = Reader::start(dev, &["run", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &path]);
+    let mut run = Reader::start(
+        dev,
+        &[
+            "run",
+            "--host-tmp",
+            "--no-input",
+            "--",
+            "sh",
+            "-c",
+            SCRIPT,
+            &path,
+        ],
+    );
     // The program only ends once `go` exists, so these lines arrive while it is running.
     run.expect_lines(1..4);
     let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
     logs.expect_lines(1..3);
     // Without --follow the command prints the output so far.
     let now = dev.zg(&["job", "logs", "last"]).expect_success().text();
-    assert!(now.starts_with("line 1\nline 2\nline 3\n") && !now.contains("end"), "{now}");
+    assert!(
+        now.starts_with("line 1\nline 2\nline 3\n") && !now.contains("end"),
+        "{now}"
+    );
     std::fs::write(&go, "").expect("written");
     run.expect_rest(4);
     logs.expect_rest(3);
-    let submitted =
-        dev.zg(&["submit", "--follow", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &path]).expect_success();
-    assert!(submitted.text().ends_with(")\nend\n") && submitted.stderr.contains("told\n"), "{submitted:?}");
+    let submitted = dev
+        .zg(&[
+            "submit",
+            "--follow",
+            "--host-tmp",
+            "--no-input",
+            "--",
+            "sh",
+            "-c",
+            SCRIPT,
+            &path,
+        ])
+        .expect_success();
+    assert!(
+        submitted.text().ends_with(")\nend\n") && submitted.stderr.contains("told\n"),
+        "{submitted:?}"
+    );
 }
 
 pub fn followers_miss_no_line_when_leader_load_balancer_and_worker_die(dev: &Dev) {
     let go = dev.folder().join("end of lines");
-    let mut run =
-        Reader::start(dev, &["run", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &go.to_string_lossy()]);
+    let mut run = Reader::start(
+        dev,
+        &[
+            "run",
+            "--host-tmp",
+            "--no-input",
+            "--",
+            "sh",
+            "-c",
+            SCRIPT,
+            &go.to_string_lossy(),
+        ],
+    );
     run.expect_lines(1..2);
     let chunk = || dev.chunks("last")[0].clone();
-    let victims = [dev.name_of("is_leader", true), dev.name_of("is_primary", true)];
-    victims.iter().for_each(|name| dev.signal(name, libc::SIGKILL));
+    let victims = [
+        dev.name_of("is_leader", true),
+        dev.name_of("is_primary", true),
+    ];
+    victims
+        .iter()
+        .for_each(|name| dev.signal(name, libc::SIGKILL));
     run.expect_lines(2..10);
     // The next attempt writes the same lines again.
     let worker = until(|| chunk()["node"].as_str().map(str::to_owned)).expect("it runs");

@@ -8,12 +8,17 @@ use serde_json::Value;
 use crate::dev::{Dev, cases, run, run_cases, wait_for};
 use crate::processes::{Process, signal};
 
-const LOCAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/alloc/local.toml");
+const LOCAL: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../examples/alloc/local.toml"
+);
 
 #[test]
 fn on_one_cluster() {
     let dev = Dev::start_with(1, &["--no-gateway", "--user", "ann"]);
-    dev.configure(&["master1"], |settings| format!("{settings}[timings]\nguest_silence_ms = 5000\n"));
+    dev.configure(&["master1"], |settings| {
+        format!("{settings}[timings]\nguest_silence_ms = 5000\n")
+    });
     let cases = cases![
         a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job,
         an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death,
@@ -23,34 +28,60 @@ fn on_one_cluster() {
 }
 
 fn guests(dev: &Dev) -> Vec<Value> {
-    dev.nodes().into_iter().filter(|node| node["role"] == "worker" && node["name"] != "worker1").collect()
+    dev.nodes()
+        .into_iter()
+        .filter(|node| node["role"] == "worker" && node["name"] != "worker1")
+        .collect()
 }
 
 fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: &Dev) {
-    dev.zg(&["invite", "worker", "--uses", "3"]).expect_success();
+    dev.zg(&["invite", "worker", "--uses", "3"])
+        .expect_success();
     let keys = || dev.list(&["key", "list"], "keys").len();
     let (parent, keys_before) = (dev.folder().join("scratch"), keys());
     let start = |id: &str, idle: &str| {
         let end = node::Clock.wall().0 / 1_000_000 + 3_600;
         let mut command = dev.command(&["join", "worker.invitation", "--idle", idle]);
-        command.envs([("SLURM_JOB_ID", id), ("SLURM_CPUS_ON_NODE", "1"), ("SLURM_MEM_PER_NODE", "500")]);
-        command.env("SLURM_JOB_END_TIME", end.to_string()).env("TMPDIR", &parent);
+        command.envs([
+            ("SLURM_JOB_ID", id),
+            ("SLURM_CPUS_ON_NODE", "1"),
+            ("SLURM_MEM_PER_NODE", "500"),
+        ]);
+        command
+            .env("SLURM_JOB_END_TIME", end.to_string())
+            .env("TMPDIR", &parent);
         Process::of(&mut command, &dev.cluster.join(format!("guest{id}.log")))
     };
     let (mut stopped, killed) = (start("71", "never"), start("72", "never"));
     dev.wait_until("both are up", || guests(dev).len() == 2);
-    let guest = guests(dev).into_iter().find(|node| node["name"].as_str().is_some_and(|name| name.ends_with("-71")));
+    let guest = guests(dev).into_iter().find(|node| {
+        node["name"]
+            .as_str()
+            .is_some_and(|name| name.ends_with("-71"))
+    });
     let guest = guest.expect("it is named after its job");
-    assert_eq!((guest["cpus"].as_f64(), guest["memory_bytes"].as_u64()), (Some(1.0), Some(500 << 20)), "{guest}");
+    assert_eq!(
+        (guest["cpus"].as_f64(), guest["memory_bytes"].as_u64()),
+        (Some(1.0), Some(500 << 20)),
+        "{guest}"
+    );
     let name = guest["name"].as_str().expect("a name");
-    dev.zg(&["run", "--node", name, "--time-limit", "55m", "--", "true"]).expect_success();
-    dev.zg(&["run", "--node", name, "--time-limit", "59m", "--", "true"]).expect_error(2, &["left before its end"]);
+    dev.zg(&["run", "--node", name, "--time-limit", "55m", "--", "true"])
+        .expect_success();
+    dev.zg(&["run", "--node", name, "--time-limit", "59m", "--", "true"])
+        .expect_error(2, &["left before its end"]);
 
     stopped.stop();
     drop(killed);
     assert_eq!(start("73", "2s").exit_code(), Some(0));
-    dev.wait_until("the masters have forgotten all three", || guests(dev).is_empty() && keys() <= keys_before);
-    assert_eq!(fs::read_dir(parent).expect("it exists").count(), 0, "the last guest has removed what the killed left");
+    dev.wait_until("the masters have forgotten all three", || {
+        guests(dev).is_empty() && keys() <= keys_before
+    });
+    assert_eq!(
+        fs::read_dir(parent).expect("it exists").count(),
+        0,
+        "the last guest has removed what the killed left"
+    );
 }
 
 /// Starts `zg alloc` as Ann, and waits until it is ready.
@@ -59,9 +90,19 @@ fn start_allocator(dev: &Dev, more: &[&str]) -> Child {
     let log = File::create(dev.cluster.join("alloc.log")).expect("a log");
     let options = "--cluster cluster/users/ann alloc --cpus 6 --mem 1G --time 1h --max 2 --idle 4s --log-dir logs";
     let mut command = dev.command(&options.split(' ').collect::<Vec<_>>());
-    command.args(more).args([LOCAL, "--"]).arg(queue).env("TMPDIR", dev.folder());
-    let child = command.stdout(log.try_clone().expect("a file")).stderr(log).spawn().expect("it starts");
-    dev.wait_until("the allocator is ready", || allocator_log(dev).contains("ready:"));
+    command
+        .args(more)
+        .args([LOCAL, "--"])
+        .arg(queue)
+        .env("TMPDIR", dev.folder());
+    let child = command
+        .stdout(log.try_clone().expect("a file"))
+        .stderr(log)
+        .spawn()
+        .expect("it starts");
+    dev.wait_until("the allocator is ready", || {
+        allocator_log(dev).contains("ready:")
+    });
     child
 }
 
@@ -70,7 +111,9 @@ fn allocator_log(dev: &Dev) -> String {
 }
 
 fn as_ann(dev: &Dev, line: &str) -> crate::dev::CommandOutput {
-    dev.zg(&format!("--cluster cluster/users/ann {line}").split(' ').collect::<Vec<_>>())
+    dev.zg(&format!("--cluster cluster/users/ann {line}")
+        .split(' ')
+        .collect::<Vec<_>>())
 }
 
 fn stop(mut allocator: Child) {
@@ -79,43 +122,78 @@ fn stop(mut allocator: Child) {
 }
 
 fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death(dev: &Dev) {
-    dev.wait_until("Ann has logged in", || as_ann(dev, "whoami").code == Some(0));
+    dev.wait_until("Ann has logged in", || {
+        as_ann(dev, "whoami").code == Some(0)
+    });
     as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
     let mut allocator = start_allocator(dev, &[]);
     as_ann(dev, "submit --cpus 7 -- true").expect_error(2, &["no worker has 7 cpus"]);
-    as_ann(dev, "submit --cpus 3 --time-limit 1h -- true").expect_error(2, &["left before its end"]);
+    as_ann(dev, "submit --cpus 3 --time-limit 1h -- true")
+        .expect_error(2, &["left before its end"]);
     as_ann(dev, "submit --name wide --cpus 3 --array 1-8 -- sleep 1000").expect_success();
     dev.wait_until("two workers are up", || guests(dev).len() == 2);
     let explain = || as_ann(dev, "job explain wide").text();
-    dev.wait_until("explain names the allocator", || explain().contains("has its maximum of 2 allocations"));
+    dev.wait_until("explain names the allocator", || {
+        explain().contains("has its maximum of 2 allocations")
+    });
 
     allocator.kill().expect("it runs");
     allocator.wait().expect("it is ours");
     let allocator = start_allocator(dev, &[]);
-    dev.wait_until("it has found both", || allocator_log(dev).matches("runs the worker").count() == 2);
+    dev.wait_until("it has found both", || {
+        allocator_log(dev).matches("runs the worker").count() == 2
+    });
     as_ann(dev, "job cancel wide").expect_success();
     let output = as_ann(dev, "run --cpus 3 --array 1-200 -- echo x").expect_success();
     assert_eq!(output.text(), "x\n".repeat(200));
-    dev.wait_until("both have left", || allocator_log(dev).matches("has ended").count() == 2 && guests(dev).is_empty());
-    assert!(!allocator_log(dev).contains("submitted"), "{}", allocator_log(dev));
+    dev.wait_until("both have left", || {
+        allocator_log(dev).matches("has ended").count() == 2 && guests(dev).is_empty()
+    });
+    assert!(
+        !allocator_log(dev).contains("submitted"),
+        "{}",
+        allocator_log(dev)
+    );
     stop(allocator);
     as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 }
 
 fn an_allocator_reports_failures_and_refuses_our_own_sbatch(dev: &Dev) {
-    dev.wait_until("Ann has logged in", || as_ann(dev, "whoami").code == Some(0));
+    dev.wait_until("Ann has logged in", || {
+        as_ann(dev, "whoami").code == Some(0)
+    });
     let allocator = start_allocator(dev, &["--program", "/nowhere/zg"]);
     as_ann(dev, "submit --name stuck --cpus 3 -- true").expect_success();
-    dev.wait_until("it has failed twice", || allocator_log(dev).contains("without a worker; pausing for 10 s"));
-    assert!(allocator_log(dev).contains("/nowhere/zg: not found"), "{}", allocator_log(dev));
+    dev.wait_until("it has failed twice", || {
+        allocator_log(dev).contains("without a worker; pausing for 10 s")
+    });
+    assert!(
+        allocator_log(dev).contains("/nowhere/zg: not found"),
+        "{}",
+        allocator_log(dev)
+    );
     dev.wait_until("the job names its allocator", || {
-        as_ann(dev, "job explain stuck").text().contains("zg alloc local")
+        as_ann(dev, "job explain stuck")
+            .text()
+            .contains("zg alloc local")
     });
     stop(allocator);
-    let ann = dev.list(&["user", "list"], "users").into_iter().find(|user| user["name"] == "ann").expect("listed");
-    assert_eq!((ann["open_invitations"].as_u64(), ann["keys"].as_array().map(Vec::len)), (Some(0), Some(1)));
+    let ann = dev
+        .list(&["user", "list"], "users")
+        .into_iter()
+        .find(|user| user["name"] == "ann")
+        .expect("listed");
+    assert_eq!(
+        (
+            ann["open_invitations"].as_u64(),
+            ann["keys"].as_array().map(Vec::len)
+        ),
+        (Some(0), Some(1))
+    );
 
     let links = dev.zg(&["slurm", "links"]).expect_success().text();
-    let mut command = dev.command(&["alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h"]);
+    let mut command = dev.command(&[
+        "alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h",
+    ]);
     run(command.env("PATH", links.trim())).expect_error(2, &["sbatch in PATH is a link to zg"]);
 }

@@ -30,42 +30,90 @@ pub fn shell(dev: &Dev, line: &str) -> CommandOutput {
 }
 
 pub fn balance(dev: &Dev, account: &str) -> String {
-    dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"].as_str().expect("a balance").into()
+    dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"]
+        .as_str()
+        .expect("a balance")
+        .into()
 }
 
 /// Starts a worker that `owner` invites, and that has the name `OWNER-pc`. It ends when the result is dropped.
 pub fn worker_of(dev: &Dev, owner: &str) -> Process {
     let invitation = format!("{owner}.worker");
-    shell(dev, &format!("by {owner} invite worker; mv worker.invitation ../{invitation}")).expect_success();
-    let (name, dir) = (format!("{owner}-pc"), dev.folder().join(format!("{owner}-pc")));
+    shell(
+        dev,
+        &format!("by {owner} invite worker; mv worker.invitation ../{invitation}"),
+    )
+    .expect_success();
+    let (name, dir) = (
+        format!("{owner}-pc"),
+        dev.folder().join(format!("{owner}-pc")),
+    );
     let mut command = Command::new(program("zg-worker"));
-    command.arg("--join").arg(dev.folder().join(invitation)).arg("--dir").arg(&dir).args(["--name", &name]);
+    command
+        .arg("--join")
+        .arg(dev.folder().join(invitation))
+        .arg("--dir")
+        .arg(&dir)
+        .args(["--name", &name]);
     let worker = Process::of(&mut command, &dir.with_extension("log"));
-    dev.wait_until("it is up", || dev.nodes().iter().any(|node| node["name"] == name && node["state"] == "up"));
+    dev.wait_until("it is up", || {
+        dev.nodes()
+            .iter()
+            .any(|node| node["name"] == name && node["state"] == "up")
+    });
     worker
 }
 
 fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
     let pay = "ledger account transfer operator '1.5 ZIG'";
     let second = "add ann; zg user add ann; by laptop login ann.invitation";
-    shell(dev, &format!("{second}; by ann {pay}; by laptop {pay}; rm ann/accounts/*; by ann {pay}")).expect_success();
+    shell(
+        dev,
+        &format!("{second}; by ann {pay}; by laptop {pay}; rm ann/accounts/*; by ann {pay}"),
+    )
+    .expect_success();
     assert_eq!(balance(dev, "ann"), "5.5000 ZIG");
-    let keys =
-        || dev.json(&["ledger", "account", "info", "ann"])["account"]["keys"].as_array().expect("a list").clone();
+    let keys = || {
+        dev.json(&["ledger", "account", "info", "ann"])["account"]["keys"]
+            .as_array()
+            .expect("a list")
+            .clone()
+    };
     assert_eq!(keys().len(), 2);
-    dev.zg(&["key", "revoke", "--", keys()[0]["login"].as_str().expect("the login of the laptop")]).expect_success();
-    shell(dev, &format!("add thief; cp -p laptop/accounts/* thief/accounts; by thief {pay} --as ann"))
-        .expect_error(1, &["not signed by a valid key of 'ann'"]);
+    dev.zg(&[
+        "key",
+        "revoke",
+        "--",
+        keys()[0]["login"]
+            .as_str()
+            .expect("the login of the laptop"),
+    ])
+    .expect_success();
+    shell(
+        dev,
+        &format!("add thief; cp -p laptop/accounts/* thief/accounts; by thief {pay} --as ann"),
+    )
+    .expect_error(1, &["not signed by a valid key of 'ann'"]);
     shell(dev, &format!("by ann {pay}; zg ledger audit")).expect_success();
 }
 
 fn a_removed_person_leaves_the_money_to_the_heir(dev: &Dev) {
-    let before = "add gone; add heir; by gone ledger protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
-    shell(dev, &format!("{before}; zg user remove gone --to heir; cp -p gone/accounts/* heir/accounts"))
-        .expect_success();
-    assert_eq!([balance(dev, "gone"), balance(dev, "heir")], ["0.0000 ZIG", "20.0000 ZIG"]);
-    shell(dev, "by heir ledger account transfer heir '1 ZIG' --as gone")
-        .expect_error(1, &["not signed by a valid key"]);
+    let before =
+        "add gone; add heir; by gone ledger protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
+    shell(
+        dev,
+        &format!("{before}; zg user remove gone --to heir; cp -p gone/accounts/* heir/accounts"),
+    )
+    .expect_success();
+    assert_eq!(
+        [balance(dev, "gone"), balance(dev, "heir")],
+        ["0.0000 ZIG", "20.0000 ZIG"]
+    );
+    shell(
+        dev,
+        "by heir ledger account transfer heir '1 ZIG' --as gone",
+    )
+    .expect_error(1, &["not signed by a valid key"]);
     dev.zg(&["ledger", "audit"]).expect_success();
 }
 
@@ -77,59 +125,107 @@ fn a_second_operator_signs_as_the_operator(dev: &Dev) {
 
 fn a_token_does_not_get_the_money_of_its_account(dev: &Dev) {
     shell(dev, "add rich; add other").expect_success();
-    let steal =
-        |token: &str, command: &str| format!("token=$({token} write); ZG_AS_TOKEN=$token by other ledger {command}");
-    shell(dev, &steal("by rich -q token new", "account transfer other '1 ZIG' --as rich"))
-        .expect_error(1, &["already exists"]);
-    shell(dev, &steal("zg -q token new", "account issue other '1 ZIG' --as operator"))
-        .expect_error(1, &["may register other names"]);
+    let steal = |token: &str, command: &str| {
+        format!("token=$({token} write); ZG_AS_TOKEN=$token by other ledger {command}")
+    };
+    shell(
+        dev,
+        &steal(
+            "by rich -q token new",
+            "account transfer other '1 ZIG' --as rich",
+        ),
+    )
+    .expect_error(1, &["already exists"]);
+    shell(
+        dev,
+        &steal(
+            "zg -q token new",
+            "account issue other '1 ZIG' --as operator",
+        ),
+    )
+    .expect_error(1, &["may register other names"]);
     assert_eq!(balance(dev, "other"), "10.0000 ZIG");
-    shell(dev, &steal("zg -q token new", "account new future")).expect_error(1, &["may register other names"]);
+    shell(dev, &steal("zg -q token new", "account new future"))
+        .expect_error(1, &["may register other names"]);
 }
 
 fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
     shell(dev, "add buyer; echo value | by buyer secret set PASSWORD").expect_success();
-    let soon = dev.json(&["ledger", "show"])["ledger"]["epoch"].as_u64().expect("a time") + 3_600;
+    let soon = dev.json(&["ledger", "show"])["ledger"]["epoch"]
+        .as_u64()
+        .expect("a time")
+        + 3_600;
     let order = |password: serde_json::Value| {
-        let database = json!({ "workload_id": 1, "node_id": "none", "size": 1, "password": password });
+        let database =
+            json!({ "workload_id": 1, "node_id": "none", "size": 1, "password": password });
         let order = json!({ "zdbs": [database], "expiration_provisioning": soon, "expiration_reservation": u32::MAX });
-        shell(dev, &format!("echo '{order}' | by buyer ledger reservation create -"))
+        shell(
+            dev,
+            &format!("echo '{order}' | by buyer ledger reservation create -"),
+        )
     };
-    for password in [json!("open_sesame"), json!(["KEY=open_sesame"]), json!({ "value": "open_sesame" })] {
+    for password in [
+        json!("open_sesame"),
+        json!(["KEY=open_sesame"]),
+        json!({ "value": "open_sesame" }),
+    ] {
         let refused = order(password);
         refused.expect_error(2, &["password must name a secret", "zg secret set"]);
         assert!(!refused.stderr.contains("open_sesame"));
     }
-    let found = Command::new("grep").args(["-rlsF", "--devices=skip", "open_sesame"]).arg(dev.folder()).output();
+    let found = Command::new("grep")
+        .args(["-rlsF", "--devices=skip", "open_sesame"])
+        .arg(dev.folder())
+        .output();
     assert!(found.expect("it runs").stdout.is_empty());
     order(json!("PASSWORD")).expect_error(1, &["nobody offers a node"]);
 }
 
 fn an_operator_invites_a_worker_for_its_owner(dev: &Dev) {
-    dev.zg(&["invite", "worker", "--owner", "nobody"]).expect_error(3, &["no account nobody"]);
+    dev.zg(&["invite", "worker", "--owner", "nobody"])
+        .expect_error(3, &["no account nobody"]);
     shell(dev, "add owner").expect_success();
-    dev.zg(&["invite", "worker", "--owner", "owner"]).expect_success();
+    dev.zg(&["invite", "worker", "--owner", "owner"])
+        .expect_success();
     let folder = dev.folder();
-    let _worker = Process::join("zg-worker", &folder.join("worker.invitation"), &folder.join("w"));
-    dev.wait_until("it has joined", || dev.nodes().iter().any(|node| node["account"] == "owner"));
+    let _worker = Process::join(
+        "zg-worker",
+        &folder.join("worker.invitation"),
+        &folder.join("w"),
+    );
+    dev.wait_until("it has joined", || {
+        dev.nodes().iter().any(|node| node["account"] == "owner")
+    });
 }
 
 #[test]
 fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
     let restart = |dev: Dev, script: &str| {
         let folder = dev.stop();
-        run(Command::new("sh").args(["-ec", script]).current_dir(folder.path())).expect_success();
+        run(Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(folder.path()))
+        .expect_success();
         Dev::start_in(folder, 1, &["--no-gateway"])
     };
     let dev = Dev::start_with(1, &["--no-gateway"]);
     shell(&dev, "add bob; zg ledger audit").expect_success();
     let dev = restart(dev, "cp -a cluster/master1 backup");
-    shell(&dev, "zg ledger account issue bob '5 ZIG'; zg ledger audit; zg ledger audit --at 2").expect_success();
+    shell(
+        &dev,
+        "zg ledger account issue bob '5 ZIG'; zg ledger audit; zg ledger audit --at 2",
+    )
+    .expect_success();
     let dev = restart(dev, "rm -r cluster/master1; mv backup cluster/master1");
     // Also when the new history has become longer than the old one.
     for _ in 0..2 {
-        dev.zg(&["ledger", "audit"]).expect_error(1, &["the history was changed", "audited"]);
-        shell(&dev, "for _ in $(seq 30); do zg ledger account issue bob '1 ZIG'; done").expect_success();
+        dev.zg(&["ledger", "audit"])
+            .expect_error(1, &["the history was changed", "audited"]);
+        shell(
+            &dev,
+            "for _ in $(seq 30); do zg ledger account issue bob '1 ZIG'; done",
+        )
+        .expect_success();
     }
     shell(&dev, "rm $ZG_CLUSTER/audited; zg ledger audit").expect_success();
 }

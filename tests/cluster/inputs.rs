@@ -14,7 +14,9 @@ const MIB: usize = 1 << 20;
 
 /// Pseudo-random bytes that depend on `seed`.
 fn bytes(length: usize, seed: u32) -> Vec<u8> {
-    (0..length as u32).map(|at| ((at ^ seed).wrapping_mul(2_654_435_761) >> 11) as u8).collect()
+    (0..length as u32)
+        .map(|at| ((at ^ seed).wrapping_mul(2_654_435_761) >> 11) as u8)
+        .collect()
 }
 
 fn may_mount() -> bool {
@@ -46,16 +48,26 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
     dev.write("small", bytes(1000, 1));
     dev.write("middle", bytes(3 * MIB, 1));
     dev.write("large", bytes(40 * MIB, 1));
-    let inputs = ["small", "middle", "large"].map(|name| ["--input", name]).concat();
+    let inputs = ["small", "middle", "large"]
+        .map(|name| ["--input", name])
+        .concat();
     let script = "cd $ZG_INPUT_DIR; cat small middle >/dev/null; dd if=large of=/dev/null bs=1M skip=20 count=1 2>&1";
-    dev.zg(&[&["run"], &inputs[..], &["--", "sh", "-c", script]].concat()).expect_success();
+    dev.zg(&[&["run"], &inputs[..], &["--", "sh", "-c", script]].concat())
+        .expect_success();
     // The worker sends its counters with the chunk's result, so they are up to date.
     let now = inputs_of(dev, "worker1");
-    let count = |name: &str| now[name].as_u64().expect("a number") - before[name].as_u64().unwrap_or(0);
+    let count =
+        |name: &str| now[name].as_u64().expect("a number") - before[name].as_u64().unwrap_or(0);
     // Where the kernel does not allow passthrough, everything is read through the worker.
     let passthrough = count("opens_passthrough");
-    assert!(passthrough <= 1 && count("opens_cached") + passthrough == 3 && now["reads_failed"] == 0, "{now}");
-    assert!((4 * MIB as u64..12 * MIB as u64).contains(&count("bytes_fetched")), "{now}");
+    assert!(
+        passthrough <= 1 && count("opens_cached") + passthrough == 3 && now["reads_failed"] == 0,
+        "{now}"
+    );
+    assert!(
+        (4 * MIB as u64..12 * MIB as u64).contains(&count("bytes_fetched")),
+        "{now}"
+    );
     let outcome = dev.zg(&["node", "info", "worker1"]).expect_success();
     assert!(outcome.text().contains("passthrough"), "{outcome:?}");
 }
@@ -65,7 +77,11 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
     if !may_mount() || !two_slots {
         return;
     }
-    let fetched = || inputs_of(dev, "worker1")["bytes_fetched"].as_u64().expect("a number");
+    let fetched = || {
+        inputs_of(dev, "worker1")["bytes_fetched"]
+            .as_u64()
+            .expect("a number")
+    };
     let before = fetched();
     dev.write("shared", bytes(9 * MIB, 3));
     let go = dev.folder().join("go");
@@ -75,10 +91,33 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
         "exec 3<\"$ZG_INPUT_DIR/$1\"; {look}; touch '{0}.is'; until test -e '{0}'; do sleep 0.01; done",
         go.display()
     );
-    let first = dev.submit(&["--host-tmp", "--input", "shared:one", "--", "sh", "-c", &hold, "sh", "one"]);
-    dev.wait_until("the first job has read", || go.with_extension("is").exists());
+    let first = dev.submit(&[
+        "--host-tmp",
+        "--input",
+        "shared:one",
+        "--",
+        "sh",
+        "-c",
+        &hold,
+        "sh",
+        "one",
+    ]);
+    dev.wait_until("the first job has read", || {
+        go.with_extension("is").exists()
+    });
     let second = dev
-        .zg(&["run", "--host-tmp", "--input", "shared:another", "--", "sh", "-c", look, "sh", "another"])
+        .zg(&[
+            "run",
+            "--host-tmp",
+            "--input",
+            "shared:another",
+            "--",
+            "sh",
+            "-c",
+            look,
+            "sh",
+            "another",
+        ])
         .expect_success();
     fs::write(&go, "").expect("written");
     dev.expect_finished(&first);
@@ -88,7 +127,11 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
         "both jobs see one inode and share its page cache"
     );
     assert_eq!(second.text().lines().count(), 2);
-    assert_eq!((fetched() - before) / 1024, 9 * 1024, "besides the file, only two small trees");
+    assert_eq!(
+        (fetched() - before) / 1024,
+        9 * 1024,
+        "besides the file, only two small trees"
+    );
 }
 
 pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
@@ -97,27 +140,56 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
     }
     let large = dev.write("large", bytes(20 * MIB, 4));
     let stdin = fs::File::open(large).expect("it is there");
-    let hashed = Command::new("sha256sum").stdin(stdin).output().expect("it starts");
+    let hashed = Command::new("sha256sum")
+        .stdin(stdin)
+        .output()
+        .expect("it starts");
     let hashed = String::from_utf8(hashed.stdout).expect("text");
     let id = dev.put("large");
     let input = format!("{id}:it");
-    let hash = || dev.zg(&["run", "--input", &input, "--", "sh", "-c", "sha256sum <\"$ZG_INPUT_DIR/it\""]);
+    let hash = || {
+        dev.zg(&[
+            "run",
+            "--input",
+            &input,
+            "--",
+            "sh",
+            "-c",
+            "sha256sum <\"$ZG_INPUT_DIR/it\"",
+        ])
+    };
     let fetched = || inputs_of(dev, "worker1")["bytes_fetched"].clone();
     let before = fetched();
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);
     // Corrupt a byte of the only copy. No job reads the damaged copy, and putting the file again repairs it, even if it
     // still has the modification time of a sealed file.
-    let stored = dev.cluster.join("storage1/files").join(&id[..2]).join(&id[2..4]).join(format!("{id}.dat"));
+    let stored = dev
+        .cluster
+        .join("storage1/files")
+        .join(&id[..2])
+        .join(&id[2..4])
+        .join(format!("{id}.dat"));
     let script = r#"chmod 600 "$0" && printf X | dd of="$0" bs=1 seek=9000000 conv=notrunc 2>&1"#;
     for is_seen in [true, false] {
-        assert!(Command::new("sh").args(["-c", script]).arg(&stored).status().expect("sh starts").success());
+        assert!(
+            Command::new("sh")
+                .args(["-c", script])
+                .arg(&stored)
+                .status()
+                .expect("sh starts")
+                .success()
+        );
         if is_seen {
             let outcome = hash();
-            assert!(outcome.code != Some(0) || outcome.text() == hashed, "{outcome:?}");
+            assert!(
+                outcome.code != Some(0) || outcome.text() == hashed,
+                "{outcome:?}"
+            );
         } else {
             let open = fs::File::options().write(true).open(&stored);
-            open.and_then(|file| file.set_modified(UNIX_EPOCH + content::SEALED_AT)).expect("it is ours");
+            open.and_then(|file| file.set_modified(UNIX_EPOCH + content::SEALED_AT))
+                .expect("it is ours");
         }
         assert_eq!(dev.put("large"), id);
         assert_eq!(hash().expect_success().text(), hashed);

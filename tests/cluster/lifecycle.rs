@@ -26,20 +26,41 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
     assert_eq!(mark.processes(), [0; 0]);
 
     let mut dev = Dev::start_in(folder, 1, &[]);
-    assert_eq!(dev.zg(&["file", "cat", &file]).expect_success().text(), "kept");
+    assert_eq!(
+        dev.zg(&["file", "cat", &file]).expect_success().text(),
+        "kept"
+    );
     assert_eq!(dev.job("1")["state"], "finished");
-    assert_eq!(dev.job(&job)["exit"], json!(null), "an acknowledged job survives");
+    assert_eq!(
+        dev.job(&job)["exit"],
+        json!(null),
+        "an acknowledged job survives"
+    );
     mark.wait_for(1);
 
-    let mut run = dev.command(&["run", "--", "sleep", "1000"]).stderr(Stdio::piped()).spawn().expect("it starts");
-    dev.wait_until("both jobs are listed", || dev.list(&["job", "list"], "jobs").len() == 2);
+    let mut run = dev
+        .command(&["run", "--", "sleep", "1000"])
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    dev.wait_until("both jobs are listed", || {
+        dev.list(&["job", "list"], "jobs").len() == 2
+    });
     dev.kill_dev();
     let clock = Clock::new();
     let killed_at = clock.now();
     let mut told = String::new();
-    BufReader::new(run.stderr.take().expect("piped")).read_line(&mut told).expect("text");
-    assert!(told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"), "{told}");
-    assert!(clock.now().since(killed_at) < wire::Duration::from_secs(5), "a waiting command reports the wait promptly");
+    BufReader::new(run.stderr.take().expect("piped"))
+        .read_line(&mut told)
+        .expect("text");
+    assert!(
+        told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"),
+        "{told}"
+    );
+    assert!(
+        clock.now().since(killed_at) < wire::Duration::from_secs(5),
+        "a waiting command reports the wait promptly"
+    );
     run.kill().expect("it runs");
     run.wait().expect("it is ours");
     dev.wait_until("no process is left", || processes_of(&dir).is_empty());
@@ -67,7 +88,11 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
     let status = wait_for(&mut child);
     assert_eq!(found.as_deref(), Some("found\n"));
     assert!(status.success(), "{status}");
-    let left: Vec<_> = std::fs::read_dir(folder.path()).expect("it is there").flatten().map(|e| e.path()).collect();
+    let left: Vec<_> = std::fs::read_dir(folder.path())
+        .expect("it is there")
+        .flatten()
+        .map(|e| e.path())
+        .collect();
     assert!(left.is_empty(), "{left:?}");
 }
 
@@ -81,38 +106,78 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     let (home, temporary) = (folder.path(), folder.path().join("tmp"));
     std::fs::create_dir(&temporary).expect("made");
     std::fs::copy(program("zg"), home.join("zg")).expect("copied");
-    [home, &temporary].iter().for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
+    [home, &temporary]
+        .iter()
+        .for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
     let own = |arguments: &[&str]| {
         let mut command = Command::new(home.join("zg"));
-        command.args(arguments).env_clear().env("PATH", "/usr/bin:/bin").env("HOME", home).env("TMPDIR", &temporary);
-        command.env("XDG_RUNTIME_DIR", home).current_dir(home).uid(NOBODY).gid(NOBODY);
+        command
+            .args(arguments)
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("HOME", home)
+            .env("TMPDIR", &temporary);
+        command
+            .env("XDG_RUNTIME_DIR", home)
+            .current_dir(home)
+            .uid(NOBODY)
+            .gid(NOBODY);
         command
     };
     let mut dev = Process::of(&mut own(&["dev", "--workers", "2"]), &home.join("log"));
-    let workers = || run(&mut own(&["node", "list"])).text().matches(" worker ").count();
+    let workers = || {
+        run(&mut own(&["node", "list"]))
+            .text()
+            .matches(" worker ")
+            .count()
+    };
     assert!(until(|| (workers() == 2).then_some(())).is_some());
     let script = "grep Cpus_allowed_list /proc/self/status; sleep 1";
-    let cpus = run(&mut own(&["run", "--input", "log", "--array", "1-2", "--", "sh", "-c", script])).expect_success();
+    let cpus = run(&mut own(&[
+        "run", "--input", "log", "--array", "1-2", "--", "sh", "-c", script,
+    ]))
+    .expect_success();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    assert!(cores != 2 || cpus.text().lines().collect::<BTreeSet<_>>().len() == 2, "{cpus:?}");
+    assert!(
+        cores != 2 || cpus.text().lines().collect::<BTreeSet<_>>().len() == 2,
+        "{cpus:?}"
+    );
 
     other.zg(&["user", "add", "ann"]).expect_success();
-    std::fs::write(home.join("invitation"), std::fs::read(other.folder().join("ann.invitation")).expect("written"))
-        .expect("copied");
+    std::fs::write(
+        home.join("invitation"),
+        std::fs::read(other.folder().join("ann.invitation")).expect("written"),
+    )
+    .expect("copied");
     run(&mut own(&["login", "invitation"])).expect_success();
     assert!(run(&mut own(&["whoami"])).text().starts_with("ann\n"));
     dev.stop();
-    assert_eq!(std::fs::read_dir(&temporary).expect("it is there").count(), 0);
+    assert_eq!(
+        std::fs::read_dir(&temporary).expect("it is there").count(),
+        0
+    );
 }
 
 #[test]
 fn every_role_is_a_command_of_zg_and_a_program_of_its_own() {
     for role in ["master", "loadbalancer", "storage", "worker", "gateway"] {
         for option in ["-h", "--help", "-V", "--version"] {
-            let alone = Command::new(program(&format!("zg-{role}"))).arg(option).output().expect("it exists");
-            let inside = Command::new(program("zg")).args([role, option]).output().expect("it exists");
-            assert!(alone.status.success() && alone.stderr.is_empty(), "{role} {option}: {alone:?}");
-            assert!(String::from_utf8_lossy(&alone.stdout).contains(&format!("zg-{role} ")), "{alone:?}");
+            let alone = Command::new(program(&format!("zg-{role}")))
+                .arg(option)
+                .output()
+                .expect("it exists");
+            let inside = Command::new(program("zg"))
+                .args([role, option])
+                .output()
+                .expect("it exists");
+            assert!(
+                alone.status.success() && alone.stderr.is_empty(),
+                "{role} {option}: {alone:?}"
+            );
+            assert!(
+                String::from_utf8_lossy(&alone.stdout).contains(&format!("zg-{role} ")),
+                "{alone:?}"
+            );
             assert_eq!(alone, inside);
         }
     }

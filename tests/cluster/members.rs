@@ -16,7 +16,13 @@ fn expect_runs(dev: &Dev) {
 /// Returns the id of the node that keeps its files in `dir`, or `None` if it has not joined yet.
 fn node_in(dir: &Path) -> Option<String> {
     let settings = fs::read_to_string(dir.join("settings.toml")).ok()?;
-    settings.lines().find_map(|line| Some(line.strip_prefix("node = \"")?.strip_suffix('"')?.to_owned()))
+    settings.lines().find_map(|line| {
+        Some(
+            line.strip_prefix("node = \"")?
+                .strip_suffix('"')?
+                .to_owned(),
+        )
+    })
 }
 
 #[test]
@@ -26,42 +32,75 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
         let answer = dev.zg(&["--json", "node", "list"]);
         let nodes: Value = serde_json::from_slice(&answer.stdout).unwrap_or_default();
         let nodes = nodes["nodes"].as_array().cloned().unwrap_or_default();
-        nodes.into_iter().filter(|node| node["role"] == "master").collect::<Vec<_>>()
+        nodes
+            .into_iter()
+            .filter(|node| node["role"] == "master")
+            .collect::<Vec<_>>()
     };
     let before = dev.submit(&["--array", "0-9", "--", "true"]);
     crate::commands::typed(&dev, "echo old | zg secret set KEY").expect_success();
     fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
     dev.signal("master2", libc::SIGKILL);
-    dev.wait_until("master2 refuses to start", || dev.logs().contains("zg node remove-master"));
-    dev.zg(&["invite", "master", "--uses", "3"]).expect_success();
+    dev.wait_until("master2 refuses to start", || {
+        dev.logs().contains("zg node remove-master")
+    });
+    dev.zg(&["invite", "master", "--uses", "3"])
+        .expect_success();
     let invitation = dev.folder().join("master.invitation");
     let mut successors = Vec::new();
     for n in [2, 1, 3] {
         let dir = dev.folder().join(format!("new{n}"));
         successors.push(Process::join("zg-master", &invitation, &dir));
         dev.wait_until("the new master has caught up", || {
-            let Some(id) = node_in(&dir) else { return false };
+            let Some(id) = node_in(&dir) else {
+                return false;
+            };
             let is_member = |node: &Value| node["is_learner"] == false && node["state"] == "up";
-            masters().iter().any(|node| node["id"] == *id && is_member(node))
+            masters()
+                .iter()
+                .any(|node| node["id"] == *id && is_member(node))
         });
         expect_runs(&dev);
         // If this master is the leader, it hands over the leadership before it is removed.
-        dev.zg(&["node", "remove-master", &format!("master{n}")]).expect_success();
+        dev.zg(&["node", "remove-master", &format!("master{n}")])
+            .expect_success();
         expect_runs(&dev);
     }
     // All masters listed in the other nodes' settings have been replaced.
-    assert!(masters().iter().all(|node| node["name"].as_str().is_some_and(|name| name.ends_with("-master"))));
+    assert!(masters().iter().all(|node| {
+        node["name"]
+            .as_str()
+            .is_some_and(|name| name.ends_with("-master"))
+    }));
     dev.expect_finished(&before);
-    assert_eq!(dev.chunks(&before).len(), 10, "the founders' state is preserved");
-    assert_eq!(dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"]).expect_success().text(), "old\n");
-    assert!(dev.logs().contains("removed from the group"), "a removed master ends: {}", dev.logs());
-    dev.wait_until("it stays down", || dev.logs().contains("master3 was removed from the cluster, so it is not"));
+    assert_eq!(
+        dev.chunks(&before).len(),
+        10,
+        "the founders' state is preserved"
+    );
+    assert_eq!(
+        dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"])
+            .expect_success()
+            .text(),
+        "old\n"
+    );
+    assert!(
+        dev.logs().contains("removed from the group"),
+        "a removed master ends: {}",
+        dev.logs()
+    );
+    dev.wait_until("it stays down", || {
+        dev.logs()
+            .contains("master3 was removed from the cluster, so it is not")
+    });
     // Nodes remember the new masters.
     for node in ["worker1", "loadbalancer1", "storage1"] {
         dev.signal(node, libc::SIGKILL);
     }
     dev.write("input", "data");
-    dev.wait_until("jobs with inputs run again", || dev.zg(&["run", "--input", "input", "--", "true"]).code == Some(0));
+    dev.wait_until("jobs with inputs run again", || {
+        dev.zg(&["run", "--input", "input", "--", "true"]).code == Some(0)
+    });
 }
 
 #[test]
@@ -71,13 +110,35 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
     // A master that is given a host name listens on all addresses.
     let first = address("m1").replace("127.0.0.1", "localhost");
-    let output = zg(&["cluster", "init", "c", "--master", &first]).expect_success().text();
+    let output = zg(&["cluster", "init", "c", "--master", &first])
+        .expect_success()
+        .text();
     assert!(output.contains("zg-master m1/settings.toml"), "{output}");
-    zg(&["cluster", "init", "c", "--master", &first]).expect_error(2, &["already contains a cluster"]);
+    zg(&["cluster", "init", "c", "--master", &first])
+        .expect_error(2, &["already contains a cluster"]);
     zg(&["cluster", "init", "d", "--master", "m1"]).expect_error(2, &["'m1'", "NAME=HOST"]);
-    zg(&["cluster", "init", "d", "--master", "a=h", "--master", "b=h"]).expect_error(2, &["2 masters"]);
-    zg(&["cluster", "init", "d", "--master", "a=h", "--storage", "a=g"]).expect_error(2, &["'a' is used twice"]);
-    zg(&["cluster", "init", "d", "--master", "a=h", "--storage", "b=h:7001"]).expect_error(2, &["h:7001"]);
+    zg(&["cluster", "init", "d", "--master", "a=h", "--master", "b=h"])
+        .expect_error(2, &["2 masters"]);
+    zg(&[
+        "cluster",
+        "init",
+        "d",
+        "--master",
+        "a=h",
+        "--storage",
+        "a=g",
+    ])
+    .expect_error(2, &["'a' is used twice"]);
+    zg(&[
+        "cluster",
+        "init",
+        "d",
+        "--master",
+        "a=h",
+        "--storage",
+        "b=h:7001",
+    ])
+    .expect_error(2, &["h:7001"]);
 
     let _master = Process::start("zg-master", &dir, "m1/settings.toml", &[]);
     let zg = |arguments: &[&str]| zg(&[&["--cluster", "c"][..], arguments].concat());
@@ -85,45 +146,78 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let has = |id: &str, state: &str| {
         nodes().is_some_and(|nodes| {
             let nodes = nodes["nodes"].as_array().cloned().unwrap_or_default();
-            nodes.iter().any(|node| node["id"] == *id && node["state"] == *state)
+            nodes
+                .iter()
+                .any(|node| node["id"] == *id && node["state"] == *state)
         })
     };
     let mut processes = Vec::new();
     for role in ["storage", "loadbalancer", "worker"] {
         let ready = until(|| zg(&["invite", role]).code.filter(|code| *code == 0));
-        assert!(ready.is_some(), "{}", fs::read_to_string(dir.join("m1/settings.toml.log")).unwrap_or_default());
+        assert!(
+            ready.is_some(),
+            "{}",
+            fs::read_to_string(dir.join("m1/settings.toml.log")).unwrap_or_default()
+        );
         let invitation = folder.path().join(format!("{role}.invitation"));
         let data = folder.path().join(role);
         processes.push(Process::join(&format!("zg-{role}"), &invitation, &data));
         let log = || fs::read_to_string(data.with_extension("log")).unwrap_or_default();
-        assert!(until(|| node_in(&data).filter(|id| has(id, "up"))).is_some(), "{}", log());
+        assert!(
+            until(|| node_in(&data).filter(|id| has(id, "up"))).is_some(),
+            "{}",
+            log()
+        );
         // Each invitation admits one node.
         let other = folder.path().join("other");
-        let refused = Process::join(&format!("zg-{role}"), &invitation, &other).last_words(folder.path(), "other");
+        let refused = Process::join(&format!("zg-{role}"), &invitation, &other)
+            .last_words(folder.path(), "other");
         assert!(refused.contains("was used already"), "{refused}");
         fs::remove_dir_all(other).expect("it has a key, but no settings");
     }
-    assert_eq!(zg(&["run", "--", "echo", "hello"]).expect_success().text(), "hello\n");
+    assert_eq!(
+        zg(&["run", "--", "echo", "hello"]).expect_success().text(),
+        "hello\n"
+    );
     let events = zg(&["events"]).text();
-    assert!(events.contains("invite 1 nodes with role storage"), "{events}");
+    assert!(
+        events.contains("invite 1 nodes with role storage"),
+        "{events}"
+    );
 
     // A worker that exits while idle is listed neither as up nor as lost. It can restart without its invitation.
     let worker = processes.pop().expect("it was started last");
     let data = folder.path().join("worker");
     let id = node_in(&data).expect("it has joined");
     worker.signal(libc::SIGTERM);
-    assert!(until(|| (!has(&id, "up") && !has(&id, "lost")).then_some(())).is_some(), "{:?}", nodes());
+    assert!(
+        until(|| (!has(&id, "up") && !has(&id, "lost")).then_some(())).is_some(),
+        "{:?}",
+        nodes()
+    );
     let settings = data.join("settings.toml");
     let start = |masters: &str| {
         let variables = [("ZG_MASTERS", masters)];
         Process::start_in(&variables, "zg-worker", &data, "settings.toml", &[])
     };
     let output = start("tcp://127.0.0.1:1").last_words(&data, "settings.toml");
-    assert!(output.contains("'tcp://127.0.0.1:1' is not a master address"), "{output}");
+    assert!(
+        output.contains("'tcp://127.0.0.1:1' is not a master address"),
+        "{output}"
+    );
     let text = fs::read_to_string(settings).expect("it is there");
-    let value =
-        |name: &str| text.lines().rev().find_map(|line| line.strip_prefix(name)).expect("a master").trim_matches('"');
+    let value = |name: &str| {
+        text.lines()
+            .rev()
+            .find_map(|line| line.strip_prefix(name))
+            .expect("a master")
+            .trim_matches('"')
+    };
     let _worker = start(&format!("{} {}", value("endpoint = "), value("key = ")));
-    assert!(until(|| has(&id, "up").then_some(())).is_some(), "{:?}", nodes());
+    assert!(
+        until(|| has(&id, "up").then_some(())).is_some(),
+        "{:?}",
+        nodes()
+    );
     drop(worker);
 }

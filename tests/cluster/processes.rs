@@ -11,21 +11,41 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::dev::{until, wait_for};
 
 pub fn signal(pid: libc::pid_t, signal: i32) {
-    let (target, signal) = (Pid::from_raw(pid).expect("a pid"), Signal::from_named_raw(signal).expect("a signal"));
-    assert_eq!(kill_process(target, signal), Ok(()), "process {pid} is gone");
+    let (target, signal) = (
+        Pid::from_raw(pid).expect("a pid"),
+        Signal::from_named_raw(signal).expect("a signal"),
+    );
+    assert_eq!(
+        kill_process(target, signal),
+        Ok(()),
+        "process {pid} is gone"
+    );
 }
 
 /// Signals a process that may have ended.
 pub fn try_signal(pid: libc::pid_t, signal: i32) {
-    let _ = kill_process(Pid::from_raw(pid).expect("a pid"), Signal::from_named_raw(signal).expect("a signal"));
+    let _ = kill_process(
+        Pid::from_raw(pid).expect("a pid"),
+        Signal::from_named_raw(signal).expect("a signal"),
+    );
 }
 
 /// The children of a process, their children, and so on.
 pub fn descendants(pid: libc::pid_t) -> Vec<libc::pid_t> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let lists: Vec<String> = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok()).collect();
-    let children = lists.iter().flat_map(|list| list.split_whitespace()).filter_map(|child| child.parse().ok());
-    children.flat_map(|child| descendants(child).into_iter().chain([child])).collect()
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists: Vec<String> = threads
+        .filter_map(|it| fs::read_to_string(it.path().join("children")).ok())
+        .collect();
+    let children = lists
+        .iter()
+        .flat_map(|list| list.split_whitespace())
+        .filter_map(|child| child.parse().ok());
+    children
+        .flat_map(|child| descendants(child).into_iter().chain([child]))
+        .collect()
 }
 
 /// The path of one of the programs that were built with `zg`.
@@ -52,7 +72,9 @@ impl Mark {
         // A process that exits during the check does not count.
         let has_it = |pid: &libc::pid_t| {
             let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            environment.split(|byte| *byte == 0).any(|variable| variable == self.0.as_bytes())
+            environment
+                .split(|byte| *byte == 0)
+                .any(|variable| variable == self.0.as_bytes())
         };
         processes().filter(has_it).collect()
     }
@@ -65,7 +87,11 @@ impl Mark {
     /// Waits until at least `count` processes have the variable.
     pub fn wait_for(&self, count: usize) {
         let found = until(|| (self.processes().len() >= count).then_some(()));
-        assert!(found.is_some(), "{} of {count} processes run", self.processes().len());
+        assert!(
+            found.is_some(),
+            "{} of {count} processes run",
+            self.processes().len()
+        );
     }
 }
 
@@ -80,26 +106,46 @@ fn processes() -> impl Iterator<Item = libc::pid_t> {
 pub fn command_lines() -> impl Iterator<Item = (libc::pid_t, Vec<String>)> {
     processes().map(|pid| {
         let text = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        (pid, text.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect())
+        (
+            pid,
+            text.split(|byte| *byte == 0)
+                .map(|word| String::from_utf8_lossy(word).into_owned())
+                .collect(),
+        )
     })
 }
 
 /// The processes that name a directory in their arguments or work in it.
 pub fn processes_of(dir: &Path) -> Vec<(libc::pid_t, Vec<String>)> {
     let name = dir.to_string_lossy();
-    let works_there = |pid| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
-    command_lines().filter(|(pid, words)| words.iter().any(|word| word.contains(&*name)) || works_there(*pid)).collect()
+    let works_there =
+        |pid| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
+    command_lines()
+        .filter(|(pid, words)| words.iter().any(|word| word.contains(&*name)) || works_there(*pid))
+        .collect()
 }
 
 /// The mounts of a cluster's workers, as the kernel lists them.
 pub fn mounts_of(cluster: &Path) -> Vec<String> {
-    let paths = fs::read_dir(cluster).into_iter().flatten().flatten().map(|entry| entry.path());
+    let paths = fs::read_dir(cluster)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let settings = paths.map(|path| path.join("settings.toml"));
-    let settings: String = settings.filter_map(|path| fs::read_to_string(path).ok()).collect();
-    let nodes: Vec<&str> =
-        settings.lines().filter_map(|line| line.strip_prefix("node = \"")?.strip_suffix('"')).collect();
+    let settings: String = settings
+        .filter_map(|path| fs::read_to_string(path).ok())
+        .collect();
+    let nodes: Vec<&str> = settings
+        .lines()
+        .filter_map(|line| line.strip_prefix("node = \"")?.strip_suffix('"'))
+        .collect();
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("it is text");
-    mounts.lines().filter(|line| nodes.iter().any(|node| line.contains(node))).map(str::to_owned).collect()
+    mounts
+        .lines()
+        .filter(|line| nodes.iter().any(|node| line.contains(node)))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// A cluster process that a test starts directly, without `zg dev`. Dropping it kills the process.
@@ -119,7 +165,10 @@ impl Process {
         arguments: &[&str],
     ) -> Process {
         let mut command = Command::new(self::program(program));
-        command.envs(variables.iter().copied()).arg(cluster.join(settings)).args(arguments);
+        command
+            .envs(variables.iter().copied())
+            .arg(cluster.join(settings))
+            .args(arguments);
         Self::of(&mut command, &cluster.join(format!("{settings}.log")))
     }
 
@@ -127,13 +176,23 @@ impl Process {
     pub fn of(command: &mut Command, log: &Path) -> Process {
         let log = File::create(log).expect("a log");
         let output = log.try_clone().expect("a log");
-        Process(command.stdin(Stdio::null()).stdout(output).stderr(log).spawn().expect("it starts"))
+        Process(
+            command
+                .stdin(Stdio::null())
+                .stdout(output)
+                .stderr(log)
+                .spawn()
+                .expect("it starts"),
+        )
     }
 
     /// Starts a program that joins a cluster and keeps its files in `dir`. Its log is `DIR.log`.
     pub fn join(program: &str, invitation: &Path, dir: &Path) -> Process {
         let mut command = Command::new(self::program(program));
-        Self::of(command.arg("--join").arg(invitation).arg("--dir").arg(dir), &dir.with_extension("log"))
+        Self::of(
+            command.arg("--join").arg(invitation).arg("--dir").arg(dir),
+            &dir.with_extension("log"),
+        )
     }
 
     /// Ends the process with SIGTERM, and waits for it.

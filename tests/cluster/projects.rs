@@ -24,12 +24,20 @@ fn on_one_cluster() {
         terminal::a_run_shows_a_bar_and_a_summary_at_any_width,
         terminal::top_is_readable_and_ends_on_a_key,
     ];
-    run_cases(Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]), cases);
+    run_cases(
+        Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]),
+        cases,
+    );
 }
 
 /// Runs a script in a new folder, and returns its output.
 fn in_folder(dev: &Dev, name: &str, script: &str) -> String {
-    typed(dev, &format!("set -e; mkdir -p ../{name}; cd ../{name}; {script}")).expect_success().text()
+    typed(
+        dev,
+        &format!("set -e; mkdir -p ../{name}; cd ../{name}; {script}"),
+    )
+    .expect_success()
+    .text()
 }
 
 /// How much a counter of a node grows while `work` runs. The metrics may lag, so this waits until it has grown by `min`.
@@ -37,17 +45,30 @@ fn growth(dev: &Dev, node: &str, counter: &str, min: f64, work: impl FnOnce()) -
     let current = || sample(dev, node, counter);
     let before = current();
     work();
-    dev.wait_until(&format!("{counter} has grown by {min}"), || current() - before >= min);
+    dev.wait_until(&format!("{counter} has grown by {min}"), || {
+        current() - before >= min
+    });
     current() - before
 }
 
 fn the_files_of_chunks_leave_storage_once(dev: &Dev) {
-    in_folder(dev, "large", "head -c 160M /dev/urandom | split -b 1M - part-");
-    let script = "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
+    in_folder(
+        dev,
+        "large",
+        "head -c 160M /dev/urandom | split -b 1M - part-",
+    );
+    let script =
+        "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
     let sent = "ziggurat_sent_bytes_total{kind=\"file_response\"}";
-    let sent = growth(dev, "storage1", sent, 160.0 * MIB, || drop(in_folder(dev, "large", script)));
+    let sent = growth(dev, "storage1", sent, 160.0 * MIB, || {
+        drop(in_folder(dev, "large", script))
+    });
     assert!(sent < 1.1 * 160.0 * MIB, "{sent}");
-    let mut workers: Vec<String> = dev.chunks("last").iter().map(|chunk| chunk["node"].to_string()).collect();
+    let mut workers: Vec<String> = dev
+        .chunks("last")
+        .iter()
+        .map(|chunk| chunk["node"].to_string())
+        .collect();
     workers.sort();
     workers.dedup();
     assert!(workers.len() > 1, "{workers:?}");
@@ -55,9 +76,13 @@ fn the_files_of_chunks_leave_storage_once(dev: &Dev) {
 
 fn a_million_rows_add_a_constant_number_of_bytes_to_the_log(dev: &Dev) {
     let logged = |table: &str| {
-        let script = format!("seq 1000000 | zg submit --hold {table} -- echo {{line}}; zg job cancel last.[1-999998]");
+        let script = format!(
+            "seq 1000000 | zg submit --hold {table} -- echo {{line}}; zg job cancel last.[1-999998]"
+        );
         let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
-        let bytes = growth(dev, "master1", received, 1.0, || drop(in_folder(dev, "rows", &script)));
+        let bytes = growth(dev, "master1", received, 1.0, || {
+            drop(in_folder(dev, "rows", &script))
+        });
         let last = in_folder(
             dev,
             "rows",
@@ -66,7 +91,10 @@ fn a_million_rows_add_a_constant_number_of_bytes_to_the_log(dev: &Dev) {
         assert_eq!(last, "999999\n1000000\n");
         bytes
     };
-    assert!(logged("--each-line -") < 4096.0 && logged("--param other=x --param line=1-1000000") < 4096.0);
+    assert!(
+        logged("--each-line -") < 4096.0
+            && logged("--param other=x --param line=1-1000000") < 4096.0
+    );
 }
 
 fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
@@ -74,17 +102,34 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
     for number in 0..30_000 {
         let directory = folder.join(format!("d{}", number / 500));
         fs::create_dir_all(&directory).expect("made");
-        fs::write(directory.join(format!("file-{number}")), format!("{number:0999}")).expect("written");
+        fs::write(
+            directory.join(format!("file-{number}")),
+            format!("{number:0999}"),
+        )
+        .expect("written");
     }
-    let submit =
-        "XDG_CACHE_HOME=$PWD/../cache strace -f -e trace=open,openat -o ../opened zg -q submit --input . --noop";
+    let submit = "XDG_CACHE_HOME=$PWD/../cache strace -f -e trace=open,openat -o ../opened zg -q submit --input . --noop";
     let stored = || dev.list(&["file", "list", "--all"], "files").len();
-    in_folder(dev, "many", &format!("echo '*.o' > .gitignore; sleep 0.1; {submit}"));
+    in_folder(
+        dev,
+        "many",
+        &format!("echo '*.o' > .gitignore; sleep 0.1; {submit}"),
+    );
     let before = stored();
-    let opened = in_folder(dev, "many", &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../opened"));
-    assert_eq!((opened.as_str(), stored()), ("/many/.gitignore\"\n", before));
+    let opened = in_folder(
+        dev,
+        "many",
+        &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../opened"),
+    );
+    assert_eq!(
+        (opened.as_str(), stored()),
+        ("/many/.gitignore\"\n", before)
+    );
     in_folder(dev, "many", &format!("echo new > d7/file-new; {submit}"));
-    assert!((2..=3).contains(&(stored() - before)), "the tree and at most two packs");
+    assert!(
+        (2..=3).contains(&(stored() - before)),
+        "the tree and at most two packs"
+    );
 }
 
 fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
@@ -93,16 +138,33 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
         dev.zg(&["node", "drain", worker]).expect_success();
     }
     // The worker has the tree. Its programs are so large that they are fetched only when they are read.
-    let programs = "for n in 1 2 3; do (cat /bin/true; head -c 20M /dev/urandom) > p$n; chmod +x p$n; done";
-    in_folder(dev, "away", &format!("{programs}; zg run --input . -- ./p1"));
-    let submit =
-        |line: &str| in_folder(dev, "away", &format!("zg -q submit --hold --input . {line}")).trim().to_owned();
+    let programs =
+        "for n in 1 2 3; do (cat /bin/true; head -c 20M /dev/urandom) > p$n; chmod +x p$n; done";
+    in_folder(
+        dev,
+        "away",
+        &format!("{programs}; zg run --input . -- ./p1"),
+    );
+    let submit = |line: &str| {
+        in_folder(
+            dev,
+            "away",
+            &format!("zg -q submit --hold --input . {line}"),
+        )
+        .trim()
+        .to_owned()
+    };
     let (canceled, late) = (submit("-- ./p2"), submit("--time-limit 2s -- ./p3"));
     let storage = dev.node("storage1")["pid"].as_i64().expect("a pid") as libc::pid_t;
     crate::processes::signal(storage, libc::SIGSTOP);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        dev.zg(&["job", "release", &format!("{canceled},{late}")]).expect_success();
-        dev.wait_until("they start", || [&canceled, &late].iter().all(|job| dev.job(job)["chunks"]["running"] == 1));
+        dev.zg(&["job", "release", &format!("{canceled},{late}")])
+            .expect_success();
+        dev.wait_until("they start", || {
+            [&canceled, &late]
+                .iter()
+                .all(|job| dev.job(job)["chunks"]["running"] == 1)
+        });
         dev.zg(&["job", "cancel", &canceled]).expect_success();
         // Both slots become free. The results need storage, because they have a message.
         dev.expect_finished(&dev.submit(&["--cpus", "2", "--", "true"]));
@@ -112,38 +174,66 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
         dev.zg(&["node", "undrain", worker]).expect_success();
     }
     outcome.expect("the runs have ended");
-    assert_eq!((&dev.wait(&late)["state"], &dev.chunks(&late)[0]["cause"]), (&"failed".into(), &"timeout".into()));
+    assert_eq!(
+        (&dev.wait(&late)["state"], &dev.chunks(&late)[0]["cause"]),
+        (&"failed".into(), &"timeout".into())
+    );
 }
 
 fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name(dev: &Dev) {
     for path in ["$ZG_OUTPUT_DIR/out", "out"] {
         let write = format!("test ! -e {path} && head -c 200K /dev/urandom > {path}");
-        let script = format!("echo > in; zg run --input in --array 1-40 --shell '{write}'; zg job ls last | wc -l");
+        let script = format!(
+            "echo > in; zg run --input in --array 1-40 --shell '{write}'; zg job ls last | wc -l"
+        );
         assert_eq!(in_folder(dev, "same", &script), "40\n");
     }
 }
 
 fn the_output_of_python_is_not_held_back(dev: &Dev) {
-    let job = dev.submit(&["--", "python3", "-c", "import time; print('loss'); time.sleep(1000)"]);
-    dev.wait_until("the line appears", || dev.zg(&["job", "logs", &job]).text() == "loss\n");
+    let job = dev.submit(&[
+        "--",
+        "python3",
+        "-c",
+        "import time; print('loss'); time.sleep(1000)",
+    ]);
+    dev.wait_until("the line appears", || {
+        dev.zg(&["job", "logs", &job]).text() == "loss\n"
+    });
     dev.zg(&["job", "cancel", &job]).expect_success();
-    dev.wait_until("the line is stored", || dev.zg(&["job", "logs", &job]).text() == "loss\n");
+    dev.wait_until("the line is stored", || {
+        dev.zg(&["job", "logs", &job]).text() == "loss\n"
+    });
 }
 
 fn without_a_sandbox_the_worker_needs_its_own_software(dev: &Dev) {
     let tool = "chmod 755 ..; mkdir -p tool/bin; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
-    let said = in_folder(dev, "bare", &format!("{tool}; zg run --no-sandbox --software tool -- say 2>&1"));
-    assert!(said.contains("hi\n") && said.contains("the worker's own /tmp/"), "{said}");
-    let submit = "zg -q submit --hold --no-sandbox --software tool -- say; rm -r tool; zg job release last";
+    let said = in_folder(
+        dev,
+        "bare",
+        &format!("{tool}; zg run --no-sandbox --software tool -- say 2>&1"),
+    );
+    assert!(
+        said.contains("hi\n") && said.contains("the worker's own /tmp/"),
+        "{said}"
+    );
+    let submit =
+        "zg -q submit --hold --no-sandbox --software tool -- say; rm -r tool; zg job release last";
     in_folder(dev, "bare", submit);
-    dev.zg(&["job", "wait", "last"]).expect_error(1, &["bare/tool is not on this worker"]);
+    dev.zg(&["job", "wait", "last"])
+        .expect_error(1, &["bare/tool is not on this worker"]);
 }
 
 #[test]
 fn without_fuse_software_is_written_once_for_all_jobs() {
     let dev = Dev::start_with(1, &["--no-fuse", "--no-gateway"]);
-    let inode =
-        |script: &str| in_folder(&dev, "p", &format!("{script}; zg run --software tool -- stat -c %i tool/bin/a"));
+    let inode = |script: &str| {
+        in_folder(
+            &dev,
+            "p",
+            &format!("{script}; zg run --software tool -- stat -c %i tool/bin/a"),
+        )
+    };
     let first = inode("mkdir -p tool/bin; echo 1 > tool/bin/a");
     assert_eq!(inode("echo other > file"), first);
     assert_ne!(inode("echo 2 > tool/bin/a"), first);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::dev::Dev;
-use crate::placement::{ArraySize, read_from_two_storage_nodes, run_array_twice, run_pipeline, with_four_workers};
+use crate::placement::{
+    ArraySize, read_from_two_storage_nodes, run_array_twice, run_pipeline, with_four_workers,
+};
 use crate::verdicts::{signal_all, stop_storage, stream};
 
 #[test]
@@ -13,7 +15,10 @@ fn fifty_times_a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
 
 #[test]
 fn five_minutes_without_storage_fail_nothing() {
-    stop_storage(&Dev::start_with(1, &["--no-borrow"]), Duration::from_secs(300));
+    stop_storage(
+        &Dev::start_with(1, &["--no-borrow"]),
+        Duration::from_secs(300),
+    );
 }
 
 #[test]
@@ -24,18 +29,38 @@ fn ten_times_the_disk_of_a_worker_streams_through_a_job() {
 #[test]
 fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit() {
     let dev = Dev::start(1);
-    let job = dev.submit(&["--time-limit", "2s", "--", "sh", "-c", "echo 42 > small; truncate -s 15000G huge"]);
-    dev.zg(&["run", "--array", "1-100", "--", "sh", "-c", "echo x > f"]).expect_success();
-    dev.wait_until("the job is listed as running", || dev.job(&job)["state"] == "running");
+    let job = dev.submit(&[
+        "--time-limit",
+        "2s",
+        "--",
+        "sh",
+        "-c",
+        "echo 42 > small; truncate -s 15000G huge",
+    ]);
+    dev.zg(&["run", "--array", "1-100", "--", "sh", "-c", "echo x > f"])
+        .expect_success();
+    dev.wait_until("the job is listed as running", || {
+        dev.job(&job)["state"] == "running"
+    });
     dev.zg(&["job", "wait", &job]);
     assert_eq!(dev.job(&job)["state"], "failed");
-    assert!(dev.zg(&["job", "logs", "--stderr", &job]).text().contains("'huge' is not kept"));
-    assert_eq!(dev.zg(&["job", "cat", &format!("{job}.0/small")]).text(), "42\n");
+    assert!(
+        dev.zg(&["job", "logs", "--stderr", &job])
+            .text()
+            .contains("'huge' is not kept")
+    );
+    assert_eq!(
+        dev.zg(&["job", "cat", &format!("{job}.0/small")]).text(),
+        "42\n"
+    );
 }
 
 #[test]
 fn two_hundred_chunks_of_four_mebibytes_go_to_their_data() {
-    let size = ArraySize { chunks: 200, length: 4 << 20 };
+    let size = ArraySize {
+        chunks: 200,
+        length: 4 << 20,
+    };
     run_array_twice(&with_four_workers(), size);
     run_pipeline(&with_four_workers(), size);
     read_from_two_storage_nodes(640 << 20);

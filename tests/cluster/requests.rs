@@ -16,26 +16,46 @@ pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
         --stdin lines --mem 1G --retry-on oom --output {c,d} --name again --hold -- true";
     let first = dev.submit(&line.split(' ').collect::<Vec<_>>());
     let printed = dev.job(&first)["spec"].clone();
-    assert_eq!(printed["input"].as_array().map(Vec::len), Some(2), "{printed}");
+    assert_eq!(
+        printed["input"].as_array().map(Vec::len),
+        Some(2),
+        "{printed}"
+    );
     // The meaning of a printed request does not change when the jobs that it names end.
     dev.zg(&["job", "release", &parent]).expect_success();
     dev.expect_finished(&parent);
-    let by_rest = http.post("/api/v1/jobs", &json!({ "command": ["true"], "hold": true })).json()["number"].to_string();
+    let by_rest = http
+        .post(
+            "/api/v1/jobs",
+            &json!({ "command": ["true"], "hold": true }),
+        )
+        .json()["number"]
+        .to_string();
     for printed in [printed, dev.job(&by_rest)["spec"].clone()] {
         dev.write("printed.json", printed.to_string());
-        for job in
-            [dev.submit(&["--file", "printed.json"]), http.post("/api/v1/jobs", &printed).json()["number"].to_string()]
-        {
+        for job in [
+            dev.submit(&["--file", "printed.json"]),
+            http.post("/api/v1/jobs", &printed).json()["number"].to_string(),
+        ] {
             assert_eq!(dev.job(&job)["spec"], printed);
             dev.zg(&["job", "cancel", &job]).expect_success();
         }
     }
-    dev.zg(&["job", "cancel", &format!("{first},{by_rest}")]).expect_success();
+    dev.zg(&["job", "cancel", &format!("{first},{by_rest}")])
+        .expect_success();
 
     for (field, value) in [("mem", "4"), ("redundancy", "1"), ("output", "[")] {
-        let refused = http.post("/api/v1/jobs", &json!({ "command": ["true"], field: value })).json();
-        let why = refused["error"]["message"].as_str().and_then(|text| text.strip_prefix(&format!("{field}: ")));
-        dev.zg(&["submit", &format!("--{field}"), value, "true"]).expect_error(2, &[why.expect("it names the field")]);
+        let refused = http
+            .post(
+                "/api/v1/jobs",
+                &json!({ "command": ["true"], field: value }),
+            )
+            .json();
+        let why = refused["error"]["message"]
+            .as_str()
+            .and_then(|text| text.strip_prefix(&format!("{field}: ")));
+        dev.zg(&["submit", &format!("--{field}"), value, "true"])
+            .expect_error(2, &[why.expect("it names the field")]);
     }
 }
 
@@ -50,17 +70,50 @@ pub fn rest_submits_a_graph_once(dev: &Dev) {
     dev.zg(&["job", "wait", "pair"]).expect_success();
     assert_eq!(dev.zg(&["job", "logs", "pair"]).text(), "hi\n");
     assert_eq!(http.get("/api/v1/jobs/pair").json()["jobs"], 2);
-    let wrong = http.post("/api/v1/graphs", &json!({ "job": [{ "name": "a", "command": ["true"], "mem": 4 }] }));
-    assert!(wrong.status == 400 && wrong.json()["error"]["message"].to_string().contains("job 'a': mem"), "{wrong:?}");
+    let wrong = http.post(
+        "/api/v1/graphs",
+        &json!({ "job": [{ "name": "a", "command": ["true"], "mem": 4 }] }),
+    );
+    assert!(
+        wrong.status == 400
+            && wrong.json()["error"]["message"]
+                .to_string()
+                .contains("job 'a': mem"),
+        "{wrong:?}"
+    );
 }
 
 pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
     let run = |line: &str| dev.zg(&line.split(' ').collect::<Vec<_>>());
-    dev.zg(&["run", "--name", "idx.v2", "--", "sh", "-c", "echo made; echo 7 > x"]).expect_success();
+    dev.zg(&[
+        "run",
+        "--name",
+        "idx.v2",
+        "--",
+        "sh",
+        "-c",
+        "echo made; echo 7 > x",
+    ])
+    .expect_success();
     assert_eq!(run("job logs idx.v2").text(), "made\n");
-    assert_eq!(run("run --after idx.v2 --input job:idx.v2/x -- cat x").expect_success().text(), "7\n");
-    assert_eq!(run("run --input job:name:idx.v2/x:y -- cat y").expect_success().text(), "7\n");
-    assert!(run("job resubmit idx.v2.0 --follow --get again").expect_success().text().contains("made\n"));
+    assert_eq!(
+        run("run --after idx.v2 --input job:idx.v2/x -- cat x")
+            .expect_success()
+            .text(),
+        "7\n"
+    );
+    assert_eq!(
+        run("run --input job:name:idx.v2/x:y -- cat y")
+            .expect_success()
+            .text(),
+        "7\n"
+    );
+    assert!(
+        run("job resubmit idx.v2.0 --follow --get again")
+            .expect_success()
+            .text()
+            .contains("made\n")
+    );
     assert!(dev.folder().join("again/x").exists());
     run("run -- false").expect_error(1, &[]);
     run("job resubmit last.failed --wait").expect_error(1, &["1 failed"]);
@@ -77,49 +130,86 @@ pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
     dev.write("two.toml", jobs);
     assert_eq!(run("run --file two.toml").expect_success().text(), "1\n2\n");
     run("job get last").expect_success();
-    assert!(["two/one/a", "two/two/b"].iter().all(|path| dev.folder().join(path).exists()));
+    assert!(
+        ["two/one/a", "two/two/b"]
+            .iter()
+            .all(|path| dev.folder().join(path).exists())
+    );
     run("run --after last -- true").expect_success();
 }
 
 pub fn accounts_have_ordinary_user_names(dev: &Dev) {
     for name in ["user7", "john_doe", "maximilian.mueller"] {
         let http = Http::of_new_user(dev, name);
-        let job = http.post("/api/v1/jobs", &json!({ "command": ["true"] })).json()["number"].to_string();
+        let job = http
+            .post("/api/v1/jobs", &json!({ "command": ["true"] }))
+            .json()["number"]
+            .to_string();
         assert_eq!(dev.wait(&job)["owner"], name);
-        dev.zg(&["--cluster", name, "ledger", "account", "info"]).expect_success();
-        dev.zg(&["ledger", "account", "issue", name, "5.0000 ZIG"]).expect_success();
-        assert!(dev.zg(&["ledger", "account", "balances", name]).text().contains("5.0000 ZIG"));
+        dev.zg(&["--cluster", name, "ledger", "account", "info"])
+            .expect_success();
+        dev.zg(&["ledger", "account", "issue", name, "5.0000 ZIG"])
+            .expect_success();
+        assert!(
+            dev.zg(&["ledger", "account", "balances", name])
+                .text()
+                .contains("5.0000 ZIG")
+        );
     }
 }
 
 pub fn every_option_of_a_graph_names_its_own_jobs_first(dev: &Dev) {
     let run = |text: &str| {
         dev.write("own.toml", text);
-        dev.zg(&["run", "--file", "own.toml"]).expect_success().text()
+        dev.zg(&["run", "--file", "own.toml"])
+            .expect_success()
+            .text()
     };
     for name in ["prep", "prep.v2"] {
-        dev.zg(&["run", "--name", name, "--", "sh", "-c", "echo old > v"]).expect_success();
+        dev.zg(&["run", "--name", name, "--", "sh", "-c", "echo old > v"])
+            .expect_success();
     }
-    dev.write("use.sh", "#!/bin/sh\n#ZG --name use --input job:prep:p\ncat p/v\n");
+    dev.write(
+        "use.sh",
+        "#!/bin/sh\n#ZG --name use --input job:prep:p\ncat p/v\n",
+    );
     let jobs = "[[job]]\ncommand = ['./use.sh']\n[[job]]\ncommand = ['./use.sh']\n\
                 [[job]]\nname = 'prep'\ncommand = ['sh', '-c', 'echo new > v']\n\
                 [[job]]\nafter = 'prep'\ninput = 'job:prep.v2/v'\ncommand = ['cat', 'v']\n\
                 [[job]]\nafter = 'fail:prep'\ncommand = ['false']";
     let printed = run(jobs);
-    assert_eq!((printed.matches("new").count(), printed.matches("old").count()), (2, 1), "{printed}");
-    dev.zg(&["job", "get", "last/*/v", "some"]).expect_error(2, &["is a graph"]);
+    assert_eq!(
+        (
+            printed.matches("new").count(),
+            printed.matches("old").count()
+        ),
+        (2, 1),
+        "{printed}"
+    );
+    dev.zg(&["job", "get", "last/*/v", "some"])
+        .expect_error(2, &["is a graph"]);
 }
 
 pub fn the_stronger_of_two_spellings_of_an_option_counts(dev: &Dev) {
-    dev.write("show.sh", "#!/bin/sh\n#ZG --each-line shared --chunk-env A=script\necho $ZG_ENTRY $A\n");
+    dev.write(
+        "show.sh",
+        "#!/bin/sh\n#ZG --each-line shared --chunk-env A=script\necho $ZG_ENTRY $A\n",
+    );
     dev.write("shared", "one\ntwo\n");
     dev.write("show.toml", "entries = ['own']\ncommand = ['./show.sh']");
-    assert_eq!(dev.zg(&["run", "--env", "A=flag", "--file", "show.toml"]).text(), "own flag\n");
-    for both in
-        ["entries = ['a']\neach_line = 'shared'", "time_limit = '1h'\ntime-limit = '1s'", "idempotency_key = ''"]
-    {
+    assert_eq!(
+        dev.zg(&["run", "--env", "A=flag", "--file", "show.toml"])
+            .text(),
+        "own flag\n"
+    );
+    for both in [
+        "entries = ['a']\neach_line = 'shared'",
+        "time_limit = '1h'\ntime-limit = '1s'",
+        "idempotency_key = ''",
+    ] {
         dev.write("both.toml", format!("command = ['true']\n{both}"));
-        dev.zg(&["submit", "--file", "both.toml"]).expect_error(2, &["both.toml"]);
+        dev.zg(&["submit", "--file", "both.toml"])
+            .expect_error(2, &["both.toml"]);
     }
 }
 
@@ -129,9 +219,19 @@ pub fn braces_mean_the_same_in_inputs_outputs_and_results(dev: &Dev) {
     for name in [".h.csv", "e/a.csv", "b.csv", "other.csv"] {
         dev.write(name, name);
     }
-    let listed = |input: &str| dev.zg(&["run", "--input", input, "--", "ls", "-A"]).expect_success().text();
+    let listed = |input: &str| {
+        dev.zg(&["run", "--input", input, "--", "ls", "-A"])
+            .expect_success()
+            .text()
+    };
     assert_eq!(listed(pattern), ".h.csv\na.csv\nb.csv\n");
     let make = "mkdir e; touch .h.csv e/a.csv b.csv other.csv";
-    dev.zg(&["run", "--name", "braces", "--output", pattern, "--", "sh", "-c", make]).expect_success();
-    assert_eq!(listed("job:braces/{e/a,.h,b}.csv"), ".h.csv\na.csv\nb.csv\n");
+    dev.zg(&[
+        "run", "--name", "braces", "--output", pattern, "--", "sh", "-c", make,
+    ])
+    .expect_success();
+    assert_eq!(
+        listed("job:braces/{e/a,.h,b}.csv"),
+        ".h.csv\na.csv\nb.csv\n"
+    );
 }

@@ -40,11 +40,24 @@ fn on_three_clusters() {
 fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation() {
     let dev = Dev::start(1);
     let login = "zg user add carol; export ZG_CLUSTER=../carol; zg --cluster ../carol login carol.invitation";
-    crate::commands::typed(&dev, &format!("{login}; echo start | zg secret set OF_CAROL")).expect_success();
+    crate::commands::typed(
+        &dev,
+        &format!("{login}; echo start | zg secret set OF_CAROL"),
+    )
+    .expect_success();
     let as_carol = |arguments: &[&str]| dev.zg(&[&["--cluster", "carol"], arguments].concat());
     dev.json(&["ledger", "account", "create-token", "1000.0000 ZIG"]);
     dev.json(&["ledger", "account", "issue", "carol", "10.0000 ZIG"]);
-    let offer = ["node", "offer", "worker1", "--disk", "2", "--price", "0.6 ZIG/cpu-hour", "--sign-orders"];
+    let offer = [
+        "node",
+        "offer",
+        "worker1",
+        "--disk",
+        "2",
+        "--price",
+        "0.6 ZIG/cpu-hour",
+        "--sign-orders",
+    ];
     as_carol(&offer).expect_error(2, &["'carol' owns no worker 'worker1'"]);
     dev.json(&offer);
 
@@ -54,7 +67,9 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     an_image(dev.folder(), "page", "{}", &[]);
     let image = format!("file:{}", dev.put("page.tar"));
     let node = dev.json(&["ledger", "market", "workers"])["workers"][0]["node_id"].clone();
-    let now = dev.json(&["ledger", "show"])["ledger"]["epoch"].as_u64().expect("a time");
+    let now = dev.json(&["ledger", "show"])["ledger"]["epoch"]
+        .as_u64()
+        .expect("a time");
     let container = json!({
         "workload_id": 1, "node_id": node, "flist": image, "entrypoint": SERVER, "capacity": { "cpu": 1, "memory": 64 },
         "volumes": [{ "volume_id": "-2", "mountpoint": "/data" }], "secret_environment": { "WORD": "OF_CAROL" },
@@ -67,21 +82,34 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     dev.write("order.json", order.to_string());
     as_carol(&["file", "put", "page.tar"]).expect_success();
     as_carol(&["ledger", "reservation", "create", "order.json"]).expect_success();
-    as_carol(&["ledger", "reservation", "create", "order.json"]).expect_error(1, &["identical reservation"]);
+    as_carol(&["ledger", "reservation", "create", "order.json"])
+        .expect_error(1, &["identical reservation"]);
     // The container gets its place although the worker has no room for more chunks.
     let busy = dev.submit(&["--array", "1-1000", "--", "sleep", "300"]);
-    dev.wait_until("the array runs", || dev.job(&busy)["chunks"]["running"] == 2);
+    dev.wait_until("the array runs", || {
+        dev.job(&busy)["chunks"]["running"] == 2
+    });
     let balancer = dev.node("loadbalancer1")["pid"].clone();
     dev.json(&["ledger", "reservation", "sign-farmer", "1"]);
     std::thread::sleep(std::time::Duration::from_secs(2));
-    dev.zg(&["job", "cancel", &format!("{busy}.1")]).expect_success();
-    let starts = |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
-    assert!(starts(1).is_some(), "{}\n{}", dev.json(&["ledger", "reservation", "info", "1"]), dev.logs());
+    dev.zg(&["job", "cancel", &format!("{busy}.1")])
+        .expect_success();
+    let starts =
+        |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
+    assert!(
+        starts(1).is_some(),
+        "{}\n{}",
+        dev.json(&["ledger", "reservation", "info", "1"]),
+        dev.logs()
+    );
     assert_eq!(dev.node("loadbalancer1")["pid"], balancer);
     dev.zg(&["job", "cancel", &busy]).expect_success();
 
     // The container's resources are reserved, so a job that needs all CPUs has to wait, even across a restart.
-    let cpus = dev.node("worker1")["cpus"].as_f64().expect("a number").to_string();
+    let cpus = dev.node("worker1")["cpus"]
+        .as_f64()
+        .expect("a number")
+        .to_string();
     let large = dev.submit(&["--cpus", &cpus, "--", "true"]);
     dev.restart(&["worker1"]);
     assert!(starts(2).is_some(), "{}", dev.logs());
@@ -100,9 +128,15 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     dev.wait_until("its volume is deleted", || {
         std::fs::read_dir(&volumes).is_ok_and(|mut entries| entries.next().is_none())
     });
-    let balance = |account| dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"].clone();
+    let balance = |account| {
+        dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"].clone()
+    };
     let units = |account| -> u64 {
-        let text = balance(account).as_str().unwrap_or("0.0000 ZIG").trim_end_matches(" ZIG").replace('.', "");
+        let text = balance(account)
+            .as_str()
+            .unwrap_or("0.0000 ZIG")
+            .trim_end_matches(" ZIG")
+            .replace('.', "");
         text.parse().expect("a number")
     };
     assert_eq!(units("carol") + units("operator"), 100_000);
@@ -115,16 +149,29 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     an_image(dev.folder(), "page", "{}", &[]);
     let run = "by eve service run --image ../page.tar --port 80 --for 1h --node bob-pc --";
     shell(&dev, &format!("{run} true")).expect_error(2, &["zg node offer"]);
-    shell(&dev, "by bob node offer bob-pc --to eve --price '3.6 ZIG/cpu-hour'").expect_success();
+    shell(
+        &dev,
+        "by bob node offer bob-pc --to eve --price '3.6 ZIG/cpu-hour'",
+    )
+    .expect_success();
     shell(&dev, &format!("{run} sh -c 'exit 7'")).expect_error(1, &["did not start", "7"]);
     let serve = "sh -c 'echo hello > /tmp/page; exec busybox httpd -f -h /tmp -p 80'";
-    let address = shell(&dev, &format!("{run} {serve}")).expect_success().text();
-    let fetched = shell(&dev, &format!("busybox wget -qO - http://{}/page", address.trim()));
+    let address = shell(&dev, &format!("{run} {serve}"))
+        .expect_success()
+        .text();
+    let fetched = shell(
+        &dev,
+        &format!("busybox wget -qO - http://{}/page", address.trim()),
+    );
     assert_eq!(fetched.expect_success().text(), "hello\n");
     shell(&dev, "by eve service extend 2 1h").expect_success();
     shell(&dev, "by eve service extend 2 1d").expect_error(1, &["ZIG"]);
     worker.signal(libc::SIGKILL);
-    dev.wait_until("it is reported", || shell(&dev, "by eve service list").text().contains("is down"));
+    dev.wait_until("it is reported", || {
+        shell(&dev, "by eve service list")
+            .text()
+            .contains("is down")
+    });
     shell(&dev, "by eve service stop 2; zg ledger audit").expect_success();
     assert!(balance(&dev, "eve").starts_with("9.9") && balance(&dev, "bob").starts_with("10.0"));
 }
@@ -132,12 +179,32 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
 /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is lost.
 fn the_research_grid_example_passes_its_checks() {
     let dev = Dev::start_with(1, &["--phase", "3"]);
-    assert!(until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some(), "{}", dev.logs());
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/research-grid/run.sh");
-    let programs = std::path::Path::new(env!("CARGO_BIN_EXE_zg")).parent().expect("a directory").display();
+    assert!(
+        until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some(),
+        "{}",
+        dev.logs()
+    );
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../examples/research-grid/run.sh"
+    );
+    let programs = std::path::Path::new(env!("CARGO_BIN_EXE_zg"))
+        .parent()
+        .expect("a directory")
+        .display();
     let path = format!("{programs}:{}", std::env::var("PATH").expect("it is set"));
-    let output = run(Command::new(script).env("PATH", path).env("ZG_CLUSTER", &dev.cluster)).expect_success().text();
-    for words in ["78498 primes", "70435 primes", "says: 148933 primes", "the page is gone", "All sums are right"] {
+    let output = run(Command::new(script)
+        .env("PATH", path)
+        .env("ZG_CLUSTER", &dev.cluster))
+    .expect_success()
+    .text();
+    for words in [
+        "78498 primes",
+        "70435 primes",
+        "says: 148933 primes",
+        "the page is gone",
+        "All sums are right",
+    ] {
         assert!(output.contains(words), "{words}: {output}");
     }
     crate::openapi::all_lists_match_the_openapi_document(&dev);

@@ -18,9 +18,11 @@ const VALUE: &str = "correct horse battery staple";
 #[test]
 fn on_one_cluster() {
     let dev = Dev::start_with(1, &["--masters", "3", "--user", "ann"]);
-    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann")).expect("linked");
+    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann"))
+        .expect("linked");
     dev.zg(&["user", "add", "bob"]).expect_success();
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_success();
+    dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
+        .expect_success();
     by(&dev, "ann", &format!("echo '{VALUE}' | zg secret set KEY")).expect_success();
     let cases = cases![
         a_value_reaches_the_program_and_no_listing_or_disk,
@@ -34,90 +36,193 @@ fn on_one_cluster() {
 
 /// Runs a line of a shell as this person.
 fn by(dev: &Dev, who: &str, line: &str) -> CommandOutput {
-    typed(dev, &format!("set -e; export ZG_CLUSTER={}; {line}", dev.folder().join(who).display()))
+    typed(
+        dev,
+        &format!(
+            "set -e; export ZG_CLUSTER={}; {line}",
+            dev.folder().join(who).display()
+        ),
+    )
 }
 
 fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
     // Only the reversed value may become a result.
-    let (script, reversed) = ("echo $KEY | rev", VALUE.chars().rev().collect::<String>() + "\n");
-    let printed = by(dev, "ann", &format!("zg run --array 1-200 --secret KEY --shell '{script}'")).expect_success();
+    let (script, reversed) = (
+        "echo $KEY | rev",
+        VALUE.chars().rev().collect::<String>() + "\n",
+    );
+    let printed = by(
+        dev,
+        "ann",
+        &format!("zg run --array 1-200 --secret KEY --shell '{script}'"),
+    )
+    .expect_success();
     assert_eq!(printed.text(), reversed.repeat(200));
     if can_run_containers() {
         let image = an_image(dev.folder(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
-        let line = format!("zg run --secret KEY --image {} -- sh -c 'echo ${{#KEY}}'", image.display());
-        assert_eq!(by(dev, "ann", &line).expect_success().text(), format!("{}\n", VALUE.len()));
+        let line = format!(
+            "zg run --secret KEY --image {} -- sh -c 'echo ${{#KEY}}'",
+            image.display()
+        );
+        assert_eq!(
+            by(dev, "ann", &line).expect_success().text(),
+            format!("{}\n", VALUE.len())
+        );
     }
     let listings = "zg job info last; zg --json job info last; zg --json secret list";
-    let shown = by(dev, "ann", listings).expect_success().text() + &dev.zg(&["events"]).expect_success().text();
-    assert!(shown.contains("\"KEY\"") && shown.contains("set the secret KEY") && !shown.contains(VALUE), "{shown}");
-    let found = Command::new("grep").args(["-rlsF", "--devices=skip", VALUE]).arg(dev.folder()).output();
+    let shown = by(dev, "ann", listings).expect_success().text()
+        + &dev.zg(&["events"]).expect_success().text();
+    assert!(
+        shown.contains("\"KEY\"") && shown.contains("set the secret KEY") && !shown.contains(VALUE),
+        "{shown}"
+    );
+    let found = Command::new("grep")
+        .args(["-rlsF", "--devices=skip", VALUE])
+        .arg(dev.folder())
+        .output();
     assert_eq!(String::from_utf8_lossy(&found.expect("it runs").stdout), "");
-    let token = by(dev, "ann", "zg token new").expect_success().text().trim().to_owned();
+    let token = by(dev, "ann", "zg token new")
+        .expect_success()
+        .text()
+        .trim()
+        .to_owned();
     let request = json!({ "shell": script, "secret": ["KEY"] });
-    let job = Http { token, ..Http::of(dev) }.post("/api/v1/jobs", &request).json()["number"].to_string();
+    let job = Http {
+        token,
+        ..Http::of(dev)
+    }
+    .post("/api/v1/jobs", &request)
+    .json()["number"]
+        .to_string();
     dev.expect_finished(&job);
     assert_eq!(dev.zg(&["job", "logs", &job]).text(), reversed);
 }
 
 fn a_secret_belongs_to_one_account(dev: &Dev) {
-    by(dev, "bob", "zg run --secret KEY -- true").expect_error(2, &["bob has no secret KEY", "zg secret set KEY"]);
+    by(dev, "bob", "zg run --secret KEY -- true")
+        .expect_error(2, &["bob has no secret KEY", "zg secret set KEY"]);
     by(dev, "bob", "zg secret remove KEY").expect_error(3, &["you have no secret KEY"]);
     let error = by(dev, "bob", "zg run --secret KEY=typed-by-mistake -- true");
-    assert!(error.code == Some(2) && !error.stderr.contains("typed-by-mistake"), "{error:?}");
+    assert!(
+        error.code == Some(2) && !error.stderr.contains("typed-by-mistake"),
+        "{error:?}"
+    );
     let own = "printf 'a\\nb\\n' | zg secret set KEY; zg run --secret KEY -- printenv KEY";
-    assert!(by(dev, "bob", own).expect_success().text().ends_with("\na\nb\n"));
+    assert!(
+        by(dev, "bob", own)
+            .expect_success()
+            .text()
+            .ends_with("\na\nb\n")
+    );
     let removed = "zg submit --hold --secret KEY -- true; zg secret remove KEY; zg job release last; zg job wait last";
     assert_ne!(by(dev, "bob", removed).code, Some(0));
-    assert!(by(dev, "bob", "zg job logs last --stderr").text().contains("the secret KEY was removed"));
+    assert!(
+        by(dev, "bob", "zg job logs last --stderr")
+            .text()
+            .contains("the secret KEY was removed")
+    );
 }
 
 fn a_worker_without_a_chunk_gets_no_value(dev: &Dev) {
-    let mut connection = Connection::open(Cluster::load(&dev.cluster).expect("a cluster")).expect("it connects");
-    let number = by(dev, "ann", "zg -q submit --secret KEY -- sleep 1000").expect_success().text().trim().to_owned();
+    let mut connection =
+        Connection::open(Cluster::load(&dev.cluster).expect("a cluster")).expect("it connects");
+    let number = by(dev, "ann", "zg -q submit --secret KEY -- sleep 1000")
+        .expect_success()
+        .text()
+        .trim()
+        .to_owned();
     dev.wait_until("it runs", || dev.job(&number)["chunks"]["running"] == 1);
     let job = connection.job(&number).expect("it exists").job;
     for epoch in 0..4 {
-        let proof = AssignmentProof { chunk: 0, attempt: 1, epoch, range: wire::ChunkRange::new(0, 1), mac: [0; 16] };
+        let proof = AssignmentProof {
+            chunk: 0,
+            attempt: 1,
+            epoch,
+            range: wire::ChunkRange::new(0, 1),
+            mac: [0; 16],
+        };
         let answer = connection.ask(&GetJobSecrets { job, proof });
-        assert!(!matches!(answer, Ok(SecretsAnswer::Values { .. })), "{answer:?}");
+        assert!(
+            !matches!(answer, Ok(SecretsAnswer::Values { .. })),
+            "{answer:?}"
+        );
     }
     dev.zg(&["job", "cancel", &number]).expect_success();
 }
 
 fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
-    dev.zg(&["--cluster", "bob", "invite", "worker"]).expect_success();
-    let _worker = Process::join("zg-worker", &dev.folder().join("worker.invitation"), &dev.folder().join("w"));
-    dev.wait_until("it is up", || dev.nodes().iter().any(|node| node["account"] == "bob" && node["state"] == "up"));
+    dev.zg(&["--cluster", "bob", "invite", "worker"])
+        .expect_success();
+    let _worker = Process::join(
+        "zg-worker",
+        &dev.folder().join("worker.invitation"),
+        &dev.folder().join("w"),
+    );
+    dev.wait_until("it is up", || {
+        dev.nodes()
+            .iter()
+            .any(|node| node["account"] == "bob" && node["state"] == "up")
+    });
     let node = dev.name_of("account", "bob");
-    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"]).expect_success();
+    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"])
+        .expect_success();
 
-    by(dev, "bob", "zg ledger market register bob --max-length 100 --price '0.0003 ZIG'").expect_success();
+    by(
+        dev,
+        "bob",
+        "zg ledger market register bob --max-length 100 --price '0.0003 ZIG'",
+    )
+    .expect_success();
     let bought_run = || {
         let buy = "zg --json ledger market buy 40 '0.04 ZIG' --workers bob --redundancy 1";
         let bought: serde_json::Value =
             serde_json::from_slice(&by(dev, "ann", buy).expect_success().stdout).expect("JSON");
-        let agreement = bought["result"]["address"].as_str().expect("an address").to_owned();
-        let run =
-            format!("zg -q submit --agreement {agreement} --wait --secret KEY --shell 'echo ${{#KEY}}' >&2 || true");
-        let said = by(dev, "ann", &format!("{run}; zg job logs last; zg job logs last --stderr")).text();
+        let agreement = bought["result"]["address"]
+            .as_str()
+            .expect("an address")
+            .to_owned();
+        let run = format!(
+            "zg -q submit --agreement {agreement} --wait --secret KEY --shell 'echo ${{#KEY}}' >&2 || true"
+        );
+        let said = by(
+            dev,
+            "ann",
+            &format!("{run}; zg job logs last; zg job logs last --stderr"),
+        )
+        .text();
         dev.wait_until("it is settled", || {
-            dev.json(&["ledger", "market", "agreement", &agreement])["agreement"]["state"] == "SETTLED"
+            dev.json(&["ledger", "market", "agreement", &agreement])["agreement"]["state"]
+                == "SETTLED"
         });
         said
     };
     let refused = bought_run();
-    assert!(refused.contains("belongs to bob") && refused.contains("--allow-node"), "{refused}");
-    by(dev, "ann", &format!("echo '{VALUE}' | zg secret set KEY --allow-node {node}")).expect_success();
+    assert!(
+        refused.contains("belongs to bob") && refused.contains("--allow-node"),
+        "{refused}"
+    );
+    by(
+        dev,
+        "ann",
+        &format!("echo '{VALUE}' | zg secret set KEY --allow-node {node}"),
+    )
+    .expect_success();
     assert_eq!(bought_run(), format!("{}\n", VALUE.len()));
 }
 
 fn the_datadir_of_a_protocol_is_an_input_of_its_jobs(dev: &Dev) {
-    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"]).expect_success();
-    let data = by(dev, "ann", "zg -q file put fa").expect_success().text().trim().to_owned();
+    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"])
+        .expect_success();
+    let data = by(dev, "ann", "zg -q file put fa")
+        .expect_success()
+        .text()
+        .trim()
+        .to_owned();
     let read = "zg run --no-input --researcher bob --time-limit 1m -- cat datadir/b.fa";
     by(dev, "bob", &format!("zg run --input {data}:d -- true")).expect_error(3, &[]);
-    let add =
-        format!("zg ledger protocol add Pi '5.0000 ZIG' --pay '1 ZIG/cpu-hour' --researcher bob --datadir {data}");
+    let add = format!(
+        "zg ledger protocol add Pi '5.0000 ZIG' --pay '1 ZIG/cpu-hour' --researcher bob --datadir {data}"
+    );
     by(dev, "ann", &add).expect_success();
     assert_eq!(by(dev, "bob", read).expect_success().text(), "1\n2\n");
 }

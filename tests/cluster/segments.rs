@@ -21,22 +21,37 @@ fn answers(dev: &Dev, job: &str) -> Vec<String> {
         &["job", "logs", &some],
         &["--json", "job", "info", job],
     ];
-    questions.iter().map(|question| dev.zg(question).expect_success().text()).collect()
+    questions
+        .iter()
+        .map(|question| dev.zg(question).expect_success().text())
+        .collect()
 }
 
 #[test]
 fn answers_about_chunks_are_the_same_wherever_their_records_are() {
     let dev = Dev::start(2);
-    let segments =
-        || dev.list(&["file", "ls", "--all"], "files").iter().filter(|file| file["class"] == "segment").count();
+    let segments = || {
+        dev.list(&["file", "ls", "--all"], "files")
+            .iter()
+            .filter(|file| file["class"] == "segment")
+            .count()
+    };
     let script = "echo out $ZG_CHUNK; echo err $ZG_CHUNK >&2; test $((ZG_CHUNK % 3)) != 0";
     let job = dev.submit(&["--array", &format!("1-{CHUNKS}"), "--", "sh", "-c", script]);
     dev.wait(&job);
     let before = answers(&dev, &job);
     assert_eq!(segments(), 0);
-    assert!(before[4].lines().eq((1..=CHUNKS).map(|chunk| format!("out {chunk}"))), "{}", before[4]);
+    assert!(
+        before[4]
+            .lines()
+            .eq((1..=CHUNKS).map(|chunk| format!("out {chunk}"))),
+        "{}",
+        before[4]
+    );
 
-    dev.configure(&["master1"], |settings| format!("{settings}\n[records]\nsegment_chunks = {SEGMENT_CHUNKS}\n"));
+    dev.configure(&["master1"], |settings| {
+        format!("{settings}\n[records]\nsegment_chunks = {SEGMENT_CHUNKS}\n")
+    });
     dev.wait_until("all segments are stored", || segments() == SEGMENTS);
     assert_eq!(answers(&dev, &job), before);
     dev.restart(&["master1"]);

@@ -18,7 +18,10 @@ impl Operator {
     pub fn apart() -> Self {
         // SAFETY: the call has no arguments that point to memory.
         if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
-            run(Command::new("ip").args(["link", "set", "lo", "up"]).env("PATH", crate::dev::PATH)).expect_success();
+            run(Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .env("PATH", crate::dev::PATH))
+            .expect_success();
         }
         Self(short_folder())
     }
@@ -38,7 +41,10 @@ impl Operator {
     }
 
     pub fn start(&self, log: &str, line: &str) -> Process {
-        Process::of(&mut self.command(line), &self.home().join(format!("{log}.log")))
+        Process::of(
+            &mut self.command(line),
+            &self.home().join(format!("{log}.log")),
+        )
     }
 
     pub fn log(&self, name: &str) -> String {
@@ -52,11 +58,16 @@ impl Operator {
 
     /// Waits until a log has these words.
     pub fn expect_logged(&self, name: &str, words: &str) {
-        assert!(until(|| self.log(name).contains(words).then_some(())).is_some(), "{words}: {}", self.log(name));
+        assert!(
+            until(|| self.log(name).contains(words).then_some(())).is_some(),
+            "{words}: {}",
+            self.log(name)
+        );
     }
 
     pub fn nodes(&self) -> Vec<Value> {
-        let answer: Value = serde_json::from_slice(&self.zg("--json node list").stdout).unwrap_or_default();
+        let answer: Value =
+            serde_json::from_slice(&self.zg("--json node list").stdout).unwrap_or_default();
         answer["nodes"].as_array().cloned().unwrap_or_default()
     }
 
@@ -75,69 +86,141 @@ impl Operator {
 #[test]
 fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
     let me = Operator(short_folder());
-    me.zg("server run --dir a").expect_error(2, &["has no server"]);
+    me.zg("server run --dir a")
+        .expect_error(2, &["has no server"]);
     let mut first = me.start("a", "server init --dir a --name a --address localhost");
     me.expect_up(3);
     me.zg("invite server --uses 2").expect_success();
     me.zg("invite worker").expect_success();
-    me.zg("join server.invitation --label a=b").expect_error(2, &["--label is for workers"]);
-    me.zg("worker --join server.invitation --dir x").expect_error(1, &["for a server", "zg join"]);
+    me.zg("join server.invitation --label a=b")
+        .expect_error(2, &["--label is for workers"]);
+    me.zg("worker --join server.invitation --dir x")
+        .expect_error(1, &["for a server", "zg join"]);
     let mut second = me.start("b", "join server.invitation --dir b --name b");
     me.expect_up(6);
     let mut third = me.start("c", "join server.invitation --dir c --name c");
-    let mut worker = me.start("w", "join worker.invitation --dir w --name w --label site=north");
+    let mut worker = me.start(
+        "w",
+        "join worker.invitation --dir w --name w --label site=north",
+    );
     me.expect_up(10);
-    me.zg("join server.invitation --dir d").expect_error(1, &["was used already"]);
-    me.zg("server init --dir b --address 10.9.9.9").expect_error(1, &["is running in"]);
-    me.zg("join worker.invitation --dir w --address 10.9.9.9").expect_error(1, &["is in use"]);
+    me.zg("join server.invitation --dir d")
+        .expect_error(1, &["was used already"]);
+    me.zg("server init --dir b --address 10.9.9.9")
+        .expect_error(1, &["is running in"]);
+    me.zg("join worker.invitation --dir w --address 10.9.9.9")
+        .expect_error(1, &["is in use"]);
     let text = |path: &str| fs::read_to_string(me.home().join(path)).expect("it is there");
     assert!(!(text("b/master/settings.toml") + &text("w/settings.toml")).contains("10.9.9.9"));
     fs::create_dir_all(me.home().join("mine/jobs/1")).expect("made");
-    me.zg("join worker.invitation --dir mine").expect_error(1, &["mine is not empty"]);
-    fs::write(me.home().join("w/other.toml"), text("w/settings.toml").replace("dir = \".\"", "dir = \"../mine\""))
-        .expect("written");
-    me.zg("worker w/other.toml").expect_error(1, &["would delete", "jobs"]);
+    me.zg("join worker.invitation --dir mine")
+        .expect_error(1, &["mine is not empty"]);
+    fs::write(
+        me.home().join("w/other.toml"),
+        text("w/settings.toml").replace("dir = \".\"", "dir = \"../mine\""),
+    )
+    .expect("written");
+    me.zg("worker w/other.toml")
+        .expect_error(1, &["would delete", "jobs"]);
     assert!(me.home().join("mine/jobs/1").exists());
-    assert!(me.nodes().iter().any(|node| node["endpoint"].as_str().is_some_and(|it| it.contains("//localhost:"))));
-    let key = |server: &str| fs::read(me.home().join(server).join("gateway/accounts/gateway.key")).expect("a key");
+    assert!(me.nodes().iter().any(|node| {
+        node["endpoint"]
+            .as_str()
+            .is_some_and(|it| it.contains("//localhost:"))
+    }));
+    let key = |server: &str| {
+        fs::read(me.home().join(server).join("gateway/accounts/gateway.key")).expect("a key")
+    };
     assert_eq!(key("a"), key("c"));
 
-    let pids = || me.nodes().iter().map(|node| node["pid"].clone()).collect::<Vec<_>>();
+    let pids = || {
+        me.nodes()
+            .iter()
+            .map(|node| node["pid"].clone())
+            .collect::<Vec<_>>()
+    };
     let before = pids();
-    before.iter().for_each(|pid| crate::processes::signal(pid.as_i64().expect("a pid") as i32, libc::SIGHUP));
+    before.iter().for_each(|pid| {
+        crate::processes::signal(pid.as_i64().expect("a pid") as i32, libc::SIGHUP)
+    });
     second.signal(libc::SIGHUP);
-    assert_eq!(me.zg("run --require site=north -- echo one").expect_success().text(), "one\n");
+    assert_eq!(
+        me.zg("run --require site=north -- echo one")
+            .expect_success()
+            .text(),
+        "one\n"
+    );
     assert_eq!(pids(), before);
 
     first.stop();
     assert_eq!(me.zg("run -- echo two").expect_success().text(), "two\n");
     let listed = fs::read_to_string(me.home().join("a/cluster.toml")).expect("it is there");
-    let leader = me.nodes().into_iter().find(|node| node["is_leader"] == true).expect("there is one");
-    assert!(listed.lines().nth(1).expect("a master").contains(leader["endpoint"].as_str().expect("text")), "{listed}");
+    let leader = me
+        .nodes()
+        .into_iter()
+        .find(|node| node["is_leader"] == true)
+        .expect("there is one");
+    assert!(
+        listed
+            .lines()
+            .nth(1)
+            .expect("a master")
+            .contains(leader["endpoint"].as_str().expect("text")),
+        "{listed}"
+    );
     let _first = me.start("a", "server init --dir a");
     me.expect_up(10);
 
     worker.signal(libc::SIGKILL);
-    let succeeds = |line: &str| assert!(until(|| me.zg(line).code.filter(|code| *code == 0)).is_some(), "{line}");
+    let succeeds = |line: &str| {
+        assert!(
+            until(|| me.zg(line).code.filter(|code| *code == 0)).is_some(),
+            "{line}"
+        )
+    };
     succeeds("node remove-master c-master");
-    assert!(until(|| me.log("c").contains("so it is not restarted").then_some(())).is_some(), "{}", me.log("c"));
+    assert!(
+        until(|| me.log("c").contains("so it is not restarted").then_some(())).is_some(),
+        "{}",
+        me.log("c")
+    );
     third.stop();
     for node in ["w", "c-loadbalancer", "c-storage"] {
         succeeds(&format!("node forget {node}"));
     }
     worker = me.start("w", "worker w/settings.toml");
     assert_eq!(worker.exit_code(), Some(78), "{}", me.log("w"));
-    assert_eq!(me.start("c", "server run --dir c").exit_code(), Some(78), "{}", me.log("c"));
+    assert_eq!(
+        me.start("c", "server run --dir c").exit_code(),
+        Some(78),
+        "{}",
+        me.log("c")
+    );
 
     me.zg("user add ann").expect_success();
     me.zg("login ann.invitation --name work").expect_success();
     assert!(me.zg("whoami").text().starts_with("ann\n"));
-    me.zg("invite operator").expect_error(1, &["only operators"]);
-    assert!(me.zg("--cluster a whoami").text().starts_with("an operator\n"));
-    me.zg("cluster use other").expect_error(3, &["'other'", "zg cluster list"]);
+    me.zg("invite operator")
+        .expect_error(1, &["only operators"]);
+    assert!(
+        me.zg("--cluster a whoami")
+            .text()
+            .starts_with("an operator\n")
+    );
+    me.zg("cluster use other")
+        .expect_error(3, &["'other'", "zg cluster list"]);
     me.zg("cluster use a").expect_success();
-    let clusters: Value = serde_json::from_slice(&me.zg("--json cluster list").stdout).expect("JSON");
-    let used = |at: usize| (clusters["clusters"][at]["name"].clone(), clusters["clusters"][at]["is_used"].clone());
-    assert_eq!([used(0), used(1)], [("a".into(), true.into()), ("work".into(), false.into())]);
+    let clusters: Value =
+        serde_json::from_slice(&me.zg("--json cluster list").stdout).expect("JSON");
+    let used = |at: usize| {
+        (
+            clusters["clusters"][at]["name"].clone(),
+            clusters["clusters"][at]["is_used"].clone(),
+        )
+    };
+    assert_eq!(
+        [used(0), used(1)],
+        [("a".into(), true.into()), ("work".into(), false.into())]
+    );
     second.stop();
 }

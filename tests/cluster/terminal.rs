@@ -14,13 +14,28 @@ struct Terminal {
 impl Terminal {
     fn start(cluster: Option<&Dev>, columns: usize, line: &str) -> Self {
         let folder = short_folder();
-        let line = format!("stty cols {columns} rows 40; exec {} {line}", env!("CARGO_BIN_EXE_zg"));
+        let line = format!(
+            "stty cols {columns} rows 40; exec {} {line}",
+            env!("CARGO_BIN_EXE_zg")
+        );
         let mut script = std::process::Command::new("script");
-        script.args(["--quiet", "--return", "--command", &line, "/dev/null"]).current_dir(folder.path()).env_clear();
-        script.envs([("PATH", PATH), ("TERM", "xterm"), ("NO_COLOR", "1")]).env("XDG_RUNTIME_DIR", folder.path());
+        script
+            .args(["--quiet", "--return", "--command", &line, "/dev/null"])
+            .current_dir(folder.path())
+            .env_clear();
+        script
+            .envs([("PATH", PATH), ("TERM", "xterm"), ("NO_COLOR", "1")])
+            .env("XDG_RUNTIME_DIR", folder.path());
         script.envs(cluster.map(|dev| ("ZG_CLUSTER", &dev.cluster)));
         let screen = std::fs::File::create(folder.path().join("screen")).expect("a file");
-        Self { child: script.stdin(Stdio::piped()).stdout(screen).spawn().expect("script is installed"), folder }
+        Self {
+            child: script
+                .stdin(Stdio::piped())
+                .stdout(screen)
+                .spawn()
+                .expect("script is installed"),
+            folder,
+        }
     }
 
     /// All lines that were drawn so far, without control sequences.
@@ -29,8 +44,14 @@ impl Terminal {
         let text = String::from_utf8_lossy(&bytes);
         let mut parts = text.split("\x1b[");
         let first = parts.next().unwrap_or_default();
-        let rest = parts.filter_map(|part| Some(part.split_once(|it: char| it.is_ascii_alphabetic())?.1));
-        [first].into_iter().chain(rest).flat_map(|part| part.split(['\r', '\n'])).map(str::to_owned).collect()
+        let rest =
+            parts.filter_map(|part| Some(part.split_once(|it: char| it.is_ascii_alphabetic())?.1));
+        [first]
+            .into_iter()
+            .chain(rest)
+            .flat_map(|part| part.split(['\r', '\n']))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Waits for a line with this text, and returns it.
@@ -40,7 +61,12 @@ impl Terminal {
     }
 
     fn press(&mut self, key: u8) {
-        self.child.stdin.as_mut().expect("it is piped").write_all(&[key]).expect("it reads");
+        self.child
+            .stdin
+            .as_mut()
+            .expect("it is piped")
+            .write_all(&[key])
+            .expect("it reads");
     }
 }
 
@@ -57,13 +83,36 @@ pub fn a_run_shows_a_bar_and_a_summary_at_any_width(dev: &Dev) {
         let line = "run -j 2 --param n=1-12 --shell 'sleep 0.2; echo > o; [ {n} != 3 ] || { echo bad >&2; exit 4; }'";
         let mut terminal = Terminal::start(Some(dev), columns, line);
         assert_eq!(wait_for(&mut terminal.child).code(), Some(1));
-        for text in ["bad", "chunk 3 (3) failed", "11 of 12 chunks", "longest:", "peak memory:", "next: zg job logs"] {
+        for text in [
+            "bad",
+            "chunk 3 (3) failed",
+            "11 of 12 chunks",
+            "longest:",
+            "peak memory:",
+            "next: zg job logs",
+        ] {
             terminal.expect(text);
         }
-        let bars: Vec<String> = terminal.lines().into_iter().filter(|line| line.contains("#-")).collect();
-        assert!(bars.iter().any(|bar| bar.contains("/12, 1 failed")), "{bars:#?}");
-        assert!(bars.iter().all(|bar| bar.chars().count() <= columns), "{bars:#?}");
-        assert!(columns == 40 || bars.iter().any(|bar| bar.contains(" left") && bar.contains("/s")), "{bars:#?}");
+        let bars: Vec<String> = terminal
+            .lines()
+            .into_iter()
+            .filter(|line| line.contains("#-"))
+            .collect();
+        assert!(
+            bars.iter().any(|bar| bar.contains("/12, 1 failed")),
+            "{bars:#?}"
+        );
+        assert!(
+            bars.iter().all(|bar| bar.chars().count() <= columns),
+            "{bars:#?}"
+        );
+        assert!(
+            columns == 40
+                || bars
+                    .iter()
+                    .any(|bar| bar.contains(" left") && bar.contains("/s")),
+            "{bars:#?}"
+        );
     }
 }
 
@@ -71,7 +120,11 @@ pub fn top_is_readable_and_ends_on_a_key(dev: &Dev) {
     let job = dev.submit(&["--array", "1-2", "--", "sleep", "1234"]);
     let mut terminal = Terminal::start(Some(dev), 80, "top");
     terminal.expect("sleep 1234");
-    assert!(terminal.expect("0/2, 2 running").contains(&format!("job {job} ")));
+    assert!(
+        terminal
+            .expect("0/2, 2 running")
+            .contains(&format!("job {job} "))
+    );
     terminal.press(b'q');
     assert!(wait_for(&mut terminal.child).success());
     dev.zg(&["job", "cancel", &job]).expect_success();
@@ -82,11 +135,25 @@ fn a_temporary_cluster_asks_before_it_drops_results() {
     let mut terminal = Terminal::start(None, 200, "dev --workers 1 --no-gateway");
     let ready = terminal.expect("ready: ZG_CLUSTER=");
     let cluster = ready.split_once('=').expect("it has a path").1.trim();
-    crate::dev::run(&mut crate::dev::zg(&["--cluster", cluster, "run", "--", "true"])).expect_success();
+    crate::dev::run(&mut crate::dev::zg(&[
+        "--cluster",
+        cluster,
+        "run",
+        "--",
+        "true",
+    ]))
+    .expect_success();
     terminal.press(3);
     terminal.expect("stopping deletes the results of 1 job");
     terminal.expect("press Ctrl-C again");
-    crate::dev::run(&mut crate::dev::zg(&["--cluster", cluster, "job", "info", "1"])).expect_success();
+    crate::dev::run(&mut crate::dev::zg(&[
+        "--cluster",
+        cluster,
+        "job",
+        "info",
+        "1",
+    ]))
+    .expect_success();
     terminal.press(3);
     assert!(wait_for(&mut terminal.child).success());
 }

@@ -16,7 +16,11 @@ fn cut(dev: &Dev, arguments: &[&str], has_begun: impl Fn(&Child) -> bool) {
     let mut child = dev.command(arguments).spawn().expect("it starts");
     until(|| has_begun(&child).then_some(())).expect("it begins");
     child.kill().expect("it runs");
-    assert_eq!(child.wait().expect("it is ours").code(), None, "it had ended before it was killed");
+    assert_eq!(
+        child.wait().expect("it is ours").code(),
+        None,
+        "it had ended before it was killed"
+    );
 }
 
 /// Bytes that a process has read so far. A put reads its file once for the hash, and again to send it.
@@ -28,10 +32,18 @@ fn bytes_read(child: &Child) -> u64 {
 
 /// The files below `root` whose names end with `end`.
 fn files_named(root: &Path, end: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = fs::read_dir(root)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let (folders, files): (Vec<PathBuf>, Vec<PathBuf>) = entries.partition(|path| path.is_dir());
     let below = folders.iter().flat_map(|folder| files_named(folder, end));
-    files.into_iter().filter(|path| path.to_string_lossy().ends_with(end)).chain(below).collect()
+    files
+        .into_iter()
+        .filter(|path| path.to_string_lossy().ends_with(end))
+        .chain(below)
+        .collect()
 }
 
 fn inode(path: &Path) -> u64 {
@@ -39,27 +51,45 @@ fn inode(path: &Path) -> u64 {
 }
 
 pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
-    let content: Vec<u8> =
-        (0..LENGTH / 8).flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes()).collect();
+    let content: Vec<u8> = (0..LENGTH / 8)
+        .flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes())
+        .collect();
     dev.write("huge", &content);
-    cut(dev, &["file", "put", "huge"], |child| bytes_read(child) > LENGTH + CUT_AFTER);
+    cut(dev, &["file", "put", "huge"], |child| {
+        bytes_read(child) > LENGTH + CUT_AFTER
+    });
     let staging = || files_named(&dev.cluster, ".part");
-    let [part] = &staging()[..] else { panic!("one upload is open: {:?}", staging()) };
+    let [part] = &staging()[..] else {
+        panic!("one upload is open: {:?}", staging())
+    };
     let begun = inode(part);
     let file = &dev.put("huge");
-    let [stored] = &files_named(&dev.cluster, &format!("{file}.dat"))[..] else { panic!("it has one copy") };
-    assert_eq!(inode(stored), begun, "the upload that was cut off is finished");
+    let [stored] = &files_named(&dev.cluster, &format!("{file}.dat"))[..] else {
+        panic!("it has one copy")
+    };
+    assert_eq!(
+        inode(stored),
+        begun,
+        "the upload that was cut off is finished"
+    );
     assert_eq!(staging(), [] as [PathBuf; 0]);
 
     let part = dev.folder().join(format!("huge2.zg-{}", &file[..8]));
     let get = ["file", "get", file, "huge2"];
-    cut(dev, &get, |_| part.metadata().is_ok_and(|metadata| metadata.len() > CUT_AFTER));
+    cut(dev, &get, |_| {
+        part.metadata()
+            .is_ok_and(|metadata| metadata.len() > CUT_AFTER)
+    });
     let begun = inode(&part);
     let got = dev.folder().join("huge2");
     assert!(!got.exists(), "the file appears only once it is complete");
     dev.zg(&get).expect_success();
     assert!(fs::read(&got).expect("it is there") == content);
-    assert_eq!(inode(&got), begun, "the download that was cut off is finished");
+    assert_eq!(
+        inode(&got),
+        begun,
+        "the download that was cut off is finished"
+    );
     // A partial download with wrong content is replaced.
     fs::write(&part, &content[1..]).expect("written");
     dev.zg(&get).expect_success();

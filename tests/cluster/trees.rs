@@ -22,7 +22,15 @@ fn make(root: &Path) {
     symlink("../nothing", root.join("sub/link")).expect("linked");
     symlink("missing", root.join("dangling")).expect("linked");
     let mut touch = Command::new("find");
-    touch.arg(root).args(["-exec", "touch", "-h", "-d", "2001-02-03 04:05:06Z", "{}", "+"]);
+    touch.arg(root).args([
+        "-exec",
+        "touch",
+        "-h",
+        "-d",
+        "2001-02-03 04:05:06Z",
+        "{}",
+        "+",
+    ]);
     assert!(touch.status().expect("find starts").success());
 }
 
@@ -41,7 +49,11 @@ fn look(root: &Path) -> Vec<String> {
                 waiting.push(path);
                 "directory".into()
             } else {
-                format!("{} {}", content::hash_bytes(&fs::read(&path).expect("it is there")), metadata.mode() & 0o100)
+                format!(
+                    "{} {}",
+                    content::hash_bytes(&fs::read(&path).expect("it is there")),
+                    metadata.mode() & 0o100
+                )
             };
             seen.push(format!("{name:?} {what} {}", metadata.mtime()));
         }
@@ -56,14 +68,25 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
     let put = dev.json(&["file", "put", "data set"]);
     let tree = put["file"]["id"].as_str().expect("an id").to_owned();
     assert_eq!(put["file"]["tree"]["files"], 54);
-    assert_eq!(put["file"]["tree"]["stored_files"], 2, "one pack and one large file");
-    assert_eq!(dev.json(&["file", "put", "data set"]), put, "storing it again gives the same tree");
+    assert_eq!(
+        put["file"]["tree"]["stored_files"], 2,
+        "one pack and one large file"
+    );
+    assert_eq!(
+        dev.json(&["file", "put", "data set"]),
+        put,
+        "storing it again gives the same tree"
+    );
     let stat = dev.json(&["file", "stat", &tree]);
-    assert_eq!((&stat["file"]["class"], &stat["file"]["tree"]), (&"tree".into(), &put["file"]["tree"]));
+    assert_eq!(
+        (&stat["file"]["class"], &stat["file"]["tree"]),
+        (&"tree".into(), &put["file"]["tree"])
+    );
 
     dev.zg(&["file", "get", &tree, "got"]).expect_success();
     assert_eq!(look(&dev.folder().join("got")), look(&source));
-    dev.zg(&["file", "get", &tree, "got"]).expect_error(2, &["got already exists"]);
+    dev.zg(&["file", "get", &tree, "got"])
+        .expect_error(2, &["got already exists"]);
 
     // Pass the directory once by its local path and once by the id of the stored tree.
     let script =
@@ -71,11 +94,38 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
         && cat 'häuser und\n'\\''wege'\\''' && find . | wc -l && ! touch new 2>/dev/null || test -w /";
     let script = script.replace("\n        ", " ");
     for input in ["data set:d", &format!("{tree}:d")] {
-        let ran =
-            dev.zg(&["run", "--input", input, "--prefetch", "--", "sh", "-c", &script, "sh", "d"]).expect_success();
-        assert_eq!(ran.text(), "ran here\n49\n981173106\nnames\n60\n", "{}", ran.stderr);
+        let ran = dev
+            .zg(&[
+                "run",
+                "--input",
+                input,
+                "--prefetch",
+                "--",
+                "sh",
+                "-c",
+                &script,
+                "sh",
+                "d",
+            ])
+            .expect_success();
+        assert_eq!(
+            ran.text(),
+            "ran here\n49\n981173106\nnames\n60\n",
+            "{}",
+            ran.stderr
+        );
     }
-    let default = dev.zg(&["run", "--input", "data set", "--", "sh", "-c", "ls \"$ZG_INPUT_DIR\""]).expect_success();
+    let default = dev
+        .zg(&[
+            "run",
+            "--input",
+            "data set",
+            "--",
+            "sh",
+            "-c",
+            "ls \"$ZG_INPUT_DIR\"",
+        ])
+        .expect_success();
     assert_eq!(default.text(), "data set\n");
 }
 
@@ -89,13 +139,33 @@ pub fn grep_and_python_read_a_directory_of_a_thousand_files(dev: &Dev) {
             fs::create_dir_all(&package).expect("made");
             fs::write(package.join("__init__.py"), "").expect("written");
         }
-        fs::write(package.join(format!("m{number}.py")), format!("value = {number}\n")).expect("written");
-        writeln!(main, "import p{}.m{number} as m\nsum += m.value", number % 20).expect("a string");
+        fs::write(
+            package.join(format!("m{number}.py")),
+            format!("value = {number}\n"),
+        )
+        .expect("written");
+        writeln!(
+            main,
+            "import p{}.m{number} as m\nsum += m.value",
+            number % 20
+        )
+        .expect("a string");
     }
     fs::write(tree.join("main.py"), main + "print(sum)\n").expect("written");
 
-    let script = "cd \"$ZG_INPUT_DIR/tree\" && grep -rh '^value = .*7$' . | wc -l && find . -type f | wc -l
+    let script =
+        "cd \"$ZG_INPUT_DIR/tree\" && grep -rh '^value = .*7$' . | wc -l && find . -type f | wc -l
         /usr/bin/python3 main.py .";
-    let output = dev.zg(&["run", "--input", "tree", "--", "sh", "-c", script]).expect_success();
-    assert_eq!(output.text(), format!("{}\n{}\n{}\n", MODULES / 10, MODULES + 21, MODULES * (MODULES - 1) / 2));
+    let output = dev
+        .zg(&["run", "--input", "tree", "--", "sh", "-c", script])
+        .expect_success();
+    assert_eq!(
+        output.text(),
+        format!(
+            "{}\n{}\n{}\n",
+            MODULES / 10,
+            MODULES + 21,
+            MODULES * (MODULES - 1) / 2
+        )
+    );
 }

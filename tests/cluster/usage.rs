@@ -23,23 +23,49 @@ fn json(dev: &Dev, line: &str) -> Value {
 }
 
 fn seconds(row: &Value) -> f64 {
-    3_600.0 * row["usage"]["cpu_hours"].as_f64().unwrap_or_else(|| panic!("{row}"))
+    3_600.0
+        * row["usage"]["cpu_hours"]
+            .as_f64()
+            .unwrap_or_else(|| panic!("{row}"))
 }
 
 fn money(dev: &Dev, account: &str) -> f64 {
-    balance(dev, account).trim_end_matches(" ZIG").parse().expect("a number")
+    balance(dev, account)
+        .trim_end_matches(" ZIG")
+        .parse()
+        .expect("a number")
 }
 
 fn usage_needs_no_setup_and_a_budget_is_one_command(dev: &Dev) {
-    shell(dev, "add ann; add other; by ann run --cpus 2 --shell 'sleep 1; exit 1'").expect_error(1, &[]);
+    shell(
+        dev,
+        "add ann; add other; by ann run --cpus 2 --shell 'sleep 1; exit 1'",
+    )
+    .expect_error(1, &[]);
     let row = json(dev, "by ann --json usage")["usage"][0].clone();
     assert!((2.0..20.0).contains(&seconds(&row)), "{row}");
-    assert_eq!(seconds(&json(dev, "by ann --json job info last")["job"]), seconds(&row));
-    assert!(Http::of(dev).get("/api/v1/usage").json().to_string().contains(&row["usage"]["cpu_hours"].to_string()));
-    assert_eq!(json(dev, "by other --json usage")["usage"], serde_json::json!([]));
+    assert_eq!(
+        seconds(&json(dev, "by ann --json job info last")["job"]),
+        seconds(&row)
+    );
+    assert!(
+        Http::of(dev)
+            .get("/api/v1/usage")
+            .json()
+            .to_string()
+            .contains(&row["usage"]["cpu_hours"].to_string())
+    );
+    assert_eq!(
+        json(dev, "by other --json usage")["usage"],
+        serde_json::json!([])
+    );
 
     shell(dev, "by ann budget set ann 1").expect_error(1, &["operator"]);
-    shell(dev, "zg budget set ann 0.0001 cpu-hours --per month; by ann submit -- true").expect_success();
+    shell(
+        dev,
+        "zg budget set ann 0.0001 cpu-hours --per month; by ann submit -- true",
+    )
+    .expect_success();
     let explained = shell(dev, "sleep 1; by ann job explain last").text();
     assert!(explained.contains("budget"), "{explained}");
     shell(dev, "zg budget remove ann; by ann job wait last").expect_success();
@@ -47,10 +73,14 @@ fn usage_needs_no_setup_and_a_budget_is_one_command(dev: &Dev) {
 
 fn only_members_charge_a_project(dev: &Dev) {
     shell(dev, "add head; add student; by head project add genome").expect_success();
-    shell(dev, "by student run --project genome -- true").expect_error(1, &["not a member", "add-member"]);
+    shell(dev, "by student run --project genome -- true")
+        .expect_error(1, &["not a member", "add-member"]);
     shell(dev, "by student project add-member genome student").expect_error(1, &["head"]);
-    shell(dev, "by head project add-member genome student; by student run --project genome -- sleep 1")
-        .expect_success();
+    shell(
+        dev,
+        "by head project add-member genome student; by student run --project genome -- sleep 1",
+    )
+    .expect_success();
     shell(dev, "zg user set-unix-user student nobody:65534").expect_success();
     for account in ["genome", "unknown"] {
         shell(
@@ -63,44 +93,73 @@ fn only_members_charge_a_project(dev: &Dev) {
     }
     let rows = json(dev, "by head --json usage --by project")["usage"].clone();
     assert_eq!(
-        (&rows[0]["name"], &rows[0]["usage"]["chunks_finished"], &rows[1]),
+        (
+            &rows[0]["name"],
+            &rows[0]["usage"]["chunks_finished"],
+            &rows[1]
+        ),
         (&"genome".into(), &2.into(), &Value::Null)
     );
 }
 
 fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &Dev) {
     shell(dev, "add eve; add bob; by eve project add primes").expect_success();
-    shell(dev, "by eve project fund primes '5 ZIG' --pay '36 ZIG/cpu-hour'").expect_success();
+    shell(
+        dev,
+        "by eve project fund primes '5 ZIG' --pay '36 ZIG/cpu-hour'",
+    )
+    .expect_success();
     let _worker = worker_of(dev, "bob");
-    shell(dev, "by eve project admit primes bob-pc").expect_error(3, &["is offered to project primes"]);
-    shell(dev, "by bob node offer bob-pc --to primes --price '40 ZIG/cpu-hour'").expect_success();
+    shell(dev, "by eve project admit primes bob-pc")
+        .expect_error(3, &["is offered to project primes"]);
+    shell(
+        dev,
+        "by bob node offer bob-pc --to primes --price '40 ZIG/cpu-hour'",
+    )
+    .expect_success();
     shell(dev, "by eve project admit primes bob-pc").expect_error(1, &["costs 40.0000"]);
-    let admit =
-        "by bob node offer bob-pc --to primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob-pc --cpus 1";
+    let admit = "by bob node offer bob-pc --to primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob-pc --cpus 1";
     shell(dev, &format!("{admit}; zg node drain worker1")).expect_success();
     let run = "by eve run --project primes --array 1-4 --shell 'sleep 0.5; exit 1'";
     assert_ne!(shell(dev, run).code, Some(0));
     // A hundredth of a ZIG for each second.
     let row = json(dev, "by eve --json usage --by node")["usage"][0].clone();
     assert!(row["name"] == "bob-pc" && seconds(&row) >= 2.0, "{row}");
-    assert!((money(dev, "bob") - 10.0 - seconds(&row) / 100.0).abs() < 0.0002, "{row}");
+    assert!(
+        (money(dev, "bob") - 10.0 - seconds(&row) / 100.0).abs() < 0.0002,
+        "{row}"
+    );
     let statement = shell(dev, "by eve ledger statement").text();
-    assert!(statement.contains("fund of primes") && statement.contains("bob"), "{statement}");
+    assert!(
+        statement.contains("fund of primes") && statement.contains("bob"),
+        "{statement}"
+    );
 
     // Neither her other jobs nor, after its dismissal, those of the project run there.
     let jobs = "by eve submit -- true; by eve project dismiss primes bob-pc; by eve submit --project primes -- true";
     shell(dev, &format!("{jobs}; sleep 2")).expect_success();
     let listed = json(dev, "by eve --json job list")["jobs"].clone();
-    assert_eq!(listed.as_array().expect("a list").iter().filter(|job| job["state"] == "waiting").count(), 2);
+    assert_eq!(
+        listed
+            .as_array()
+            .expect("a list")
+            .iter()
+            .filter(|job| job["state"] == "waiting")
+            .count(),
+        2
+    );
     shell(dev, "zg node undrain worker1; by eve job wait last").expect_success();
 }
 
 fn chunks_stop_and_wait_when_their_fund_runs_low(dev: &Dev) {
     // The fund pays for 65 seconds.
     let fund = "add poor; by poor project add small; by poor project fund small '0.65 ZIG' --pay '36 ZIG/cpu-hour'";
-    let job = shell(dev, &format!("{{ {fund}; }} >&2; by poor -q submit --project small -- sleep 1000"))
-        .expect_success()
-        .text();
+    let job = shell(
+        dev,
+        &format!("{{ {fund}; }} >&2; by poor -q submit --project small -- sleep 1000"),
+    )
+    .expect_success()
+    .text();
     let counts = |state: &str| dev.job(job.trim())["chunks"][state] == 1;
     dev.wait_until("it runs", || counts("running"));
     dev.wait_until("it is stopped", || !counts("running"));

@@ -12,9 +12,11 @@ use crate::processes::Process;
 #[test]
 fn on_one_cluster() {
     let dev = Dev::start_with(1, &["--user", "ann"]);
-    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann")).expect("linked");
+    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann"))
+        .expect("linked");
     dev.zg(&["user", "add", "bob"]).expect_success();
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_success();
+    dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
+        .expect_success();
     let cases = cases![
         an_invitation_works_once,
         jobs_and_files_are_hidden_from_other_users,
@@ -30,11 +32,18 @@ fn on_one_cluster() {
 }
 
 fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
-    an_image(dev.folder(), "web", r#"{"User":"web","Env":["PATH=/bin"]}"#, &[]);
+    an_image(
+        dev.folder(),
+        "web",
+        r#"{"User":"web","Env":["PATH=/bin"]}"#,
+        &[],
+    );
     dev.write("in", "data\n");
     let script = "id -u; cat in; echo x > o; echo x > /tmp/o; echo $HOME; ! touch /bin/x";
     let output = |who: &str| {
-        let run = ["run", "--image", "web.tar", "--input", "in", "--output", "o", "--", "sh", "-c", script];
+        let run = [
+            "run", "--image", "web.tar", "--input", "in", "--output", "o", "--", "sh", "-c", script,
+        ];
         zg(dev, who, &run).expect_success().text()
     };
     let own = zg(dev, "ann", &["run", "--", "id", "-u"]).text();
@@ -55,59 +64,128 @@ fn command(dev: &Dev, who: &str) -> Command {
 }
 
 fn an_invitation_works_once(dev: &Dev) {
-    dev.zg(&["--cluster", "eve", "login", "bob.invitation"]).expect_error(1, &["was used already"]);
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_error(1, &["already belongs to a cluster"]);
-    assert!(zg(dev, "ann", &["whoami"]).text().starts_with("ann\ncluster: ann (tcp://127.0.0.1:"));
-    assert!(dev.zg(&["whoami"]).text().starts_with(&format!("an operator\ncluster: {} (", dev.cluster.display())));
+    dev.zg(&["--cluster", "eve", "login", "bob.invitation"])
+        .expect_error(1, &["was used already"]);
+    dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
+        .expect_error(1, &["already belongs to a cluster"]);
+    assert!(
+        zg(dev, "ann", &["whoami"])
+            .text()
+            .starts_with("ann\ncluster: ann (tcp://127.0.0.1:")
+    );
+    assert!(dev.zg(&["whoami"]).text().starts_with(&format!(
+        "an operator\ncluster: {} (",
+        dev.cluster.display()
+    )));
     zg(dev, "ann", &["user", "add", "eve"]).expect_error(1, &["ann", "ask an operator"]);
     // Each person has an account of the same name in the ledger.
     for who in ["ann", "bob"] {
-        let info = zg(dev, who, &["ledger", "account", "info"]).expect_success().text();
+        let info = zg(dev, who, &["ledger", "account", "info"])
+            .expect_success()
+            .text();
         assert!(info.contains(who), "{info}");
     }
-    zg(dev, "ann", &["ledger", "account", "new", "eve"]).expect_error(1, &["register other names", "ask an operator"]);
+    zg(dev, "ann", &["ledger", "account", "new", "eve"])
+        .expect_error(1, &["register other names", "ask an operator"]);
 }
 
 fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     let http = |who: &str| {
         zg(dev, who, &["ledger", "account", "new", who]).expect_success();
-        let token = zg(dev, who, &["token", "new"]).expect_success().text().trim().to_owned();
-        Http { token, ..Http::of(dev) }
+        let token = zg(dev, who, &["token", "new"])
+            .expect_success()
+            .text()
+            .trim()
+            .to_owned();
+        Http {
+            token,
+            ..Http::of(dev)
+        }
     };
     let (ann, bob) = (http("ann"), http("bob"));
-    let command = json!({ "command": ["sh", "-c", "echo said; sleep 1000"], "env": { "SECRET": "42" } });
+    let command =
+        json!({ "command": ["sh", "-c", "echo said; sleep 1000"], "env": { "SECRET": "42" } });
     let job = ann.post("/api/v1/jobs", &command).json()["number"].to_string();
-    let (path, logs) = (format!("/api/v1/jobs/{job}"), format!("/api/v1/jobs/{job}/chunks/0/logs"));
+    let (path, logs) = (
+        format!("/api/v1/jobs/{job}"),
+        format!("/api/v1/jobs/{job}/chunks/0/logs"),
+    );
     dev.wait_until("it runs", || ann.get(&logs).body == b"said\n");
-    assert_eq!(zg(dev, "ann", &["job", "logs", &job]).text(), "said\n", "it is a job of ann");
-    assert!(![&path, &logs].iter().any(|path| bob.get(path).status != 404), "{:?}", bob.get(&path));
+    assert_eq!(
+        zg(dev, "ann", &["job", "logs", &job]).text(),
+        "said\n",
+        "it is a job of ann"
+    );
+    assert!(
+        ![&path, &logs]
+            .iter()
+            .any(|path| bob.get(path).status != 404),
+        "{:?}",
+        bob.get(&path)
+    );
     assert_eq!(bob.post(&format!("{path}/cancel"), &json!({})).status, 404);
     assert_eq!(Http::of(dev).get(&path).status, 200, "operators see it");
     dev.zg(&["job", "share", &job, "bob"]).expect_success();
-    assert!(bob.get(&path).status == 200 && !String::from_utf8_lossy(&bob.get(&path).body).contains("SECRET"));
+    assert!(
+        bob.get(&path).status == 200
+            && !String::from_utf8_lossy(&bob.get(&path).body).contains("SECRET")
+    );
     assert_eq!(bob.post(&format!("{path}/cancel"), &json!({})).status, 403);
-    assert_eq!(ann.post(&format!("{path}/cancel"), &json!({})).json()["canceled"], 1);
+    assert_eq!(
+        ann.post(&format!("{path}/cancel"), &json!({})).json()["canceled"],
+        1
+    );
 
     // A token gives no more rights than its scope, even if it is used to connect to the masters directly.
     zg(dev, "ann", &["token", "new", "admin"]).expect_error(1, &["only operators", "use 'write'"]);
     zg(dev, "ann", &["token", "new", "--as", "bob"]).expect_error(1, &["ask an operator"]);
-    let (reader, dir) = (zg(dev, "ann", &["token", "new", "read"]).text(), dev.folder().join("thief"));
+    let (reader, dir) = (
+        zg(dev, "ann", &["token", "new", "read"]).text(),
+        dev.folder().join("thief"),
+    );
     std::fs::create_dir_all(dir.join("keys")).expect("made");
     std::fs::copy(dev.cluster.join("cluster.toml"), dir.join("cluster.toml")).expect("copied");
     let secret = client::key::parse(reader.trim()).expect("a token is a key");
-    let own = node::Certificate::from_secret(secret).with("role", "client").with("node", wire::NodeId([7; 16]));
-    own.save_secret(dir.join("keys/client.key_secret")).expect("saved");
+    let own = node::Certificate::from_secret(secret)
+        .with("role", "client")
+        .with("node", wire::NodeId([7; 16]));
+    own.save_secret(dir.join("keys/client.key_secret"))
+        .expect("saved");
     let stolen = |arguments: &[&str]| zg(dev, "thief", arguments);
-    assert!(stolen(&["whoami"]).expect_success().text().starts_with("ann\n"));
-    for arguments in [&["submit", "--", "true"][..], &["token", "new"], &["job", "cancel", &job]] {
+    assert!(
+        stolen(&["whoami"])
+            .expect_success()
+            .text()
+            .starts_with("ann\n")
+    );
+    for arguments in [
+        &["submit", "--", "true"][..],
+        &["token", "new"],
+        &["job", "cancel", &job],
+    ] {
         stolen(arguments).expect_error(1, &["allows 'read'"]);
     }
 }
 
 fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
-    let job =
-        zg(dev, "ann", &["--quiet", "submit", "--", "sh", "-c", "echo said; sleep 1000"]).text().trim().to_owned();
-    dev.wait_until("it runs", || zg(dev, "ann", &["job", "logs", &job]).text() == "said\n");
+    let job = zg(
+        dev,
+        "ann",
+        &[
+            "--quiet",
+            "submit",
+            "--",
+            "sh",
+            "-c",
+            "echo said; sleep 1000",
+        ],
+    )
+    .text()
+    .trim()
+    .to_owned();
+    dev.wait_until("it runs", || {
+        zg(dev, "ann", &["job", "logs", &job]).text() == "said\n"
+    });
     for what in [
         &["job", "logs", &job][..],
         &["job", "info", &job],
@@ -116,60 +194,141 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     ] {
         zg(dev, "bob", what).expect_error(3, &[&format!("no job '{job}'")]);
     }
-    assert!(!zg(dev, "bob", &["job", "list", "--all"]).text().contains("sleep"));
+    assert!(
+        !zg(dev, "bob", &["job", "list", "--all"])
+            .text()
+            .contains("sleep")
+    );
     let all = zg(dev, "bob", &["job", "list", "--all", "--all-users"]).text();
     assert!(all.contains("ann") && !all.contains("sleep"), "{all}");
-    assert_eq!(zg(dev, "ann", &["job", "shell", &job, "--", "echo", "beside"]).text(), "beside\n");
+    assert_eq!(
+        zg(dev, "ann", &["job", "shell", &job, "--", "echo", "beside"]).text(),
+        "beside\n"
+    );
     zg(dev, "ann", &["job", "cancel", "last"]).expect_success();
 
     dev.write("secret", "42");
-    let file = zg(dev, "ann", &["--quiet", "file", "put", "secret"]).text().trim().to_owned();
+    let file = zg(dev, "ann", &["--quiet", "file", "put", "secret"])
+        .text()
+        .trim()
+        .to_owned();
     for address in [file.clone(), format!("{file}@0+2")] {
         zg(dev, "bob", &["file", "cat", &address]).expect_error(3, &[]);
-        assert_eq!(zg(dev, "ann", &["file", "cat", &address]).expect_success().text(), "42");
+        assert_eq!(
+            zg(dev, "ann", &["file", "cat", &address])
+                .expect_success()
+                .text(),
+            "42"
+        );
     }
     zg(dev, "bob", &["file", "rm", &file]).expect_error(3, &[]);
     zg(dev, "bob", &["run", "--input", &file, "--", "true"]).expect_error(3, &[]);
     // Bob gains access by storing the same content.
-    assert_eq!(zg(dev, "bob", &["--quiet", "file", "put", "secret"]).text().trim(), file);
-    assert_eq!(zg(dev, "bob", &["file", "cat", &file]).expect_success().text(), "42");
+    assert_eq!(
+        zg(dev, "bob", &["--quiet", "file", "put", "secret"])
+            .text()
+            .trim(),
+        file
+    );
+    assert_eq!(
+        zg(dev, "bob", &["file", "cat", &file])
+            .expect_success()
+            .text(),
+        "42"
+    );
     zg(dev, "ann", &["file", "rm", &file]).expect_success();
-    assert_eq!(zg(dev, "bob", &["file", "cat", &file]).expect_success().text(), "42");
+    assert_eq!(
+        zg(dev, "bob", &["file", "cat", &file])
+            .expect_success()
+            .text(),
+        "42"
+    );
 }
 
 fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
     dev.write("in", "data\n");
-    let run = ["run", "--input", "in", "--env", "SECRET=42", "--", "sh", "-c", "cat in; cp in out"];
+    let run = [
+        "run",
+        "--input",
+        "in",
+        "--env",
+        "SECRET=42",
+        "--",
+        "sh",
+        "-c",
+        "cat in; cp in out",
+    ];
     zg(dev, "ann", &run).expect_success();
     let info: serde_json::Value =
-        serde_json::from_str(&zg(dev, "ann", &["--json", "job", "info", "last"]).text()).expect("JSON");
+        serde_json::from_str(&zg(dev, "ann", &["--json", "job", "info", "last"]).text())
+            .expect("JSON");
     let job = info["job"]["number"].to_string();
     zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
     zg(dev, "ann", &["job", "share", &job, "bob"]).expect_success();
-    assert_eq!(zg(dev, "bob", &["job", "logs", &job]).expect_success().text(), "data\n");
-    assert_eq!(zg(dev, "bob", &["job", "cat", &format!("{job}/out")]).expect_success().text(), "data\n");
+    assert_eq!(
+        zg(dev, "bob", &["job", "logs", &job])
+            .expect_success()
+            .text(),
+        "data\n"
+    );
+    assert_eq!(
+        zg(dev, "bob", &["job", "cat", &format!("{job}/out")])
+            .expect_success()
+            .text(),
+        "data\n"
+    );
     let input = format!("job:{job}:before");
-    let used = zg(dev, "bob", &["run", "--input", &input, "--", "cat", "before/out"]);
+    let used = zg(
+        dev,
+        "bob",
+        &["run", "--input", &input, "--", "cat", "before/out"],
+    );
     assert_eq!(used.expect_success().text(), "data\n");
     zg(dev, "bob", &["job", "forget", &job]).expect_error(1, &["only ann may change it"]);
-    assert!(!zg(dev, "bob", &["--json", "job", "info", &job]).text().contains("SECRET"));
+    assert!(
+        !zg(dev, "bob", &["--json", "job", "info", &job])
+            .text()
+            .contains("SECRET")
+    );
     zg(dev, "ann", &["job", "share", &job, "eva", "--stop"]).expect_error(2, &["no account eva"]);
     zg(dev, "ann", &["job", "share", &job, "bob", "--stop"]).expect_success();
     zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
-    assert!(zg(dev, "bob", &["events"]).text().contains("only ann may change it"));
+    assert!(
+        zg(dev, "bob", &["events"])
+            .text()
+            .contains("only ann may change it")
+    );
 }
 
 fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
     zg(dev, "bob", &["invite", "storage"]).expect_error(1, &["ask an operator"]);
     zg(dev, "bob", &["invite", "worker"]).expect_success();
-    let (invitation, dir) = (dev.folder().join("worker.invitation"), dev.folder().join("w"));
+    let (invitation, dir) = (
+        dev.folder().join("worker.invitation"),
+        dev.folder().join("w"),
+    );
     let _worker = Process::join("zg-worker", &invitation, &dir);
     let nodes = || dev.zg(&["--json", "node", "list"]).text();
-    dev.wait_until("the worker of bob is up", || nodes().contains("\"account\":\"bob\""));
+    dev.wait_until("the worker of bob is up", || {
+        nodes().contains("\"account\":\"bob\"")
+    });
     dev.zg(&["node", "drain", "worker1"]).expect_success();
-    assert_eq!(zg(dev, "bob", &["run", "--", "echo", "hello"]).expect_success().text(), "hello\n");
-    let job = zg(dev, "ann", &["--quiet", "submit", "--", "true"]).text().trim().to_owned();
-    assert_eq!(zg(dev, "bob", &["run", "--", "echo", "again"]).expect_success().text(), "again\n");
+    assert_eq!(
+        zg(dev, "bob", &["run", "--", "echo", "hello"])
+            .expect_success()
+            .text(),
+        "hello\n"
+    );
+    let job = zg(dev, "ann", &["--quiet", "submit", "--", "true"])
+        .text()
+        .trim()
+        .to_owned();
+    assert_eq!(
+        zg(dev, "bob", &["run", "--", "echo", "again"])
+            .expect_success()
+            .text(),
+        "again\n"
+    );
     assert_eq!(dev.job(&job)["state"], "waiting");
     dev.zg(&["node", "undrain", "worker1"]).expect_success();
     dev.expect_finished(&job);
@@ -179,53 +338,149 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    let id = |who: &str| zg(dev, who, &["run", "--", "id", "-u"]).expect_success().text();
-    let (ann, bob, operator) = (id("ann"), id("bob"), dev.zg(&["run", "--", "id", "-u"]).text());
-    assert!(ann != bob && ann != operator && bob != operator && operator != "0\n", "{ann}{bob}{operator}");
-    let name = zg(dev, "ann", &["run", "--", "/usr/bin/python3", "-c", "import getpass; print(getpass.getuser())"]);
-    assert_eq!(name.expect_success().text(), "ziggurat\n", "the id has no entry in the user database");
+    let id = |who: &str| {
+        zg(dev, who, &["run", "--", "id", "-u"])
+            .expect_success()
+            .text()
+    };
+    let (ann, bob, operator) = (
+        id("ann"),
+        id("bob"),
+        dev.zg(&["run", "--", "id", "-u"]).text(),
+    );
+    assert!(
+        ann != bob && ann != operator && bob != operator && operator != "0\n",
+        "{ann}{bob}{operator}"
+    );
+    let name = zg(
+        dev,
+        "ann",
+        &[
+            "run",
+            "--",
+            "/usr/bin/python3",
+            "-c",
+            "import getpass; print(getpass.getuser())",
+        ],
+    );
+    assert_eq!(
+        name.expect_success().text(),
+        "ziggurat\n",
+        "the id has no entry in the user database"
+    );
     // A program can change its inputs, even if they are read-only.
     dev.write("mine", "a\n");
-    let edit = ["run", "--input", "mine", "--", "sh", "-c", "echo b >> mine; cat mine"];
+    let edit = [
+        "run",
+        "--input",
+        "mine",
+        "--",
+        "sh",
+        "-c",
+        "echo b >> mine; cat mine",
+    ];
     assert_eq!(zg(dev, "ann", &edit).expect_success().text(), "a\nb\n");
 
     let home = dev.folder().join("home");
     std::fs::create_dir(&home).expect("created");
     let home = home.to_string_lossy().into_owned();
-    let write = ["run", "--cwd", &home, "--", "sh", "-c", "id -un; touch there"];
+    let write = [
+        "run",
+        "--cwd",
+        &home,
+        "--",
+        "sh",
+        "-c",
+        "id -un; touch there",
+    ];
     zg(dev, "ann", &write).expect_error(1, &["ann may not use --cwd", "set-unix-user"]);
-    zg(dev, "ann", &["user", "set-unix-user", "ann", "nobody:65534"]).expect_error(1, &["ask an operator"]);
-    dev.zg(&["user", "set-unix-user", "ann", "root:0"]).expect_error(2, &["belong to the system"]);
-    dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"]).expect_success();
+    zg(
+        dev,
+        "ann",
+        &["user", "set-unix-user", "ann", "nobody:65534"],
+    )
+    .expect_error(1, &["ask an operator"]);
+    dev.zg(&["user", "set-unix-user", "ann", "root:0"])
+        .expect_error(2, &["belong to the system"]);
+    dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"])
+        .expect_success();
     // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
     assert_ne!(zg(dev, "ann", &write).code, Some(0));
-    let output = zg(dev, "ann", &["run", "--stdout", &format!("{home}/log"), "--", "true"]);
-    assert!(output.code == Some(126) && output.stderr.contains("Permission denied"), "{output:?}");
+    let output = zg(
+        dev,
+        "ann",
+        &["run", "--stdout", &format!("{home}/log"), "--", "true"],
+    );
+    assert!(
+        output.code == Some(126) && output.stderr.contains("Permission denied"),
+        "{output:?}"
+    );
     std::os::unix::fs::chown(&home, Some(65_534), None).expect("we are root");
-    std::fs::set_permissions(dev.folder(), std::os::unix::fs::PermissionsExt::from_mode(0o711)).expect("it is ours");
+    std::fs::set_permissions(
+        dev.folder(),
+        std::os::unix::fs::PermissionsExt::from_mode(0o711),
+    )
+    .expect("it is ours");
     assert_eq!(zg(dev, "ann", &write).expect_success().text(), "nobody\n");
-    dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"]).expect_success();
+    dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"])
+        .expect_success();
     let output = zg(dev, "ann", &["run", "--", "true"]);
-    assert!(output.stderr.contains("user nobody has id 65534 on this worker, not 1234"), "{output:?}");
-    dev.zg(&["user", "set-unix-user", "ann", "none"]).expect_success();
+    assert!(
+        output
+            .stderr
+            .contains("user nobody has id 65534 on this worker, not 1234"),
+        "{output:?}"
+    );
+    dev.zg(&["user", "set-unix-user", "ann", "none"])
+        .expect_success();
     assert_eq!(id("ann"), ann);
 }
 
 fn results_can_be_used_by_their_owner_only(dev: &Dev) {
     dev.write("in", "data\n");
-    let made = zg(dev, "ann", &["run", "--input", "in", "--get", "got", "--", "sh", "-c", "cat in > out"]);
+    let made = zg(
+        dev,
+        "ann",
+        &[
+            "run",
+            "--input",
+            "in",
+            "--get",
+            "got",
+            "--",
+            "sh",
+            "-c",
+            "cat in > out",
+        ],
+    );
     made.expect_success();
-    assert_eq!(std::fs::read_to_string(dev.folder().join("got/out")).expect("fetched"), "data\n");
+    assert_eq!(
+        std::fs::read_to_string(dev.folder().join("got/out")).expect("fetched"),
+        "data\n"
+    );
     let input = "job:last:before";
-    assert_eq!(zg(dev, "ann", &["run", "--input", input, "--", "cat", "before/out"]).expect_success().text(), "data\n");
+    assert_eq!(
+        zg(
+            dev,
+            "ann",
+            &["run", "--input", input, "--", "cat", "before/out"]
+        )
+        .expect_success()
+        .text(),
+        "data\n"
+    );
     zg(dev, "bob", &["run", "--input", input, "--", "true"]).expect_error(3, &["no job 'last'"]);
 }
 
 fn a_removed_person_has_no_access(dev: &Dev) {
-    let job = zg(dev, "bob", &["--quiet", "submit", "--", "sleep", "1000"]).text().trim().to_owned();
+    let job = zg(dev, "bob", &["--quiet", "submit", "--", "sleep", "1000"])
+        .text()
+        .trim()
+        .to_owned();
     dev.zg(&["user", "remove", "bob"]).expect_success();
     assert_eq!(dev.job(&job)["state"], "canceled");
     std::fs::remove_file(dev.folder().join("bob.invitation")).expect("removed");
-    dev.zg(&["user", "add", "bob"]).expect_error(1, &["choose another name"]);
+    dev.zg(&["user", "add", "bob"])
+        .expect_error(1, &["choose another name"]);
     assert_ne!(zg(dev, "bob", &["--json", "whoami"]).code, Some(0));
 }

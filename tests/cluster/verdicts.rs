@@ -28,18 +28,40 @@ fn on_one_cluster() {
 
 fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest(dev: &Dev) {
     let many = "echo 42 > result; mkdir d; cd d; seq 66000 | xargs touch";
-    dev.zg(&["run", "--", "sh", "-c", many]).expect_error(1, &["not kept"]);
-    assert_eq!(dev.zg(&["job", "cat", "last.0/result"]).expect_success().text(), "42\n");
-    dev.zg(&["run", "--", "sh", "-c", "echo 42 > result; mkdir d; echo 1 > d/f; chmod 0 d"]);
-    assert_eq!(dev.zg(&["job", "cat", "last.0/result"]).expect_success().text(), "42\n");
+    dev.zg(&["run", "--", "sh", "-c", many])
+        .expect_error(1, &["not kept"]);
+    assert_eq!(
+        dev.zg(&["job", "cat", "last.0/result"])
+            .expect_success()
+            .text(),
+        "42\n"
+    );
+    dev.zg(&[
+        "run",
+        "--",
+        "sh",
+        "-c",
+        "echo 42 > result; mkdir d; echo 1 > d/f; chmod 0 d",
+    ]);
+    assert_eq!(
+        dev.zg(&["job", "cat", "last.0/result"])
+            .expect_success()
+            .text(),
+        "42\n"
+    );
     let is_kept = dev.zg(&["job", "cat", "last.0/d/f"]).text() == "1\n";
-    assert_eq!(dev.job("last")["state"], if is_kept { "finished" } else { "failed" });
+    assert_eq!(
+        dev.job("last")["state"],
+        if is_kept { "finished" } else { "failed" }
+    );
 }
 
 fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk(dev: &Dev) {
     let script = "mkdir r; echo r > r/f; ln -s r res; ln -s /tmp scratch; mkfifo pipe";
-    dev.zg(&["run", "--output", "res", "--", "sh", "-c", script]).expect_error(1, &["'res' is a link to 'r'"]);
-    dev.zg(&["run", "--output", "[pr]*", "--", "sh", "-c", script]).expect_success();
+    dev.zg(&["run", "--output", "res", "--", "sh", "-c", script])
+        .expect_error(1, &["'res' is a link to 'r'"]);
+    dev.zg(&["run", "--output", "[pr]*", "--", "sh", "-c", script])
+        .expect_success();
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();
 }
 
@@ -51,32 +73,111 @@ def save(*_): time.sleep(0.3); open('state', 'w').write(str(n + 1)); sys.exit(1)
 signal.signal(signal.SIGTERM, save); time.sleep(100)";
     dev.write("simulate", simulate);
     let script = "cp $ZG_PREVIOUS_DIR/* . ; /usr/bin/python3 simulate; exit";
-    dev.zg(&["run", "--input", "simulate", "--time-limit", "2s", "--retries", "4", "--", "sh", "-c", script])
-        .expect_success();
+    dev.zg(&[
+        "run",
+        "--input",
+        "simulate",
+        "--time-limit",
+        "2s",
+        "--retries",
+        "4",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ])
+    .expect_success();
     assert_eq!(dev.zg(&["job", "logs", "last"]).text(), "continued\n");
 }
 
 fn chunks_that_run_together_have_different_process_ids(dev: &Dev) {
-    let ids = dev.zg(&["run", "--array", "1-2", "--", "sh", "-c", "echo $$; sleep 0.5"]).expect_success().text();
+    let ids = dev
+        .zg(&[
+            "run",
+            "--array",
+            "1-2",
+            "--",
+            "sh",
+            "-c",
+            "echo $$; sleep 0.5",
+        ])
+        .expect_success()
+        .text();
     assert_eq!(ids.lines().collect::<BTreeSet<_>>().len(), 2, "{ids}");
 }
 
 fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
-    let run = |arguments: &[&str]| dev.zg(&[&["run"], arguments].concat()).expect_success().text();
+    let run = |arguments: &[&str]| {
+        dev.zg(&[&["run"], arguments].concat())
+            .expect_success()
+            .text()
+    };
     let numbers: String = (1..=200).map(|number| format!("{number}\n")).collect();
-    let job = dev.submit(&["--array", "1-200", "-I", "N", "--", "sh", "-c", "echo N > count.txt"]);
+    let job = dev.submit(&[
+        "--array",
+        "1-200",
+        "-I",
+        "N",
+        "--",
+        "sh",
+        "-c",
+        "echo N > count.txt",
+    ]);
     // The first starts while the job runs, the others after its end.
     for _ in 0..3 {
         let input = format!("job:{job}.%{{CHUNK}}/count.txt");
-        let next = dev.submit(&["--array", "1-200", "--input", &input, "--", "cat", "count.txt"]);
+        let next = dev.submit(&[
+            "--array",
+            "1-200",
+            "--input",
+            &input,
+            "--",
+            "cat",
+            "count.txt",
+        ]);
         dev.expect_finished(&next);
         assert_eq!(dev.zg(&["job", "logs", &next]).text(), numbers);
     }
-    assert_eq!(run(&["--input", &format!("job:{job}:parts"), "--", "sh", "-c", "cat parts/*/count.txt"]), numbers);
-    assert_eq!(run(&["--input", &format!("job:{job}/*/count.txt:all.txt"), "--", "cat", "all.txt"]), numbers);
-    dev.zg(&["job", "get", &format!("{job}/*/count.txt"), "counts"]).expect_success();
-    dev.write("lines", (1..=200).map(|number| format!("counts/{number:03}/count.txt\n")).collect::<String>());
-    let each = dev.submit(&["--each-line", "lines", "-I", "{}", "--input", "{}", "--", "cat", "{}"]);
+    assert_eq!(
+        run(&[
+            "--input",
+            &format!("job:{job}:parts"),
+            "--",
+            "sh",
+            "-c",
+            "cat parts/*/count.txt"
+        ]),
+        numbers
+    );
+    assert_eq!(
+        run(&[
+            "--input",
+            &format!("job:{job}/*/count.txt:all.txt"),
+            "--",
+            "cat",
+            "all.txt"
+        ]),
+        numbers
+    );
+    dev.zg(&["job", "get", &format!("{job}/*/count.txt"), "counts"])
+        .expect_success();
+    dev.write(
+        "lines",
+        (1..=200)
+            .map(|number| format!("counts/{number:03}/count.txt\n"))
+            .collect::<String>(),
+    );
+    let each = dev.submit(&[
+        "--each-line",
+        "lines",
+        "-I",
+        "{}",
+        "--input",
+        "{}",
+        "--",
+        "cat",
+        "{}",
+    ]);
     dev.expect_finished(&each);
     assert_eq!(dev.zg(&["job", "logs", &each]).text(), numbers);
 }
@@ -85,20 +186,39 @@ fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
 pub fn signal_all(dev: &Dev, rounds: u32) {
     let mark = Mark::new();
     let script = "trap 'exit 0' TERM; sleep 1000 & wait";
-    let job = dev.submit(&["--array", "1-2", "--env", mark.variable(), "--", "sh", "-c", script]);
+    let job = dev.submit(&[
+        "--array",
+        "1-2",
+        "--env",
+        mark.variable(),
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
     for round in 0..rounds {
         mark.wait_for(4);
         sleep(Duration::from_secs(2));
         let worker = dev.node("worker1")["pid"].as_i64().expect("a pid") as libc::pid_t;
         let (programs, others) = (mark.processes(), descendants(worker));
-        programs.iter().for_each(|pid| try_signal(*pid, libc::SIGTERM));
+        programs
+            .iter()
+            .for_each(|pid| try_signal(*pid, libc::SIGTERM));
         sleep(Duration::from_millis(u64::from(round) * 37 % 100));
-        others.iter().chain([&worker]).for_each(|pid| try_signal(*pid, libc::SIGTERM));
+        others
+            .iter()
+            .chain([&worker])
+            .for_each(|pid| try_signal(*pid, libc::SIGTERM));
         dev.wait_until("the worker is back", || {
-            dev.nodes().iter().any(|it| it["name"] == "worker1" && it["pid"] != worker)
+            dev.nodes()
+                .iter()
+                .any(|it| it["name"] == "worker1" && it["pid"] != worker)
         });
         let counts = dev.job(&job)["chunks"].clone();
-        assert!(counts["finished"] == 0 && counts["failed"] == 0, "round {round}: {counts}");
+        assert!(
+            counts["finished"] == 0 && counts["failed"] == 0,
+            "round {round}: {counts}"
+        );
     }
     mark.wait_for(4);
     dev.zg(&["job", "cancel", &job]).expect_success();
@@ -112,7 +232,17 @@ fn a_worker_whose_processes_all_get_sigterm_returns_its_chunks(dev: &Dev) {
 fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash(dev: &Dev) {
     let (mark, go) = (Mark::new(), dev.folder().join("go"));
     let script = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
-    let job = dev.submit(&["--crash-limit", "2", "--host-tmp", "--env", mark.variable(), "--", "sh", "-c", &script]);
+    let job = dev.submit(&[
+        "--crash-limit",
+        "2",
+        "--host-tmp",
+        "--env",
+        mark.variable(),
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ]);
     mark.wait_for(1);
     for attempt in [2, 3] {
         dev.signal("worker1", libc::SIGSTOP);
@@ -120,7 +250,9 @@ fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash(dev: &Dev) {
             dev.chunks(&job)[0]["state"] == "failed" || dev.chunks(&job)[0]["attempt"] == attempt
         });
         dev.signal("worker1", libc::SIGCONT);
-        dev.wait_until("the worker is back", || dev.node("worker1")["state"] == "up");
+        dev.wait_until("the worker is back", || {
+            dev.node("worker1")["state"] == "up"
+        });
         sleep(Duration::from_secs(2));
     }
     fs::write(go, "").expect("written");
@@ -129,11 +261,27 @@ fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash(dev: &Dev) {
 
 /// Stops the only storage node while chunks read their inputs, write their results, and wait to start.
 pub fn stop_storage(dev: &Dev, away: Duration) {
-    dev.write("large", (0..40_000_000_u32).map(|at| (at / 251) as u8).collect::<Vec<u8>>());
+    dev.write(
+        "large",
+        (0..40_000_000_u32)
+            .map(|at| (at / 251) as u8)
+            .collect::<Vec<u8>>(),
+    );
     let large = format!("{}:large", dev.put("large"));
     let mark = Mark::new();
     let read = "sleep 1; cksum large > sum; cat sum";
-    let job = dev.submit(&["--array", "1-6", "--input", &large, "--env", mark.variable(), "--", "sh", "-c", read]);
+    let job = dev.submit(&[
+        "--array",
+        "1-6",
+        "--input",
+        &large,
+        "--env",
+        mark.variable(),
+        "--",
+        "sh",
+        "-c",
+        read,
+    ]);
     let late = dev.submit(&["--hold", "--input", "dev.log", "--", "wc", "dev.log"]);
     mark.wait_for(1);
     dev.signal("storage1", libc::SIGSTOP);
@@ -142,12 +290,21 @@ pub fn stop_storage(dev: &Dev, away: Duration) {
     dev.signal("storage1", libc::SIGCONT);
     dev.expect_finished(&job);
     dev.expect_finished(&late);
-    assert_eq!(dev.zg(&["job", "logs", &job]).text().lines().collect::<BTreeSet<_>>().len(), 1);
+    assert_eq!(
+        dev.zg(&["job", "logs", &job])
+            .text()
+            .lines()
+            .collect::<BTreeSet<_>>()
+            .len(),
+        1
+    );
 }
 
 fn chunks_wait_while_storage_is_away(dev: &Dev) {
     // Reads give up, and the chunks run again although they have no retries.
-    dev.configure(&["worker1"], |settings| format!("read_timeout_ms = 2000\nstage_timeout_ms = 2000\n{settings}"));
+    dev.configure(&["worker1"], |settings| {
+        format!("read_timeout_ms = 2000\nstage_timeout_ms = 2000\n{settings}")
+    });
     stop_storage(dev, Duration::from_secs(7));
 }
 
@@ -168,19 +325,45 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
 
 /// Reads `files` of 20 MiB and one file of `large` MiB, while another job holds a few bytes.
 pub fn stream(files: u32, large: u32) {
-    let Some(disk) = SmallDisk::mount(450) else { return };
+    let Some(disk) = SmallDisk::mount(450) else {
+        return;
+    };
     let dev = with_small_worker(&disk, &[]);
-    let make = format!("mkdir data; cd data; for n in $(seq {files}); do head -c 20M /dev/urandom > $n; done");
+    let make = format!(
+        "mkdir data; cd data; for n in $(seq {files}); do head -c 20M /dev/urandom > $n; done"
+    );
     let make = format!("{make}; head -c {large}M /dev/urandom > large; cksum * > ../sums");
     assert!(
-        std::process::Command::new("sh").args(["-c", &make]).current_dir(dev.folder()).status().expect("ran").success()
+        std::process::Command::new("sh")
+            .args(["-c", &make])
+            .current_dir(dev.folder())
+            .status()
+            .expect("ran")
+            .success()
     );
     let go = dev.folder().join("go");
-    let wait = format!("head -c 3M /dev/zero > own; until [ -e {} ]; do sleep 0.1; done", go.display());
+    let wait = format!(
+        "head -c 3M /dev/zero > own; until [ -e {} ]; do sleep 0.1; done",
+        go.display()
+    );
     let neighbour = dev.submit(&["--host-tmp", "--", "sh", "-c", &wait]);
-    let sums = dev.zg(&["run", "--input", "data", "--", "sh", "-c", "cd data; cksum *"]).expect_success().text();
+    let sums = dev
+        .zg(&[
+            "run",
+            "--input",
+            "data",
+            "--",
+            "sh",
+            "-c",
+            "cd data; cksum *",
+        ])
+        .expect_success()
+        .text();
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    assert_eq!(lines(&sums), lines(&fs::read_to_string(dev.folder().join("sums")).expect("written")));
+    assert_eq!(
+        lines(&sums),
+        lines(&fs::read_to_string(dev.folder().join("sums")).expect("written"))
+    );
     fs::write(go, "").expect("written");
     dev.expect_finished(&neighbour);
     assert_eq!(dev.chunks(&neighbour)[0]["attempt"], 1);
@@ -194,7 +377,9 @@ fn more_than_the_disk_of_a_worker_streams_through_a_job() {
 
 #[test]
 fn on_a_worker_with_a_small_disk() {
-    let Some(disk) = SmallDisk::mount(450) else { return };
+    let Some(disk) = SmallDisk::mount(450) else {
+        return;
+    };
     let cases = cases![
         no_run_pays_for_the_copy_of_its_outputs,
         no_run_pays_for_outputs_that_wait_for_storage,
@@ -205,14 +390,29 @@ fn on_a_worker_with_a_small_disk() {
 }
 
 fn no_run_pays_for_the_copy_of_its_outputs(dev: &Dev) {
-    dev.zg(&["run", "--", "sh", "-c", "for n in $(seq 40); do head -c 6M /dev/zero > $n; done"]).expect_success();
+    dev.zg(&[
+        "run",
+        "--",
+        "sh",
+        "-c",
+        "for n in $(seq 40); do head -c 6M /dev/zero > $n; done",
+    ])
+    .expect_success();
     let script = "head -c 180M /dev/zero > $ZG_OUTPUT_DIR/state; sleep 3";
-    dev.zg(&["run", "--save-every", "1s", "--", "sh", "-c", script]).expect_success();
+    dev.zg(&["run", "--save-every", "1s", "--", "sh", "-c", script])
+        .expect_success();
 }
 
 fn no_run_pays_for_outputs_that_wait_for_storage(dev: &Dev) {
     dev.signal("storage1", libc::SIGSTOP);
-    let job = dev.submit(&["--array", "1-12", "--", "sh", "-c", "head -c 50M /dev/zero > f; sleep 0.5"]);
+    let job = dev.submit(&[
+        "--array",
+        "1-12",
+        "--",
+        "sh",
+        "-c",
+        "head -c 50M /dev/zero > f; sleep 0.5",
+    ]);
     sleep(Duration::from_secs(6));
     dev.signal("storage1", libc::SIGCONT);
     dev.expect_finished(&job);
@@ -221,19 +421,38 @@ fn no_run_pays_for_outputs_that_wait_for_storage(dev: &Dev) {
 fn an_incomplete_save_does_not_replace_a_complete_one(dev: &Dev) {
     let script = "cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; chmod 0 state; echo 2 > state.new; echo next; sleep 100";
     let job = dev.submit(&["--save-every", "1s", "--", "sh", "-c", script]);
-    dev.wait_until("it has gone on", || dev.zg(&["job", "logs", &job]).text() == "next\n");
+    dev.wait_until("it has gone on", || {
+        dev.zg(&["job", "logs", &job]).text() == "next\n"
+    });
     sleep(Duration::from_secs(2));
-    assert_eq!(dev.zg(&["job", "cat", &format!("{job}.0/state")]).text(), "1\n");
+    assert_eq!(
+        dev.zg(&["job", "cat", &format!("{job}.0/state")]).text(),
+        "1\n"
+    );
     dev.zg(&["job", "cancel", &job]).expect_success();
 }
 
 fn too_many_open_inputs_fail_only_their_reader(dev: &Dev) {
     fs::create_dir(dev.folder().join("small")).expect("made");
     (0..75).for_each(|number| drop(dev.write(&format!("small/{number}"), vec![number; 7 << 20])));
-    let neighbour = dev.submit(&["--", "sh", "-c", "while head -c 1M /dev/zero > f; do sleep 0.1; done"]);
+    let neighbour = dev.submit(&[
+        "--",
+        "sh",
+        "-c",
+        "while head -c 1M /dev/zero > f; do sleep 0.1; done",
+    ]);
     let read = |count: u32| {
-        let script = format!("[f.read(1) for f in [open(f'small/{{n}}', 'rb') for n in range({count})]]");
-        dev.zg(&["run", "--input", "small", "--", "/usr/bin/python3", "-c", &script])
+        let script =
+            format!("[f.read(1) for f in [open(f'small/{{n}}', 'rb') for n in range({count})]]");
+        dev.zg(&[
+            "run",
+            "--input",
+            "small",
+            "--",
+            "/usr/bin/python3",
+            "-c",
+            &script,
+        ])
     };
     read(40).expect_success();
     assert!(read(75).stderr.contains("the open inputs need more than"));
@@ -244,11 +463,16 @@ fn too_many_open_inputs_fail_only_their_reader(dev: &Dev) {
 
 #[test]
 fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
-    let Some(disk) = SmallDisk::mount(450) else { return };
+    let Some(disk) = SmallDisk::mount(450) else {
+        return;
+    };
     let dev = with_small_worker(&disk, &["--no-fuse"]);
     dev.write("large", vec![7; 240 << 20]);
     let output = dev.zg(&["run", "--input", "large", "--", "wc", "-c", "large"]);
-    assert!(output.stderr.contains("480.0 MiB") && output.stderr.contains("which has room for"), "{output:?}");
+    assert!(
+        output.stderr.contains("480.0 MiB") && output.stderr.contains("which has room for"),
+        "{output:?}"
+    );
     assert_eq!(dev.chunks("last")[0]["attempt"], 1);
     // The copies of ended jobs give way.
     for number in 0..3 {

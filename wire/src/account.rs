@@ -23,12 +23,18 @@ pub struct UserName([u8; NAME_LENGTH_MAX]);
 
 /// A text that is not a valid user name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is not a user name: use 1 to 32 of a-z, 0-9, '.', '_' and '-', and do not begin with '-'")]
+#[error(
+    "'{0}' is not a user name: use 1 to 32 of a-z, 0-9, '.', '_' and '-', and do not begin with '-'"
+)]
 pub struct UserNameError(String);
 
 impl UserName {
     pub fn as_str(&self) -> &str {
-        let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(NAME_LENGTH_MAX);
+        let length = self
+            .0
+            .iter()
+            .position(|byte| *byte == 0)
+            .unwrap_or(NAME_LENGTH_MAX);
         str::from_utf8(&self.0[..length]).expect("names are ASCII")
     }
 }
@@ -55,7 +61,11 @@ impl AccountId {
     /// Reads what `padded` returns. `None` if it is not a valid name.
     pub fn from_padded(bytes: &[u8; NAME_LENGTH_MAX]) -> Option<Self> {
         let name = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
-        if name.is_empty() { Some(Self::Operators) } else { name.parse().ok() }
+        if name.is_empty() {
+            Some(Self::Operators)
+        } else {
+            name.parse().ok()
+        }
     }
 
     /// The user name. `None` for the operators.
@@ -72,7 +82,8 @@ impl FromStr for AccountId {
     type Err = UserNameError;
 
     fn from_str(text: &str) -> Result<Self, UserNameError> {
-        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
         // The ledger's names may begin with a dot, and each of them is a user name.
         let has_valid_start = !text.starts_with('-') && !text.trim_start_matches('.').is_empty();
         if !has_valid_start || text.len() > NAME_LENGTH_MAX || !text.bytes().all(is_allowed) {
@@ -112,10 +123,28 @@ mod tests {
 
     #[test]
     fn ordinary_user_names_are_accounts() {
-        for name in ["user7", "john_doe", "maximilian.mueller", "s1234567", "j.smith-2", &"a".repeat(32)] {
+        for name in [
+            "user7",
+            "john_doe",
+            "maximilian.mueller",
+            "s1234567",
+            "j.smith-2",
+            &"a".repeat(32),
+        ] {
             assert_eq!(name.parse::<AccountId>().expect("valid").to_string(), name);
         }
-        for name in ["", ".", "..", "-rf", "Ann", "a b", "a/b", "an operator", "é", &"a".repeat(33)] {
+        for name in [
+            "",
+            ".",
+            "..",
+            "-rf",
+            "Ann",
+            "a b",
+            "a/b",
+            "an operator",
+            "é",
+            &"a".repeat(33),
+        ] {
             assert!(name.parse::<AccountId>().is_err(), "{name}");
         }
     }

@@ -81,7 +81,9 @@ impl AllocatorPlan {
 
     /// True if `allocation` is the name of one of this allocator's allocations.
     pub fn owns(&self, allocation: &str) -> bool {
-        allocation.strip_prefix(&self.name).is_some_and(|rest| rest.starts_with('-'))
+        allocation
+            .strip_prefix(&self.name)
+            .is_some_and(|rest| rest.starts_with('-'))
     }
 }
 
@@ -93,12 +95,22 @@ impl AllocatorRecord {
 
     pub fn kind(&self) -> WorkerKind {
         let account = (!self.plan.serves_all).then_some(self.account);
-        WorkerKind::new(self.plan.cpus_milli, self.plan.memory, account, &self.plan.offer)
+        WorkerKind::new(
+            self.plan.cpus_milli,
+            self.plan.memory,
+            account,
+            &self.plan.offer,
+        )
     }
 
     /// The facts of a worker that has just started. `kind` is its kind.
     pub fn facts<'a>(&'a self, kind: &'a WorkerKind) -> WorkerFacts<'a> {
         let time_left = Some(Duration::from_millis(self.plan.time_left_ms));
-        WorkerFacts { node: NodeId::NIL, name: &self.plan.name, kind, time_left }
+        WorkerFacts {
+            node: NodeId::NIL,
+            name: &self.plan.name,
+            kind,
+            time_left,
+        }
     }
 }

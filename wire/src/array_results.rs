@@ -34,7 +34,9 @@ impl ArrayResults {
             from.end()?;
             match results.is_complete() {
                 true => Ok(results),
-                false => Err(DecodeError::Body { what: "the segments do not contain every chunk once" }),
+                false => Err(DecodeError::Body {
+                    what: "the segments do not contain every chunk once",
+                }),
             }
         }))
     }
@@ -69,12 +71,24 @@ mod tests {
         };
         let of = |segments: &[SegmentRecord]| {
             let array = ArraySpec::parse("1-20:2").expect("an array");
-            ArrayResults { job: JobId([3; 16]), array, segments: segments.to_vec() }
+            ArrayResults {
+                job: JobId([3; 16]),
+                array,
+                segments: segments.to_vec(),
+            }
         };
         let whole = of(&[segment(0, 4), segment(4, 6)]);
         assert_eq!(ArrayResults::decode(&whole.encode()), Some(Ok(whole)));
-        for wrong in [&[segment(0, 4)][..], &[segment(0, 4), segment(5, 5)], &[segment(0, 6), segment(4, 6)], &[]] {
-            assert!(matches!(ArrayResults::decode(&of(wrong).encode()), Some(Err(_))), "{wrong:?}");
+        for wrong in [
+            &[segment(0, 4)][..],
+            &[segment(0, 4), segment(5, 5)],
+            &[segment(0, 6), segment(4, 6)],
+            &[],
+        ] {
+            assert!(
+                matches!(ArrayResults::decode(&of(wrong).encode()), Some(Err(_))),
+                "{wrong:?}"
+            );
         }
         assert_eq!(ArrayResults::decode(b"zgtree2\n"), None);
     }

@@ -14,7 +14,9 @@ pub fn bits(each: impl IntoIterator<Item = bool>) -> Vec<u8> {
 
 /// True if the bit at this position is set. Bits beyond the end are not set.
 pub fn bit(bytes: &[u8], at: usize) -> bool {
-    bytes.get(at / 8).is_some_and(|byte| byte >> (at % 8) & 1 != 0)
+    bytes
+        .get(at / 8)
+        .is_some_and(|byte| byte >> (at % 8) & 1 != 0)
 }
 
 #[cfg(test)]

@@ -37,9 +37,16 @@ impl FromStr for BuildName {
     type Err = BuildNameError;
 
     fn from_str(text: &str) -> Result<Self, BuildNameError> {
-        let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
-        let has_parts = text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('+');
-        if is_plain && has_parts && text.len() <= Self::SIZE_MAX { Ok(Self(text.into())) } else { Err(BuildNameError) }
+        let is_plain = text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
+        let has_parts =
+            text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('+');
+        if is_plain && has_parts && text.len() <= Self::SIZE_MAX {
+            Ok(Self(text.into()))
+        } else {
+            Err(BuildNameError)
+        }
     }
 }
 
@@ -63,7 +70,13 @@ mod tests {
 
     #[test]
     fn a_name_has_a_release_and_is_no_path() {
-        assert_eq!("0.2.0-rc.1+3fa2.test".parse::<BuildName>().unwrap().release(), "0.2.0-rc.1");
+        assert_eq!(
+            "0.2.0-rc.1+3fa2.test"
+                .parse::<BuildName>()
+                .unwrap()
+                .release(),
+            "0.2.0-rc.1"
+        );
         for wrong in ["", "0.1.0", "..", "0+/../x", "+a", "0+a\n"] {
             assert_eq!(wrong.parse::<BuildName>(), Err(BuildNameError), "{wrong}");
         }

@@ -149,7 +149,10 @@ pub enum AccessChange {
     },
     /// Removes an account and cancels its jobs. Without an heir, only operators can use its files.
     #[bilrost(tag(3), message)]
-    Remove { account: AccountId, heir: Option<AccountId> },
+    Remove {
+        account: AccountId,
+        heir: Option<AccountId>,
+    },
     /// Revokes a key, with the tokens and invitations that it made.
     #[bilrost(tag(4), message)]
     Revoke {
@@ -161,7 +164,10 @@ pub enum AccessChange {
     AddToken(NewToken),
     /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster has allocated.
     #[bilrost(tag(6), message)]
-    SetUnixUser { account: AccountId, user: Option<NamedUser> },
+    SetUnixUser {
+        account: AccountId,
+        user: Option<NamedUser>,
+    },
     /// Records the address at which a gateway serves the REST API, so that programs find it.
     #[bilrost(tag(7), message)]
     AddGateway { url: String },
@@ -181,7 +187,11 @@ pub enum AccessChange {
     RemoveSecret { name: String },
     /// Sets a budget of an account or a project. `None` removes it.
     #[bilrost(tag(13), message)]
-    SetBudget { holder: AccountId, unit: BudgetUnit, budget: Option<Budget> },
+    SetBudget {
+        holder: AccountId,
+        unit: BudgetUnit,
+        budget: Option<Budget>,
+    },
     #[bilrost(tag(14), message)]
     ChangeProject { name: AccountId, step: ProjectStep },
     /// Lets the cluster delete jobs and files again after a restore.
@@ -219,7 +229,14 @@ pub struct NewInvitation {
 impl NewInvitation {
     /// An invitation for one use.
     pub fn new(account: AccountId, key: ClientKey, role: Role, seconds: u64) -> Self {
-        Self { account, key, role, uses: 1, seconds, allocation: None }
+        Self {
+            account,
+            key,
+            role,
+            uses: 1,
+            seconds,
+            allocation: None,
+        }
     }
 }
 

@@ -24,7 +24,10 @@ impl ChunkRange {
     }
 
     pub fn one(chunk: u32) -> Self {
-        Self { first: chunk, count: 1 }
+        Self {
+            first: chunk,
+            count: 1,
+        }
     }
 
     /// One past the last index. A u64, because a range may end at 2^32.
@@ -43,8 +46,14 @@ impl ChunkRange {
     /// The chunks that are in both ranges; `None` if there are none.
     pub fn within(self, other: ChunkRange) -> Option<ChunkRange> {
         let first = self.first.max(other.first);
-        let count = self.end().min(other.end()).checked_sub(u64::from(first)).filter(|count| *count > 0)?;
-        u32::try_from(count).ok().map(|count| ChunkRange::new(first, count))
+        let count = self
+            .end()
+            .min(other.end())
+            .checked_sub(u64::from(first))
+            .filter(|count| *count > 0)?;
+        u32::try_from(count)
+            .ok()
+            .map(|count| ChunkRange::new(first, count))
     }
 
     pub fn chunks(self) -> impl Iterator<Item = u32> {
@@ -68,7 +77,9 @@ field_as!(
 
 impl fmt::Debug for ChunkSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.ranges().map(|r| (r.first, r.end()))).finish()
+        f.debug_list()
+            .entries(self.ranges().map(|r| (r.first, r.end())))
+            .finish()
     }
 }
 
@@ -135,14 +146,19 @@ impl ChunkSet {
     /// The ranges of neighbouring chunks in the set, in order.
     pub fn ranges(&self) -> impl Iterator<Item = ChunkRange> + '_ {
         let mut iter = self.0.iter();
-        std::iter::from_fn(move || iter.next_range().map(|r| ChunkRange::new(*r.start(), r.end() - r.start() + 1)))
+        std::iter::from_fn(move || {
+            iter.next_range()
+                .map(|r| ChunkRange::new(*r.start(), r.end() - r.start() + 1))
+        })
     }
 
     /// The ranges of neighbouring chunks in the set, cut to `within`, in order.
     pub fn ranges_in(&self, within: ChunkRange) -> impl Iterator<Item = ChunkRange> + '_ {
         let mut iter = bounds(within).map(|bounds| self.0.range(bounds));
         std::iter::from_fn(move || {
-            iter.as_mut()?.next_range().map(|r| ChunkRange::new(*r.start(), r.end() - r.start() + 1))
+            iter.as_mut()?
+                .next_range()
+                .map(|r| ChunkRange::new(*r.start(), r.end() - r.start() + 1))
         })
     }
 
@@ -167,12 +183,18 @@ impl ChunkSet {
         let mut bitmap = self.0.clone();
         bitmap.optimize();
         let mut bytes = Vec::with_capacity(bitmap.serialized_size());
-        bitmap.serialize_into(&mut bytes).expect("writing into memory does not fail");
+        bitmap
+            .serialize_into(&mut bytes)
+            .expect("writing into memory does not fail");
         bytes
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-        RoaringBitmap::deserialize_from(bytes).map(Self).map_err(|_| DecodeError::Body { what: "malformed chunk set" })
+        RoaringBitmap::deserialize_from(bytes)
+            .map(Self)
+            .map_err(|_| DecodeError::Body {
+                what: "malformed chunk set",
+            })
     }
 }
 
@@ -221,7 +243,9 @@ impl Encoding<'_> for ArraySpec {
     }
 
     fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let wrong = DecodeError::Body { what: "malformed array" };
+        let wrong = DecodeError::Body {
+            what: "malformed array",
+        };
         let count = from.varint()?;
         let mut parts = Vec::new();
         let mut chunks = 0u128;
@@ -234,7 +258,10 @@ impl Encoding<'_> for ArraySpec {
         if chunks > u128::from(crate::limit::CHUNKS_MAX) {
             return Err(wrong);
         }
-        Ok(Self { parts, running_max: Some(from.varint32()?).filter(|max| *max != 0) })
+        Ok(Self {
+            parts,
+            running_max: Some(from.varint32()?).filter(|max| *max != 0),
+        })
     }
 }
 
@@ -274,11 +301,16 @@ fn first_common_number(a: (u64, u64, u64), b: (u64, u64, u64)) -> Option<u64> {
     }
     let modulus = u128::from(b.2 / divisor);
     let steps = u128::from(distance / divisor) % modulus * inverse % modulus;
-    let (mut number, period) = (u128::from(a.0) + u128::from(a.2) * steps, u128::from(a.2) * modulus);
+    let (mut number, period) = (
+        u128::from(a.0) + u128::from(a.2) * steps,
+        u128::from(a.2) * modulus,
+    );
     if number < b.0.into() {
         number += (u128::from(b.0) - number).div_ceil(period) * period;
     }
-    u64::try_from(number).ok().filter(|number| *number <= a.1.min(b.1))
+    u64::try_from(number)
+        .ok()
+        .filter(|number| *number <= a.1.min(b.1))
 }
 
 /// Returns the greatest common divisor `d` of both, and the inverse of `a / d` modulo `b / d`.
@@ -295,7 +327,9 @@ fn divisor_and_inverse(a: u64, b: u64) -> (u64, u128) {
 
 impl ArraySpec {
     pub fn parse(value: &str) -> Result<Self, ArraySpecError> {
-        let syntax = || ArraySpecError::Syntax { value: value.into() };
+        let syntax = || ArraySpecError::Syntax {
+            value: value.into(),
+        };
         let number = |text: &str| -> Result<u64, ArraySpecError> {
             if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
                 return Err(syntax());
@@ -303,7 +337,10 @@ impl ArraySpec {
             text.parse().map_err(|_| syntax())
         };
         let (list, running_max) = match value.split_once('%') {
-            Some((list, max)) => (list, Some(u32::try_from(number(max)?).map_err(|_| syntax())?)),
+            Some((list, max)) => (
+                list,
+                Some(u32::try_from(number(max)?).map_err(|_| syntax())?),
+            ),
             None => (value, None),
         };
         if running_max == Some(0) {
@@ -323,17 +360,30 @@ impl ArraySpec {
                 return Err(syntax());
             }
             if last < first {
-                return Err(ArraySpecError::Empty { value: value.into() });
+                return Err(ArraySpecError::Empty {
+                    value: value.into(),
+                });
             }
             // A single number has no step, so that it is read as it is printed.
             parts.push((first, last, if first == last { 1 } else { step }));
         }
         let spec = Self { parts, running_max };
-        let count: u128 = spec.parts.iter().map(|(first, last, step)| u128::from((last - first) / step) + 1).sum();
+        let count: u128 = spec
+            .parts
+            .iter()
+            .map(|(first, last, step)| u128::from((last - first) / step) + 1)
+            .sum();
         if count > u128::from(crate::limit::CHUNKS_MAX) {
-            return Err(ArraySpecError::TooMany { value: value.into(), count });
+            return Err(ArraySpecError::TooMany {
+                value: value.into(),
+                count,
+            });
         }
-        spec.check_distinct().map_err(|why| ArraySpecError::Repetition { value: value.into(), why })?;
+        spec.check_distinct()
+            .map_err(|why| ArraySpecError::Repetition {
+                value: value.into(),
+                why,
+            })?;
         Ok(spec)
     }
 
@@ -350,7 +400,10 @@ impl ArraySpec {
             if comparisons > COMPARISONS_MAX {
                 return Err(Repetition::Unknown);
             }
-            if let Some(number) = open.iter().find_map(|before| first_common_number(*before, part)) {
+            if let Some(number) = open
+                .iter()
+                .find_map(|before| first_common_number(*before, part))
+            {
                 return Err(Repetition::Of(number));
             }
             open.push(part);
@@ -360,11 +413,21 @@ impl ArraySpec {
 
     /// An array of `count` chunks, numbered from 0.
     pub fn plain(count: u32) -> Self {
-        if count == 0 { Self::default() } else { Self { parts: vec![(0, u64::from(count) - 1, 1)], running_max: None } }
+        if count == 0 {
+            Self::default()
+        } else {
+            Self {
+                parts: vec![(0, u64::from(count) - 1, 1)],
+                running_max: None,
+            }
+        }
     }
 
     pub fn count(&self) -> u64 {
-        self.parts.iter().map(|(first, last, step)| (last - first) / step + 1).sum()
+        self.parts
+            .iter()
+            .map(|(first, last, step)| (last - first) / step + 1)
+            .sum()
     }
 
     /// The number of the chunk with this index.
@@ -382,7 +445,12 @@ impl ArraySpec {
 
     /// The number of a chunk with leading zeros, so that all have the same length.
     pub fn padded(&self, index: u32) -> String {
-        let last = self.parts.iter().map(|(_, last, _)| *last).max().unwrap_or(0);
+        let last = self
+            .parts
+            .iter()
+            .map(|(_, last, _)| *last)
+            .max()
+            .unwrap_or(0);
         let width = last.to_string().len();
         format!("{:0width$}", self.number(index))
     }
@@ -404,14 +472,22 @@ impl ArraySpec {
                     continue;
                 }
                 if (*step, *stride) == (1, 1) {
-                    found.insert(ChunkRange::new((start + low - first) as u32, (high - low + 1) as u32));
+                    found.insert(ChunkRange::new(
+                        (start + low - first) as u32,
+                        (high - low + 1) as u32,
+                    ));
                 } else {
                     // This visits each chunk of the part at most once, so the size of the job bounds the work.
-                    let ours =
-                        |number: &u64| (number - first).is_multiple_of(*step) && numbers.index(*number).is_some();
+                    let ours = |number: &u64| {
+                        (number - first).is_multiple_of(*step) && numbers.index(*number).is_some()
+                    };
                     let skipped = (low - first).div_ceil(*step) * step;
-                    let matching = (first + skipped..=high).step_by(*step as usize).filter(ours);
-                    matching.for_each(|number| found.insert(ChunkRange::one((start + (number - first) / step) as u32)));
+                    let matching = (first + skipped..=high)
+                        .step_by(*step as usize)
+                        .filter(ours);
+                    matching.for_each(|number| {
+                        found.insert(ChunkRange::one((start + (number - first) / step) as u32))
+                    });
                 }
             }
             start += (last - first) / step + 1;
@@ -440,20 +516,43 @@ mod tests {
     fn an_array_maps_indexes_to_numbers_and_back() {
         let spec = ArraySpec::parse("5-10:2,1%3").unwrap();
         assert_eq!(spec.count(), 4);
-        assert_eq!((0..4).map(|i| spec.number(i)).collect::<Vec<_>>(), [5, 7, 9, 1]);
-        assert_eq!((spec.index(9), spec.index(1), spec.index(6)), (Some(2), Some(3), None));
+        assert_eq!(
+            (0..4).map(|i| spec.number(i)).collect::<Vec<_>>(),
+            [5, 7, 9, 1]
+        );
+        assert_eq!(
+            (spec.index(9), spec.index(1), spec.index(6)),
+            (Some(2), Some(3), None)
+        );
         assert_eq!(spec.running_max, Some(3));
     }
 
     #[test]
     fn an_invalid_array_is_refused_with_its_reason() {
-        for text in ["", "-", "1-", "a", "1-2-3", "1:0", "1-5%", "1-5%0", "-1", "1,,2", "1-5%x", "+1"] {
-            assert!(matches!(ArraySpec::parse(text), Err(ArraySpecError::Syntax { .. })), "{text}");
+        for text in [
+            "", "-", "1-", "a", "1-2-3", "1:0", "1-5%", "1-5%0", "-1", "1,,2", "1-5%x", "+1",
+        ] {
+            assert!(
+                matches!(ArraySpec::parse(text), Err(ArraySpecError::Syntax { .. })),
+                "{text}"
+            );
         }
-        assert!(matches!(ArraySpec::parse("5-1"), Err(ArraySpecError::Empty { .. })));
-        assert!(matches!(ArraySpec::parse("0-1099511627775"), Err(ArraySpecError::TooMany { .. })));
-        assert!(matches!(ArraySpec::parse("0-18446744073709551615"), Err(ArraySpecError::TooMany { .. })));
-        assert_eq!(ArraySpec::parse("1-5,4").unwrap_err().to_string(), "array '1-5,4' lists 4 twice");
+        assert!(matches!(
+            ArraySpec::parse("5-1"),
+            Err(ArraySpecError::Empty { .. })
+        ));
+        assert!(matches!(
+            ArraySpec::parse("0-1099511627775"),
+            Err(ArraySpecError::TooMany { .. })
+        ));
+        assert!(matches!(
+            ArraySpec::parse("0-18446744073709551615"),
+            Err(ArraySpecError::TooMany { .. })
+        ));
+        assert_eq!(
+            ArraySpec::parse("1-5,4").unwrap_err().to_string(),
+            "array '1-5,4' lists 4 twice"
+        );
         assert!(ArraySpec::parse("1-9:2,2-8:2").is_ok());
     }
 
@@ -461,24 +560,47 @@ mod tests {
     fn long_ranges_are_checked_for_repeated_numbers_quickly() {
         let twice = |text: &str| match ArraySpec::parse(text) {
             Ok(_) => None,
-            Err(ArraySpecError::Repetition { why: Repetition::Of(number), .. }) => Some(number),
+            Err(ArraySpecError::Repetition {
+                why: Repetition::Of(number),
+                ..
+            }) => Some(number),
             Err(other) => panic!("{other}"),
         };
         assert_eq!(twice("0-8000000000:2,1-8000000001:4000000000"), None);
-        assert_eq!(twice("0-8000000000:2,7-8000000007:3999999999"), Some(4_000_000_006));
+        assert_eq!(
+            twice("0-8000000000:2,7-8000000007:3999999999"),
+            Some(4_000_000_006)
+        );
         let end = u64::MAX;
-        assert_eq!(twice(&format!("0-{end}:18446744073709551614,1-{end}:18446744073709551613")), Some(end - 1));
-        let many: Vec<String> = (0..1_000).map(|n| format!("{n}-{}:1000", 3_000_000 + n)).collect();
+        assert_eq!(
+            twice(&format!(
+                "0-{end}:18446744073709551614,1-{end}:18446744073709551613"
+            )),
+            Some(end - 1)
+        );
+        let many: Vec<String> = (0..1_000)
+            .map(|n| format!("{n}-{}:1000", 3_000_000 + n))
+            .collect();
         let refused = ArraySpec::parse(&many.join(","));
-        assert!(matches!(refused, Err(ArraySpecError::Repetition { why: Repetition::Unknown, .. })));
-        let list: Vec<String> = (0..100_000).map(|n| (n * 7 % 100_000).to_string()).collect();
+        assert!(matches!(
+            refused,
+            Err(ArraySpecError::Repetition {
+                why: Repetition::Unknown,
+                ..
+            })
+        ));
+        let list: Vec<String> = (0..100_000)
+            .map(|n| (n * 7 % 100_000).to_string())
+            .collect();
         assert!(ArraySpec::parse(&list.join(",")).is_ok());
     }
 
     #[test]
     fn the_first_common_number_of_two_ranges_is_found() {
         let parts: Vec<(u64, u64, u64)> = (0..6)
-            .flat_map(|first| (1..7).flat_map(move |step| [(first, first + 9, step), (first, 40, step)]))
+            .flat_map(|first| {
+                (1..7).flat_map(move |step| [(first, first + 9, step), (first, 40, step)])
+            })
             .collect();
         let numbers = |(first, last, step): (u64, u64, u64)| (first..=last).step_by(step as usize);
         for a in &parts {
@@ -493,13 +615,19 @@ mod tests {
     fn a_chunk_set_has_ranges_and_round_trips() {
         let mut set = ChunkSet::full(10);
         set.remove(ChunkRange::new(3, 2));
-        assert_eq!(set.ranges().collect::<Vec<_>>(), [ChunkRange::new(0, 3), ChunkRange::new(5, 5)]);
+        assert_eq!(
+            set.ranges().collect::<Vec<_>>(),
+            [ChunkRange::new(0, 3), ChunkRange::new(5, 5)]
+        );
         assert_eq!(
             set.ranges_in(ChunkRange::new(2, 4)).collect::<Vec<_>>(),
             [ChunkRange::new(2, 1), ChunkRange::new(5, 1)]
         );
         assert_eq!(set.ranges_in(ChunkRange::new(5, 0)).count(), 0);
-        assert_eq!(set.ranges_in(ChunkRange::new(u32::MAX, u32::MAX)).count(), 0);
+        assert_eq!(
+            set.ranges_in(ChunkRange::new(u32::MAX, u32::MAX)).count(),
+            0
+        );
         assert_eq!(set.take_first(2), Some(ChunkRange::new(0, 2)));
         assert_eq!(ChunkSet::from_bytes(&set.to_bytes()).unwrap(), set);
         assert!(ChunkSet::from_bytes(&[1, 2, 3]).is_err());

@@ -17,7 +17,9 @@ pub fn compress(bytes: &[u8], to: &mut Writer) {
 pub fn decompress(from: &mut Reader<'_>, size_max: u64) -> Result<Vec<u8>, DecodeError> {
     let length = from.varint()?;
     if length > size_max {
-        return Err(DecodeError::Body { what: "compressed data is too large" });
+        return Err(DecodeError::Body {
+            what: "compressed data is too large",
+        });
     }
     let mut bytes = Vec::new();
     let mut piece = vec![0; PIECE_SIZE.min(length as usize)];
@@ -25,7 +27,9 @@ pub fn decompress(from: &mut Reader<'_>, size_max: u64) -> Result<Vec<u8>, Decod
         let size = piece.len().min((length - bytes.len() as u64) as usize);
         let read = lz4_flex::block::decompress_into(from.string()?, &mut piece[..size]);
         if read.ok() != Some(size) {
-            return Err(DecodeError::Body { what: "compressed data is damaged" });
+            return Err(DecodeError::Body {
+                what: "compressed data is damaged",
+            });
         }
         bytes.extend_from_slice(&piece[..size]);
     }
@@ -42,12 +46,16 @@ mod tests {
             let bytes = vec![7; size];
             let mut to = Writer::new();
             compress(&bytes, &mut to);
-            assert_eq!(decompress(&mut Reader::new(&to.bytes), size as u64), Ok(bytes));
+            assert_eq!(
+                decompress(&mut Reader::new(&to.bytes), size as u64),
+                Ok(bytes)
+            );
             assert!(size == 0 || decompress(&mut Reader::new(&to.bytes), size as u64 - 1).is_err());
         }
         for wrong in [0, 4, 6, PIECE_SIZE as u64, u64::MAX] {
             let mut to = Writer::new();
-            to.varint(wrong).string(&lz4_flex::block::compress(b"hello"));
+            to.varint(wrong)
+                .string(&lz4_flex::block::compress(b"hello"));
             let read = decompress(&mut Reader::new(&to.bytes), u64::MAX);
             assert!(read.is_err() || wrong == 0, "{wrong}");
         }

@@ -108,17 +108,26 @@ pub struct ChunkNeed {
 impl JobCredit {
     /// Number of chunks that may be prefetched behind `holding` chunks of this job.
     pub fn prefetch_window(&self, holding: u32) -> u64 {
-        let each = self.chunk_time_us.map_or(0, |time| PREFETCH_TIME.as_micros() as u64 / time.max(1));
+        let each = self
+            .chunk_time_us
+            .map_or(0, |time| PREFETCH_TIME.as_micros() as u64 / time.max(1));
         (each * u64::from(holding)).min(PREFETCHED_MAX)
     }
 }
 
 impl DeviceRoom {
-    pub const UNUSED: Self = Self { free_milli: WHOLE, account: None };
+    pub const UNUSED: Self = Self {
+        free_milli: WHOLE,
+        account: None,
+    };
 
     /// Number of chunks that fit, each of which needs `milli` thousandths of this device.
     fn count_of(&self, milli: u64, account: AccountId) -> u64 {
-        if self.account.is_none_or(|user| user == account) { self.free_milli / milli } else { 0 }
+        if self.account.is_none_or(|user| user == account) {
+            self.free_milli / milli
+        } else {
+            0
+        }
     }
 }
 
@@ -126,23 +135,37 @@ impl WorkerRoom {
     /// The room of a worker without chunks.
     pub fn unused(total: &Resources, slots: u32) -> Self {
         let devices = vec![DeviceRoom::UNUSED; (total.gpus_milli / WHOLE) as usize];
-        Self { free: total.clone(), devices, slots, memory_in_use: 0 }
+        Self {
+            free: total.clone(),
+            devices,
+            slots,
+            memory_in_use: 0,
+        }
     }
 
     /// Number of chunks with this need that can start. A fraction of a GPU never spans devices, and a device never
     /// serves two accounts at once.
     pub fn count_of(&self, need: &ChunkNeed) -> u64 {
-        let ChunkNeed { resources, is_memory_reserved, account } = need;
+        let ChunkNeed {
+            resources,
+            is_memory_reserved,
+            account,
+        } = need;
         if !self.free.covers(resources) {
             return 0;
         }
         let mut count = self.free.count_of(resources).min(self.slots.into());
         if *is_memory_reserved {
-            count = count.min(self.free.memory.saturating_sub(self.memory_in_use) / resources.memory.max(1));
+            count = count
+                .min(self.free.memory.saturating_sub(self.memory_in_use) / resources.memory.max(1));
         }
         if resources.gpus_milli > 0 {
             let each = resources.gpus_milli.min(WHOLE);
-            let parts = self.devices.iter().map(|device| device.count_of(each, *account)).fold(0, u64::saturating_add);
+            let parts = self
+                .devices
+                .iter()
+                .map(|device| device.count_of(each, *account))
+                .fold(0, u64::saturating_add);
             count = count.min(parts / resources.gpus_milli.div_ceil(WHOLE));
         }
         count
@@ -154,7 +177,9 @@ impl WorkerRoom {
         if milli == 0 {
             return Vec::new();
         }
-        let has_room = |position: &u32| self.devices[*position as usize].count_of(milli.min(WHOLE), need.account) > 0;
+        let has_room = |position: &u32| {
+            self.devices[*position as usize].count_of(milli.min(WHOLE), need.account) > 0
+        };
         let mut positions: Vec<u32> = (0..self.devices.len() as u32).filter(has_room).collect();
         positions.sort_by_key(|position| self.devices[*position as usize].free_milli);
         positions.truncate(milli.div_ceil(WHOLE) as usize);
@@ -203,7 +228,9 @@ impl<'a> CreditReport<'a> {
 
     /// Splits a body into the report, which has `length` bytes, and the rest. Without bytes there is no report.
     pub fn split(body: &'a [u8], length: u32) -> Result<(Option<Self>, &'a [u8]), DecodeError> {
-        let cut_off = DecodeError::Body { what: "the credit is longer than the body" };
+        let cut_off = DecodeError::Body {
+            what: "the credit is longer than the body",
+        };
         let (report, rest) = body.split_at_checked(length as usize).ok_or(cut_off)?;
         if report.is_empty() {
             return Ok((None, rest));
@@ -211,7 +238,14 @@ impl<'a> CreditReport<'a> {
         let mut from = Reader::new(report);
         let number = from.varint()?;
         let clock = Instant(from.varint()?);
-        Ok((Some(Self { number, clock, record: from.rest() }), rest))
+        Ok((
+            Some(Self {
+                number,
+                clock,
+                record: from.rest(),
+            }),
+            rest,
+        ))
     }
 
     /// Decodes the credit, and moves its times to the receiver's clock, which shows `now`.
@@ -220,8 +254,14 @@ impl<'a> CreditReport<'a> {
         // The work of a load balancer grows with these numbers, and any account can run a worker.
         credit.chunks = credit.chunks.min(CREDIT_CHUNKS_MAX);
         credit.room.slots = credit.room.slots.min(SLOTS_MAX);
-        credit.room.devices.truncate(crate::limit::GPUS_MAX as usize);
-        let times = credit.jobs.iter_mut().flat_map(|job| job.ends_at.iter_mut().chain(&mut job.queued_at));
+        credit
+            .room
+            .devices
+            .truncate(crate::limit::GPUS_MAX as usize);
+        let times = credit
+            .jobs
+            .iter_mut()
+            .flat_map(|job| job.ends_at.iter_mut().chain(&mut job.queued_at));
         for time in times.chain(&mut credit.ends_at) {
             *time = now + time.since(self.clock) - self.clock.since(*time);
         }
@@ -234,12 +274,27 @@ mod tests {
     use super::*;
 
     fn gpus(gpus_milli: u64, account: &str) -> ChunkNeed {
-        let resources = Resources { cpus_milli: 1, gpus_milli, ..Resources::default() };
-        ChunkNeed { resources, is_memory_reserved: false, account: account.parse().expect("a name") }
+        let resources = Resources {
+            cpus_milli: 1,
+            gpus_milli,
+            ..Resources::default()
+        };
+        ChunkNeed {
+            resources,
+            is_memory_reserved: false,
+            account: account.parse().expect("a name"),
+        }
     }
 
     fn two_devices() -> WorkerRoom {
-        WorkerRoom::unused(&Resources { cpus_milli: 8_000, gpus_milli: 2_000, ..Resources::default() }, 100)
+        WorkerRoom::unused(
+            &Resources {
+                cpus_milli: 8_000,
+                gpus_milli: 2_000,
+                ..Resources::default()
+            },
+            100,
+        )
     }
 
     #[test]
@@ -265,11 +320,31 @@ mod tests {
 
     #[test]
     fn times_move_to_the_clock_of_the_receiver() {
-        let job = JobCredit { ends_at: vec![Instant(130)], queued_at: Some(Instant(90)), ..JobCredit::default() };
-        let record = Credit { jobs: vec![job], ..Credit::default() }.to_record();
-        let (body, length) = CreditReport { number: 3, clock: Instant(100), record: &record }.before(b"rest");
+        let job = JobCredit {
+            ends_at: vec![Instant(130)],
+            queued_at: Some(Instant(90)),
+            ..JobCredit::default()
+        };
+        let record = Credit {
+            jobs: vec![job],
+            ..Credit::default()
+        }
+        .to_record();
+        let (body, length) = CreditReport {
+            number: 3,
+            clock: Instant(100),
+            record: &record,
+        }
+        .before(b"rest");
         let (report, rest) = CreditReport::split(&body, length).expect("it is valid");
-        let job = &report.expect("there is one").read(Instant(1_000)).expect("it is valid").jobs[0];
-        assert_eq!((&job.ends_at[..], job.queued_at, rest), (&[Instant(1_030)][..], Some(Instant(990)), &b"rest"[..]));
+        let job = &report
+            .expect("there is one")
+            .read(Instant(1_000))
+            .expect("it is valid")
+            .jobs[0];
+        assert_eq!(
+            (&job.ends_at[..], job.queued_at, rest),
+            (&[Instant(1_030)][..], Some(Instant(990)), &b"rest"[..])
+        );
     }
 }

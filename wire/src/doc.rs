@@ -37,9 +37,14 @@ const BODIES: &str = include_str!("doc/bodies.md");
 /// The whole document.
 pub fn markdown() -> String {
     let mut text = String::from(HEAD);
-    let _ = writeln!(text, "## generic_message, {HEADER_SIZE} bytes\n\n| offset | bytes | field |\n|---|---|---|");
-    let _ =
-        writeln!(text, "| 0 | 1 | message_type |\n| 1 | 16 | node_uuid: the sender |\n| 17 | 8 | header_length |\n");
+    let _ = writeln!(
+        text,
+        "## generic_message, {HEADER_SIZE} bytes\n\n| offset | bytes | field |\n|---|---|---|"
+    );
+    let _ = writeln!(
+        text,
+        "| 0 | 1 | message_type |\n| 1 | 16 | node_uuid: the sender |\n| 17 | 8 | header_length |\n"
+    );
     kinds(&mut text);
     text.push_str(BODIES);
     questions(&mut text);
@@ -48,21 +53,47 @@ pub fn markdown() -> String {
 }
 
 fn kinds(text: &mut String) {
-    let _ =
-        writeln!(text, "## Messages\n\n| number | name | first size | current size | sent by |\n|---|---|---|---|---|");
+    let _ = writeln!(
+        text,
+        "## Messages\n\n| number | name | first size | current size | sent by |\n|---|---|---|---|---|"
+    );
     for row in KINDS {
-        let all = [Role::Master, Role::LoadBalancer, Role::Worker, Role::Storage, Role::Gateway, Role::Client];
+        let all = [
+            Role::Master,
+            Role::LoadBalancer,
+            Role::Worker,
+            Role::Storage,
+            Role::Gateway,
+            Role::Client,
+        ];
         let senders = row.kind.senders();
         let words = if senders.len() == all.len() {
             "all".into()
         } else {
-            senders.iter().map(|role| role.word()).collect::<Vec<_>>().join(", ")
+            senders
+                .iter()
+                .map(|role| role.word())
+                .collect::<Vec<_>>()
+                .join(", ")
         };
-        let _ = writeln!(text, "| {} | {} | {} | {} | {words} |", row.kind as u8, row.name, row.size_min, row.size);
+        let _ = writeln!(
+            text,
+            "| {} | {} | {} | {} | {words} |",
+            row.kind as u8, row.name, row.size_min, row.size
+        );
     }
     for row in KINDS {
-        let _ = writeln!(text, "\n### {} {}\n\n{}\n", row.kind as u8, row.name, row.doc.trim());
-        let _ = writeln!(text, "| offset | bytes | field | type | default | meaning |\n|---|---|---|---|---|---|");
+        let _ = writeln!(
+            text,
+            "\n### {} {}\n\n{}\n",
+            row.kind as u8,
+            row.name,
+            row.doc.trim()
+        );
+        let _ = writeln!(
+            text,
+            "| offset | bytes | field | type | default | meaning |\n|---|---|---|---|---|---|"
+        );
         for field in row.fields {
             let type_name = match field.type_name {
                 "NodeId" | "JobId" | "FileId" | "[u8; 16]" => "uuid",
@@ -102,8 +133,10 @@ fn default_text(source: &str) -> &str {
 }
 
 fn questions(text: &mut String) {
-    let _ =
-        writeln!(text, "\n### Queries\n\n`wire/src/query.rs` defines them. Brackets stand for a page of such items.\n");
+    let _ = writeln!(
+        text,
+        "\n### Queries\n\n`wire/src/query.rs` defines them. Brackets stand for a page of such items.\n"
+    );
     let _ = writeln!(text, "| number | query | answer |\n|---|---|---|");
     for (number, name, answer) in crate::query::QUESTIONS {
         let _ = writeln!(text, "| {number} | `{name}` | `{answer}` |");
@@ -117,19 +150,33 @@ fn numbers(text: &mut String) {
     );
     for code in ErrorCode::ALL {
         let (status, exit) = (code.http_status(), code.exit_code());
-        let _ = writeln!(text, "| {} | {code} | {status} | {exit} | {} |", *code as u16, code.meaning());
+        let _ = writeln!(
+            text,
+            "| {} | {code} | {status} | {exit} | {} |",
+            *code as u16,
+            code.meaning()
+        );
     }
-    let states: Vec<String> = StatusState::ALL.iter().map(|state| format!("{} {state}", *state as u8)).collect();
+    let states: Vec<String> = StatusState::ALL
+        .iter()
+        .map(|state| format!("{} {state}", *state as u8))
+        .collect();
     let _ = writeln!(text, "\nworker_status.state: {}.", states.join(", "));
     let _ = writeln!(text, "\n| limit | value |\n|---|---|");
     for (name, value) in [
         ("frame", limit::FRAME_SIZE_MAX as u64),
         ("block: file content in one frame", limit::BLOCK_SIZE as u64),
-        ("file sent whole in answer to a 41-byte file_request", limit::WHOLE_FILE_SIZE_MAX),
+        (
+            "file sent whole in answer to a 41-byte file_request",
+            limit::WHOLE_FILE_SIZE_MAX,
+        ),
         ("chunks of a job", limit::CHUNKS_MAX),
         ("program in a request", limit::PROGRAM_SIZE_MAX as u64),
         ("inputs of a job", limit::INPUTS_MAX as u64),
-        ("arguments and environment", limit::ARGUMENTS_SIZE_MAX as u64),
+        (
+            "arguments and environment",
+            limit::ARGUMENTS_SIZE_MAX as u64,
+        ),
         ("whole submit_job", limit::SUBMIT_SIZE_MAX as u64),
     ] {
         let _ = writeln!(text, "| {name} | {value} |");

@@ -109,9 +109,10 @@ impl DecodeError {
             Self::UnknownType { .. } => ErrorCode::UnknownType,
             Self::UnknownField => ErrorCode::Malformed,
             Self::NotTaken { .. } => ErrorCode::NotAllowed,
-            Self::Short { .. } | Self::HeaderShort { .. } | Self::HeaderBeyondFrame { .. } | Self::Body { .. } => {
-                ErrorCode::Malformed
-            }
+            Self::Short { .. }
+            | Self::HeaderShort { .. }
+            | Self::HeaderBeyondFrame { .. }
+            | Self::Body { .. } => ErrorCode::Malformed,
         }
     }
 }

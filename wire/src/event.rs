@@ -6,8 +6,8 @@ use crate::job::JobControl;
 use crate::quota::Quotas;
 use crate::record::NodeRecord;
 use crate::{
-    AccountId, BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message, NodeId, Reader,
-    Record, WallTime, Writer, choice_record,
+    AccountId, BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message,
+    NodeId, Reader, Record, WallTime, Writer, choice_record,
 };
 
 /// The first Unix user id that the cluster allocates to accounts; it belongs to the operators. Linux distributions
@@ -31,13 +31,23 @@ pub struct JobOwner {
 impl JobOwner {
     /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the worker's own user.
     pub fn of_job(self, uses_machine: bool) -> Self {
-        if self.account.is_operators() && uses_machine { Self { user_id: None, ..self } } else { self }
+        if self.account.is_operators() && uses_machine {
+            Self {
+                user_id: None,
+                ..self
+            }
+        } else {
+            self
+        }
     }
 }
 
 /// An effect of a log entry. In a snapshot: a part of the current state.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
-#[expect(clippy::large_enum_variant, reason = "events are encoded as soon as their entry is applied")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "events are encoded as soon as their entry is applied"
+)]
 pub enum LogEvent<'a> {
     /// A job was accepted. `frame` is its `submit_job` as received.
     #[bilrost(tag(1), message)]
@@ -59,20 +69,43 @@ pub enum LogEvent<'a> {
     },
     /// Chunks reached a terminal state, so no worker holds them any more.
     #[bilrost(tag(2), message)]
-    ChunksEnded { job: JobId, state: ChunkState, ranges: Vec<ChunkRange> },
+    ChunksEnded {
+        job: JobId,
+        state: ChunkState,
+        ranges: Vec<ChunkRange>,
+    },
     /// A worker reported a failure or was lost. This boot of the worker no longer holds any attempt of these chunks up
     /// to `attempt_max`.
     #[bilrost(tag(3), message)]
-    HolderFreed { job: JobId, worker: NodeId, boot: BootNonce, attempt_max: u32, ranges: Vec<ChunkRange> },
+    HolderFreed {
+        job: JobId,
+        worker: NodeId,
+        boot: BootNonce,
+        attempt_max: u32,
+        ranges: Vec<ChunkRange>,
+    },
     /// These chunks are waiting again, for attempt `attempt`.
     #[bilrost(tag(4), message)]
-    ChunksWaiting { job: JobId, attempt: u32, wait_ms: u64, ranges: Vec<ChunkRange> },
+    ChunksWaiting {
+        job: JobId,
+        attempt: u32,
+        wait_ms: u64,
+        ranges: Vec<ChunkRange>,
+    },
     /// Every chunk of the job has ended.
     #[bilrost(tag(5), message)]
-    JobEnded { job: JobId, state: JobState, at: WallTime },
+    JobEnded {
+        job: JobId,
+        state: JobState,
+        at: WallTime,
+    },
     /// This boot of a load balancer became the primary.
     #[bilrost(tag(6), message)]
-    EpochGranted { load_balancer: NodeId, boot: BootNonce, epoch: u64 },
+    EpochGranted {
+        load_balancer: NodeId,
+        boot: BootNonce,
+        epoch: u64,
+    },
     /// A new boot of a node was registered, or the record of the node changed.
     #[bilrost(tag(7), message)]
     NodeRegistered { node: NodeRecord },
@@ -86,7 +119,12 @@ pub enum LogEvent<'a> {
     /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile. See
     /// `JobShape::admitted`. Other nodes lose the chunks that they hold.
     #[bilrost(tag(12), message)]
-    JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool, admitted: Vec<(NodeId, u64)> },
+    JobPlaced {
+        job: JobId,
+        nodes: Vec<NodeId>,
+        is_exclusive: bool,
+        admitted: Vec<(NodeId, u64)>,
+    },
     /// The limits of accounts or the pools of the cluster have changed.
     #[bilrost(tag(13), message)]
     QuotasChanged { quotas: Quotas },
@@ -161,20 +199,55 @@ mod tests {
                 owner: JobOwner::default(),
                 frame: b"frame".into(),
             },
-            LogEvent::JobPlaced { job, nodes: vec![node], is_exclusive: true, admitted: Vec::new() },
+            LogEvent::JobPlaced {
+                job,
+                nodes: vec![node],
+                is_exclusive: true,
+                admitted: Vec::new(),
+            },
             LogEvent::GraphAccepted {
                 number: 2,
                 submitted_at: WallTime(5),
                 owner: JobOwner::default(),
                 frame: b"graph".into(),
             },
-            LogEvent::ChunksEnded { job, state: ChunkState::Finished, ranges: ranges.clone() },
-            LogEvent::HolderFreed { job, worker: node, boot: BootNonce(7), attempt_max: 2, ranges: ranges.clone() },
-            LogEvent::ChunksWaiting { job, attempt: 2, wait_ms: 9, ranges: ranges.clone() },
+            LogEvent::ChunksEnded {
+                job,
+                state: ChunkState::Finished,
+                ranges: ranges.clone(),
+            },
+            LogEvent::HolderFreed {
+                job,
+                worker: node,
+                boot: BootNonce(7),
+                attempt_max: 2,
+                ranges: ranges.clone(),
+            },
+            LogEvent::ChunksWaiting {
+                job,
+                attempt: 2,
+                wait_ms: 9,
+                ranges: ranges.clone(),
+            },
             LogEvent::ChunksReleased { job, ranges },
-            LogEvent::JobChanged { job, control: JobControl { is_held: true, priority: -1, ..JobControl::default() } },
-            LogEvent::JobEnded { job, state: JobState::Failed, at: WallTime(6) },
-            LogEvent::EpochGranted { load_balancer: node, boot: BootNonce(7), epoch: 3 },
+            LogEvent::JobChanged {
+                job,
+                control: JobControl {
+                    is_held: true,
+                    priority: -1,
+                    ..JobControl::default()
+                },
+            },
+            LogEvent::JobEnded {
+                job,
+                state: JobState::Failed,
+                at: WallTime(6),
+            },
+            LogEvent::EpochGranted {
+                load_balancer: node,
+                boot: BootNonce(7),
+                epoch: 3,
+            },
             LogEvent::JobSnapshot {
                 number: 1,
                 submitted_at: WallTime(5),
@@ -204,6 +277,9 @@ mod tests {
         let mut to = Writer::new();
         // Field 30, with an empty value.
         to.string(&[30 << 2 | 1, 0]);
-        assert_eq!(LogEvent::decode(&mut Reader::new(&to.bytes)), Err(DecodeError::UnknownField));
+        assert_eq!(
+            LogEvent::decode(&mut Reader::new(&to.bytes)),
+            Err(DecodeError::UnknownField)
+        );
     }
 }

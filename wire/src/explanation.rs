@@ -51,7 +51,11 @@ pub enum Obstacle {
     #[bilrost(tag(3), message)]
     RunningMax,
     #[bilrost(tag(4), message)]
-    Limit { kind: LimitKind, held: u64, limit: u64 },
+    Limit {
+        kind: LimitKind,
+        held: u64,
+        limit: u64,
+    },
     #[bilrost(tag(5), message)]
     Pool { name: String, held: u64, size: u64 },
     /// All workers that could run a chunk are busy. Most of them lack this resource.

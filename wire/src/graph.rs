@@ -29,8 +29,12 @@ impl GraphBody {
         let graph = Self::from_record(&plain)?;
         match graph.jobs.len() {
             1..=GRAPH_JOBS_MAX => Ok(graph),
-            0 => Err(DecodeError::Body { what: "a graph must have at least one job" }),
-            _ => Err(DecodeError::Body { what: "a graph has too many jobs" }),
+            0 => Err(DecodeError::Body {
+                what: "a graph must have at least one job",
+            }),
+            _ => Err(DecodeError::Body {
+                what: "a graph has too many jobs",
+            }),
         }
     }
 }
@@ -42,8 +46,13 @@ mod tests {
     #[test]
     fn data_shared_by_jobs_is_encoded_once() {
         let shared = "PATH=/opt/tools/bin ".repeat(100);
-        let jobs: Vec<Vec<u8>> = (0..1_000).map(|number| format!("{shared}{number}").into_bytes()).collect();
-        let graph = GraphBody { name: b"g".to_vec(), jobs };
+        let jobs: Vec<Vec<u8>> = (0..1_000)
+            .map(|number| format!("{shared}{number}").into_bytes())
+            .collect();
+        let graph = GraphBody {
+            name: b"g".to_vec(),
+            jobs,
+        };
         let body = graph.encode();
         assert!(body.len() < 50_000, "{} bytes", body.len());
         assert_eq!(GraphBody::decode(&body), Ok(graph));

@@ -33,7 +33,10 @@ impl UuidHalves {
 impl From<[u8; 16]> for UuidHalves {
     fn from(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
-        Self { upper: U64::new((number >> 64) as u64), lower: U64::new(number as u64) }
+        Self {
+            upper: U64::new((number >> 64) as u64),
+            lower: U64::new(number as u64),
+        }
     }
 }
 
@@ -44,7 +47,9 @@ impl fmt::Debug for UuidHalves {
 }
 
 /// The header of every message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+)]
 #[repr(C, packed)]
 pub struct GenericMessage {
     pub message_type: u8,
@@ -62,7 +67,9 @@ impl GenericMessage {
     pub fn peek(frame: &[u8]) -> Result<&GenericMessage, DecodeError> {
         GenericMessage::ref_from_prefix(frame)
             .map(|(header, _)| header)
-            .map_err(|_| DecodeError::Short { length: frame.len() })
+            .map_err(|_| DecodeError::Short {
+                length: frame.len(),
+            })
     }
 
     pub fn sender(&self) -> NodeId {
@@ -80,11 +87,20 @@ pub struct Header {
 }
 
 impl Header {
-    pub const DEFAULT: Self = Self { node_uuid: UuidHalves { upper: U64::ZERO, lower: U64::ZERO }, length: 0 };
+    pub const DEFAULT: Self = Self {
+        node_uuid: UuidHalves {
+            upper: U64::ZERO,
+            lower: U64::ZERO,
+        },
+        length: 0,
+    };
 
     #[inline(always)]
     pub(crate) fn unpack(header: &GenericMessage) -> Self {
-        Self { node_uuid: header.node_uuid, length: header.header_length.get() }
+        Self {
+            node_uuid: header.node_uuid,
+            length: header.header_length.get(),
+        }
     }
 
     pub fn sender(&self) -> NodeId {
@@ -102,9 +118,17 @@ pub enum DecodeError {
     #[error("the role {role} does not accept {}", kind.name())]
     NotTaken { kind: Kind, role: &'static str },
     #[error("header_length {header_length} of {kind:?} is below the minimum of {min}")]
-    HeaderShort { kind: Kind, header_length: u64, min: usize },
+    HeaderShort {
+        kind: Kind,
+        header_length: u64,
+        min: usize,
+    },
     #[error("header_length {header_length} of {kind:?} exceeds the frame of {length} bytes")]
-    HeaderBeyondFrame { kind: Kind, header_length: u64, length: usize },
+    HeaderBeyondFrame {
+        kind: Kind,
+        header_length: u64,
+        length: usize,
+    },
     #[error("it has a field that this version ({}) does not know: upgrade this program", env!("CARGO_PKG_VERSION"))]
     UnknownField,
     #[error("malformed body: {what}")]
@@ -134,9 +158,13 @@ pub trait FixedPart: Copy + 'static {
     // Each kind has its own function: a shared one would save as many registers as the largest kind needs. `message` is
     // inlined into it, so that each field is written once, directly to its place in the message.
     #[inline(never)]
-    fn decode<'a, M>(frame: &'a [u8], message: impl Fn(Self, &'a [u8]) -> M) -> Result<M, DecodeError> {
+    fn decode<'a, M>(
+        frame: &'a [u8],
+        message: impl Fn(Self, &'a [u8]) -> M,
+    ) -> Result<M, DecodeError> {
         let length = GenericMessage::peek(frame)?.header_length.get();
-        if let Some((fixed, body)) = frame.split_at_checked(usize::try_from(length).unwrap_or(usize::MAX))
+        if let Some((fixed, body)) =
+            frame.split_at_checked(usize::try_from(length).unwrap_or(usize::MAX))
             && let Ok((layout, _newer_fields)) = Self::Layout::ref_from_prefix(fixed)
         {
             return Ok(message(Self::unpack(layout), body));
@@ -160,17 +188,33 @@ pub trait FixedPart: Copy + 'static {
 /// defaults.
 #[cold]
 #[inline(never)]
-fn decode_short<'a, T: FixedPart, M>(frame: &'a [u8], message: impl Fn(T, &'a [u8]) -> M) -> Result<M, DecodeError> {
+fn decode_short<'a, T: FixedPart, M>(
+    frame: &'a [u8],
+    message: impl Fn(T, &'a [u8]) -> M,
+) -> Result<M, DecodeError> {
     let header = GenericMessage::peek(frame)?;
     let header_length = header.header_length.get();
     if header_length < T::SIZE_MIN as u64 {
-        return Err(DecodeError::HeaderShort { kind: T::KIND, header_length, min: T::SIZE_MIN });
+        return Err(DecodeError::HeaderShort {
+            kind: T::KIND,
+            header_length,
+            min: T::SIZE_MIN,
+        });
     }
     if header_length > frame.len() as u64 {
-        return Err(DecodeError::HeaderBeyondFrame { kind: T::KIND, header_length, length: frame.len() });
+        return Err(DecodeError::HeaderBeyondFrame {
+            kind: T::KIND,
+            header_length,
+            length: frame.len(),
+        });
     }
     let (fixed, body) = frame.split_at(header_length as usize);
-    let known = T::FIELD_ENDS.iter().rev().find(|end| **end <= fixed.len()).copied().unwrap_or(0);
+    let known = T::FIELD_ENDS
+        .iter()
+        .rev()
+        .find(|end| **end <= fixed.len())
+        .copied()
+        .unwrap_or(0);
     let mut layout = T::DEFAULT.pack(*header);
     layout.as_mut_bytes()[..known].copy_from_slice(&fixed[..known]);
     Ok(message(T::unpack(&layout), body))
@@ -181,7 +225,11 @@ fn decode_short<'a, T: FixedPart, M>(frame: &'a [u8], message: impl Fn(T, &'a [u
 #[inline(always)]
 fn build<T: FixedPart>(fixed: &T, length: usize, sender: NodeId, body: &[u8]) -> Vec<u8> {
     let (message_type, header_length) = (T::KIND as u8, U64::new(length as u64));
-    let layout = fixed.pack(GenericMessage { message_type, node_uuid: sender.0.into(), header_length });
+    let layout = fixed.pack(GenericMessage {
+        message_type,
+        node_uuid: sender.0.into(),
+        header_length,
+    });
     let mut frame = Vec::with_capacity(length + body.len());
     frame.extend_from_slice(&layout.as_bytes()[..length]);
     frame.extend_from_slice(body);

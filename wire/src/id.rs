@@ -109,7 +109,9 @@ impl JobId {
         end.0[9..12].copy_from_slice(KEYED_MARK);
         // FNV-1a of the name.
         let name = account.name().unwrap_or_default();
-        let mark = name.bytes().fold(0x811c_9dc5u32, |mark, byte| (mark ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        let mark = name.bytes().fold(0x811c_9dc5u32, |mark, byte| {
+            (mark ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+        });
         end.0[12..].copy_from_slice(&mark.to_be_bytes());
         end.part(hash)
     }
@@ -150,7 +152,19 @@ impl FileId {
 
 /// A BLAKE3-256 hash.
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    FromBytes,
+    IntoBytes,
+    KnownLayout,
+    Immutable,
+    Unaligned,
 )]
 #[repr(C)]
 pub struct Hash(pub [u8; 32]);
@@ -180,7 +194,19 @@ impl fmt::Debug for Hash {
 
 /// The public key of a CURVE certificate.
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    FromBytes,
+    IntoBytes,
+    KnownLayout,
+    Immutable,
+    Unaligned,
 )]
 #[repr(C)]
 pub struct ClientKey(pub [u8; 32]);
@@ -231,7 +257,10 @@ impl FileAddress {
     /// This piece without its first `offset` bytes. `None` if nothing remains, or if it is a whole file.
     pub fn skip(self, offset: u64) -> Option<Self> {
         let (begin, length) = self.piece?;
-        (offset < length).then(|| Self { piece: Some((begin + offset, length - offset)), ..self })
+        (offset < length).then(|| Self {
+            piece: Some((begin + offset, length - offset)),
+            ..self
+        })
     }
 }
 
@@ -253,11 +282,20 @@ impl FromStr for FileAddress {
             expected: "<uuid> or <uuid>@<offset>+<length>",
         };
         let Some((file, piece)) = text.split_once('@') else {
-            return Ok(Self { file: text.parse().map_err(|_| wrong())?, piece: None });
+            return Ok(Self {
+                file: text.parse().map_err(|_| wrong())?,
+                piece: None,
+            });
         };
         let (offset, length) = piece.split_once('+').ok_or_else(wrong)?;
-        let piece = (offset.parse().map_err(|_| wrong())?, length.parse().map_err(|_| wrong())?);
-        Ok(Self { file: file.parse().map_err(|_| wrong())?, piece: Some(piece) })
+        let piece = (
+            offset.parse().map_err(|_| wrong())?,
+            length.parse().map_err(|_| wrong())?,
+        );
+        Ok(Self {
+            file: file.parse().map_err(|_| wrong())?,
+            piece: Some(piece),
+        })
     }
 }
 
@@ -282,10 +320,18 @@ mod tests {
 
     #[test]
     fn a_file_address_round_trips_through_text() {
-        for text in ["ffffffff-ffff-8fff-bfff-ffffffffffff", "ffffffff-ffff-8fff-bfff-ffffffffffff@12+0"] {
+        for text in [
+            "ffffffff-ffff-8fff-bfff-ffffffffffff",
+            "ffffffff-ffff-8fff-bfff-ffffffffffff@12+0",
+        ] {
             assert_eq!(text.parse::<FileAddress>().unwrap().to_string(), text);
         }
-        for text in ["", "x", "ffffffff-ffff-8fff-bfff-ffffffffffff@1", "ffffffff-ffff-8fff-bfff-ffffffffffff@-1+2"] {
+        for text in [
+            "",
+            "x",
+            "ffffffff-ffff-8fff-bfff-ffffffffffff@1",
+            "ffffffff-ffff-8fff-bfff-ffffffffffff@-1+2",
+        ] {
             assert!(text.parse::<FileAddress>().is_err(), "{text}");
         }
     }

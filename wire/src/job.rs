@@ -18,8 +18,8 @@ pub use addition::{JobAdditions, JobCopy, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
 pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use placeholder::{
-    ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames, check_placeholders,
-    expand, replace, shell_word,
+    ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,
+    check_placeholders, expand, replace, shell_word,
 };
 pub use project::*;
 pub use rule::{SpecError, check_path};
@@ -42,29 +42,53 @@ pub struct JobBody<'a> {
 
 impl<'a> JobBody<'a> {
     /// Splits `body`. The lengths are fields of the message.
-    pub fn decode(body: &'a [u8], program_length: u64, num_input_files: u64) -> Result<Self, DecodeError> {
-        let beyond = |_| DecodeError::Body { what: "program and inputs exceed the body" };
+    pub fn decode(
+        body: &'a [u8],
+        program_length: u64,
+        num_input_files: u64,
+    ) -> Result<Self, DecodeError> {
+        let beyond = |_| DecodeError::Body {
+            what: "program and inputs exceed the body",
+        };
         let mut from = Reader::new(body);
         let program = from.raw(usize::try_from(program_length).map_err(beyond)?)?;
         let inputs = from.slice::<FileId>(usize::try_from(num_input_files).map_err(beyond)?)?;
         let spec = if from.is_empty() { &[] } else { from.string()? };
-        Ok(Self { program, inputs, spec, additions: from.rest() })
+        Ok(Self {
+            program,
+            inputs,
+            spec,
+            additions: from.rest(),
+        })
     }
 
     /// Builds the body of a client's job.
     pub fn encode(program: &[u8], inputs: &[FileId], spec: &JobSpec) -> Vec<u8> {
-        JobBody { program, inputs, spec: &spec.to_record(), additions: &[] }.to_bytes()
+        JobBody {
+            program,
+            inputs,
+            spec: &spec.to_record(),
+            additions: &[],
+        }
+        .to_bytes()
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut to = Writer::new();
-        to.raw(self.program).plain(self.inputs).string(self.spec).raw(self.additions);
+        to.raw(self.program)
+            .plain(self.inputs)
+            .string(self.spec)
+            .raw(self.additions);
         to.bytes
     }
 
     /// Reads the spec as its owner sent it. Empty bytes are a spec with all defaults.
     pub fn submitted_spec(&self) -> Result<JobSpec, DecodeError> {
-        if self.spec.is_empty() { Ok(JobSpec::default()) } else { JobSpec::from_record(self.spec) }
+        if self.spec.is_empty() {
+            Ok(JobSpec::default())
+        } else {
+            JobSpec::from_record(self.spec)
+        }
     }
 
     /// Reads what the masters have added, and the spec with the values that they override.
@@ -86,7 +110,10 @@ mod tests {
         let inputs = [FileId([7; 16])];
         let body = JobBody::encode(b"#!/bin/sh\n", &inputs, &spec);
         let parts = JobBody::decode(&body, 10, 1).unwrap();
-        assert_eq!((parts.program, parts.inputs), (&b"#!/bin/sh\n"[..], &inputs[..]));
+        assert_eq!(
+            (parts.program, parts.inputs),
+            (&b"#!/bin/sh\n"[..], &inputs[..])
+        );
         assert_eq!(parts.read(), Ok((spec, JobAdditions::default())));
     }
 

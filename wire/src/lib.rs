@@ -64,7 +64,9 @@ pub use chunk::{ArraySpec, ArraySpecError, ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
 pub use error_code::ErrorCode;
 pub use header::{DecodeError, FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};
-pub use id::{BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId};
+pub use id::{
+    BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId,
+};
 pub use master::{Contacts, MasterAction, MasterAddress, Masters};
 pub use master_link::{MasterLink, NodeNames};
 pub use message::*;
@@ -72,8 +74,8 @@ pub use refusal::{error_frame, refusal};
 pub use resources::Resources;
 pub use session::{SessionCommand, SessionStep, TerminalSize};
 pub use status::{
-    Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep, KeyKind, NodeState,
-    OutputStream, Role, SandboxLevel, Scope, SignalTarget, StatusState,
+    Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep,
+    KeyKind, NodeState, OutputStream, Role, SandboxLevel, Scope, SignalTarget, StatusState,
 };
 pub use tagged::Record;
 pub use text::{bytes_text, hex, parse_hex};

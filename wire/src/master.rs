@@ -24,13 +24,19 @@ impl MasterAddress {
     pub fn parse(detail: &[u8]) -> Option<Self> {
         let (endpoint, key) = std::str::from_utf8(detail).ok()?.rsplit_once(' ')?;
         let key = parse_z85(key).map(ClientKey)?;
-        (!endpoint.is_empty()).then(|| Self { endpoint: endpoint.into(), key })
+        (!endpoint.is_empty()).then(|| Self {
+            endpoint: endpoint.into(),
+            key,
+        })
     }
 
     /// The address in a node record, if the node is a master and has an endpoint.
     pub fn of(record: &NodeRecord) -> Option<Self> {
         let is_reachable = !record.endpoint.is_empty() && record.public_key != ClientKey::default();
-        let address = || Self { endpoint: record.endpoint.clone(), key: record.public_key };
+        let address = || Self {
+            endpoint: record.endpoint.clone(),
+            key: record.public_key,
+        };
         (record.role == Role::Master && is_reachable).then(address)
     }
 }
@@ -89,9 +95,16 @@ struct MasterConnection {
 impl Masters {
     /// Creates the list from the masters in the settings.
     pub fn new(fixed: impl IntoIterator<Item = (PeerId, MasterAddress)>) -> Self {
-        let connection = |(peer, address)| MasterConnection { peer, address, is_fixed: true };
+        let connection = |(peer, address)| MasterConnection {
+            peer,
+            address,
+            is_fixed: true,
+        };
         let connections: Vec<_> = fixed.into_iter().map(connection).collect();
-        Self { target: connections.first().map(|first| first.peer), connections }
+        Self {
+            target: connections.first().map(|first| first.peer),
+            connections,
+        }
     }
 
     /// The leader, or the master to try while no leader is known. `None` = there are no masters.
@@ -113,7 +126,10 @@ impl Masters {
     /// All masters but the target, beginning with the next.
     pub fn others(&self) -> impl Iterator<Item = PeerId> {
         let is_other = |peer: &PeerId| Some(*peer) != self.target;
-        self.peers().skip_while(is_other).skip(1).chain(self.peers().take_while(is_other))
+        self.peers()
+            .skip_while(is_other)
+            .skip(1)
+            .chain(self.peers().take_while(is_other))
     }
 
     pub fn peers(&self) -> impl Iterator<Item = PeerId> {
@@ -127,26 +143,38 @@ impl Masters {
     /// True if both connections lead to the same master. A master may be known by two addresses.
     pub fn is_same(&self, one: PeerId, other: PeerId) -> bool {
         let key = |peer| {
-            self.connections.iter().find(|connection| connection.peer == peer).map(|connection| connection.address.key)
+            self.connections
+                .iter()
+                .find(|connection| connection.peer == peer)
+                .map(|connection| connection.address.key)
         };
         one == other || key(one).is_some_and(|of_one| key(other) == Some(of_one))
     }
 
     /// The connections with their addresses.
     pub fn addresses(&self) -> impl Iterator<Item = (PeerId, &MasterAddress)> {
-        self.connections.iter().map(|connection| (connection.peer, &connection.address))
+        self.connections
+            .iter()
+            .map(|connection| (connection.peer, &connection.address))
     }
 
     /// The connection to this address.
     pub fn at(&self, address: &MasterAddress) -> Option<PeerId> {
-        self.connections.iter().find(|connection| connection.address == *address).map(|connection| connection.peer)
+        self.connections
+            .iter()
+            .find(|connection| connection.address == *address)
+            .map(|connection| connection.peer)
     }
 
     /// Adds the connection to a master. Returns false if it is already connected or there are too many masters.
     pub fn insert(&mut self, peer: PeerId, address: MasterAddress) -> bool {
         let is_new = self.is_new(&address);
         if is_new {
-            self.connections.push(MasterConnection { peer, address, is_fixed: false });
+            self.connections.push(MasterConnection {
+                peer,
+                address,
+                is_fixed: false,
+            });
         }
         is_new
     }
@@ -154,7 +182,12 @@ impl Masters {
     /// True if this address is not connected yet and there is room for another master.
     pub fn is_new(&self, address: &MasterAddress) -> bool {
         self.at(address).is_none()
-            && self.connections.iter().filter(|connection| !connection.is_fixed).count() < MASTERS_LEARNT_MAX
+            && self
+                .connections
+                .iter()
+                .filter(|connection| !connection.is_fixed)
+                .count()
+                < MASTERS_LEARNT_MAX
     }
 
     /// Updates the masters from the list of nodes that `leader` sent. Returns actions that disconnect from masters
@@ -163,12 +196,25 @@ impl Masters {
         let listed: Vec<MasterAddress> = listed.iter().filter_map(MasterAddress::of).collect();
         // A new leader may be missing from its own list for a moment.
         let has_left = |connection: &mut MasterConnection| {
-            !connection.is_fixed && connection.peer != leader && !listed.contains(&connection.address)
+            !connection.is_fixed
+                && connection.peer != leader
+                && !listed.contains(&connection.address)
         };
         let left = self.connections.extract_if(.., has_left);
-        let mut actions: Vec<_> = left.map(|left| MasterAction::Disconnect { peer: left.peer }).collect();
-        self.target = self.target.map(|target| if self.contains(target) { target } else { leader });
-        let new = listed.into_iter().filter(|address| self.is_new(address)).take(MASTERS_LEARNT_MAX);
+        let mut actions: Vec<_> = left
+            .map(|left| MasterAction::Disconnect { peer: left.peer })
+            .collect();
+        self.target = self.target.map(|target| {
+            if self.contains(target) {
+                target
+            } else {
+                leader
+            }
+        });
+        let new = listed
+            .into_iter()
+            .filter(|address| self.is_new(address))
+            .take(MASTERS_LEARNT_MAX);
         actions.extend(new.map(|address| MasterAction::Connect { address }));
         actions
     }
@@ -182,20 +228,32 @@ mod tests {
     const LEADER: PeerId = PeerId(1);
 
     fn at(number: u8) -> MasterAddress {
-        MasterAddress { endpoint: format!("tcp://m{number}:1"), key: ClientKey([number; 32]) }
+        MasterAddress {
+            endpoint: format!("tcp://m{number}:1"),
+            key: ClientKey([number; 32]),
+        }
     }
 
     fn record(address: &MasterAddress, role: Role) -> NodeRecord {
         let node = NodeId([address.key.0[0]; 16]);
-        NodeRecord { public_key: address.key, endpoint: address.endpoint.clone(), ..NodeRecord::new(node, role) }
+        NodeRecord {
+            public_key: address.key,
+            endpoint: address.endpoint.clone(),
+            ..NodeRecord::new(node, role)
+        }
     }
 
     fn listed(masters: &[MasterAddress]) -> Vec<NodeRecord> {
-        masters.iter().map(|address| record(address, Role::Master)).collect()
+        masters
+            .iter()
+            .map(|address| record(address, Role::Master))
+            .collect()
     }
 
     fn connect(address: &MasterAddress) -> MasterAction {
-        MasterAction::Connect { address: address.clone() }
+        MasterAction::Connect {
+            address: address.clone(),
+        }
     }
 
     fn disconnect(peer: u64) -> MasterAction {
@@ -204,12 +262,24 @@ mod tests {
 
     #[test]
     fn a_master_address_round_trips_through_text() {
-        let spaced = MasterAddress { endpoint: "ipc:///run/a b".into(), key: ClientKey([0x7f; 32]) };
+        let spaced = MasterAddress {
+            endpoint: "ipc:///run/a b".into(),
+            key: ClientKey([0x7f; 32]),
+        };
         for address in [at(1), spaced] {
-            assert_eq!(MasterAddress::parse(address.to_string().as_bytes()), Some(address));
+            assert_eq!(
+                MasterAddress::parse(address.to_string().as_bytes()),
+                Some(address)
+            );
         }
         let key = z85(&[1; 32]);
-        for text in ["", "tcp://m1:1", "tcp://m1:1 short", &format!(" {key}"), &key] {
+        for text in [
+            "",
+            "tcp://m1:1",
+            "tcp://m1:1 short",
+            &format!(" {key}"),
+            &key,
+        ] {
             assert_eq!(MasterAddress::parse(text.as_bytes()), None, "{text}");
         }
         assert_eq!(MasterAddress::parse(b"\xff \xff"), None);
@@ -222,11 +292,20 @@ mod tests {
         nodes.push(record(&at(9), Role::Storage));
         assert_eq!(masters.follow(&nodes, LEADER), [connect(&at(3))]);
         assert!(masters.insert(PeerId(3), at(3)));
-        assert!(!masters.insert(PeerId(9), at(3)), "the address is already connected");
+        assert!(
+            !masters.insert(PeerId(9), at(3)),
+            "the address is already connected"
+        );
         assert_eq!(masters.follow(&nodes, LEADER), []);
         // The master has moved, so its new address gets a new connection.
-        let moved = MasterAddress { endpoint: "tcp://elsewhere:1".into(), ..at(3) };
-        assert_eq!(masters.follow(&listed(&[at(1), moved.clone()]), LEADER), [disconnect(3), connect(&moved)]);
+        let moved = MasterAddress {
+            endpoint: "tcp://elsewhere:1".into(),
+            ..at(3)
+        };
+        assert_eq!(
+            masters.follow(&listed(&[at(1), moved.clone()]), LEADER),
+            [disconnect(3), connect(&moved)]
+        );
         masters.insert(PeerId(4), moved);
         assert_eq!(masters.follow(&[], LEADER), [disconnect(4)]);
         assert_eq!(masters.peers().collect::<Vec<_>>(), [LEADER, PeerId(2)]);
@@ -251,11 +330,18 @@ mod tests {
         }
         masters.turn_to(PeerId(3));
         masters.follow(&[], LEADER);
-        assert_eq!(masters.target(), Some(LEADER), "the target has left the list");
+        assert_eq!(
+            masters.target(),
+            Some(LEADER),
+            "the target has left the list"
+        );
 
         let mut only = Masters::new([(LEADER, at(1))]);
         only.try_next();
-        assert_eq!((only.target(), Masters::new([]).target()), (Some(LEADER), None));
+        assert_eq!(
+            (only.target(), Masters::new([]).target()),
+            (Some(LEADER), None)
+        );
     }
 
     #[test]
@@ -263,10 +349,19 @@ mod tests {
         let mut masters = Masters::new([(LEADER, at(1))]);
         let many: Vec<_> = (2..100).map(at).collect();
         let learnt = &many[..MASTERS_LEARNT_MAX];
-        assert_eq!(masters.follow(&listed(&many), LEADER), learnt.iter().map(connect).collect::<Vec<_>>());
+        assert_eq!(
+            masters.follow(&listed(&many), LEADER),
+            learnt.iter().map(connect).collect::<Vec<_>>()
+        );
         for (number, address) in (2..).zip(learnt) {
             masters.insert(PeerId(number), address.clone());
         }
-        assert_eq!((masters.follow(&listed(&many), LEADER), masters.is_new(&at(99))), (vec![], false));
+        assert_eq!(
+            (
+                masters.follow(&listed(&many), LEADER),
+                masters.is_new(&at(99))
+            ),
+            (vec![], false)
+        );
     }
 }

@@ -14,8 +14,8 @@ use crate::master::{Contacts, MasterAction, Masters};
 use crate::record::WorkerOffer;
 use crate::record::{AdmittedKey, NodeRecord};
 use crate::{
-    Duration, ErrorCode, FixedPart, Hash, Instant, Kind, LeaderHeartbeat, MasterAddress, Message, NodeHello,
-    NodeWelcome, PeerId, Record,
+    Duration, ErrorCode, FixedPart, Hash, Instant, Kind, LeaderHeartbeat, MasterAddress, Message,
+    NodeHello, NodeWelcome, PeerId, Record,
 };
 
 /// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
@@ -97,13 +97,20 @@ impl MasterLink {
             hello_at: masters.target().map(|_| now),
             masters,
             hello: NodeHello { request, ..hello },
-            names: NodeNames { version: crate::health::VERSION.into(), ..names.clone() }.to_record(),
+            names: NodeNames {
+                version: crate::health::VERSION.into(),
+                ..names.clone()
+            }
+            .to_record(),
             is_leading: false,
             term: 0,
             heartbeat_at: now,
             heartbeat_interval: Duration::from_secs(1),
             nodes_version: 0,
-            contacts: Contacts { generation, ..Contacts::default() },
+            contacts: Contacts {
+                generation,
+                ..Contacts::default()
+            },
             seal_key: Hash::NIL,
             is_registered: false,
             hello_interval: HELLO_INTERVAL_MIN,
@@ -148,7 +155,12 @@ impl MasterLink {
 
     /// Returns false for a message that the node must ignore, because it may be from a master of another generation.
     /// Every message has to pass here first.
-    pub fn screen<A: From<MasterAction>>(&mut self, from: PeerId, frame: &[u8], actions: &mut Vec<A>) -> bool {
+    pub fn screen<A: From<MasterAction>>(
+        &mut self,
+        from: PeerId,
+        frame: &[u8],
+        actions: &mut Vec<A>,
+    ) -> bool {
         if !self.contains(from) {
             return true;
         }
@@ -156,7 +168,9 @@ impl MasterLink {
             // An error can only make this node ask another master, or ask again.
             let is_error = frame.first() == Some(&(Kind::Error as u8));
             return !self.is_outdated
-                && (is_error || self.contacts.generation == 0 || self.of_generation.contains(&from));
+                && (is_error
+                    || self.contacts.generation == 0
+                    || self.of_generation.contains(&from));
         };
         if generation < self.contacts.generation {
             self.of_generation.remove(&from);
@@ -170,7 +184,12 @@ impl MasterLink {
             self.of_generation.clear();
             self.term = 0;
             self.is_outdated |= self.is_registered;
-            actions.push(MasterAction::Remember { contacts: self.contacts.clone() }.into());
+            actions.push(
+                MasterAction::Remember {
+                    contacts: self.contacts.clone(),
+                }
+                .into(),
+            );
         }
         self.of_generation.insert(from);
         !self.is_outdated
@@ -188,7 +207,8 @@ impl MasterLink {
 
     /// The leader, or every master while no leader is known.
     pub fn recipients(&self) -> Vec<PeerId> {
-        self.leader().map_or_else(|| self.peers().collect(), |leader| vec![leader])
+        self.leader()
+            .map_or_else(|| self.peers().collect(), |leader| vec![leader])
     }
 
     /// Tries the next master, because the target does not answer.
@@ -210,7 +230,12 @@ impl MasterLink {
         }
         if self.hello_at.is_some_and(|at| now >= at) {
             let frame = self.hello.frame(self.hello.subject, &self.names);
-            let send = |to| A::from(MasterAction::Send { to, frame: frame.clone() });
+            let send = |to| {
+                A::from(MasterAction::Send {
+                    to,
+                    frame: frame.clone(),
+                })
+            };
             actions.extend(self.recipients().into_iter().map(send));
             self.hello_at = Some(now + self.hello_interval);
             self.hello_interval = (self.hello_interval * 2).min(HELLO_INTERVAL_MAX);
@@ -218,7 +243,12 @@ impl MasterLink {
     }
 
     /// Registers the connection that the shell opened for a `MasterAction::Connect`.
-    pub fn on_connecting<A: From<MasterAction>>(&mut self, peer: PeerId, address: MasterAddress, actions: &mut Vec<A>) {
+    pub fn on_connecting<A: From<MasterAction>>(
+        &mut self,
+        peer: PeerId,
+        address: MasterAddress,
+        actions: &mut Vec<A>,
+    ) {
         if !self.masters.insert(peer, address) {
             actions.push(MasterAction::Disconnect { peer }.into());
         } else if !self.is_leading {
@@ -236,10 +266,17 @@ impl MasterLink {
         now: Instant,
         actions: &mut Vec<A>,
     ) -> Option<Vec<NodeRecord>> {
-        let is_answer = self.hello_at.is_some() && self.contains(from) && welcome.request == self.hello.request;
-        let (listed, keys) = NodeRecord::decode_all(body, welcome.num_keys).ok().filter(|_| is_answer)?;
+        let is_answer =
+            self.hello_at.is_some() && self.contains(from) && welcome.request == self.hello.request;
+        let (listed, keys) = NodeRecord::decode_all(body, welcome.num_keys)
+            .ok()
+            .filter(|_| is_answer)?;
         let masters = listed.iter().filter_map(MasterAddress::of).collect();
-        let contacts = Contacts { masters, keys, generation: self.contacts.generation };
+        let contacts = Contacts {
+            masters,
+            keys,
+            generation: self.contacts.generation,
+        };
         if contacts != self.contacts {
             self.contacts = contacts.clone();
             actions.push(MasterAction::Remember { contacts }.into());
@@ -304,7 +341,12 @@ impl MasterLink {
             let named = MasterAddress::parse(detail);
             if self.target() == Some(from) {
                 self.is_leading = false;
-                self.masters.turn_to(named.as_ref().and_then(|address| self.masters.at(address)).unwrap_or(from));
+                self.masters.turn_to(
+                    named
+                        .as_ref()
+                        .and_then(|address| self.masters.at(address))
+                        .unwrap_or(from),
+                );
             }
             let new = named.filter(|address| self.masters.is_new(address));
             actions.extend(new.map(|address| MasterAction::Connect { address }.into()));
@@ -319,7 +361,11 @@ impl MasterLink {
         }
         (self.term, self.heartbeat_at) = (term, now);
         // Two connections to the same master count as one leader.
-        if !self.is_leading || !self.target().is_some_and(|target| self.masters.is_same(from, target)) {
+        if !self.is_leading
+            || !self
+                .target()
+                .is_some_and(|target| self.masters.is_same(from, target))
+        {
             self.masters.turn_to(from);
         }
         self.is_leading = true;

@@ -6,12 +6,16 @@ use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::health::MasterHealth;
 use crate::job::Input;
 use crate::record::{
-    AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord,
+    AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord,
+    StateRecord, StatusRecord,
 };
 use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::segment::SegmentRecord;
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
-use crate::{AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record, choice_record};
+use crate::{
+    AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record,
+    choice_record,
+};
 
 /// Maximum number of items in a page.
 pub const PAGE_ITEMS_MAX: u32 = 10_000;
@@ -23,7 +27,12 @@ pub trait Question: Clone + Into<AnyQuestion> {
     /// Builds the `query` message. The answer will include the log up to `index` at least.
     fn frame(&self, sender: NodeId, request: u64, index: u64) -> Vec<u8> {
         let question: AnyQuestion = self.clone().into();
-        Query { request, index, ..Query::DEFAULT }.frame(sender, &question.to_record())
+        Query {
+            request,
+            index,
+            ..Query::DEFAULT
+        }
+        .frame(sender, &question.to_record())
     }
 
     /// Reads the body of the `answer` message.
@@ -52,11 +61,17 @@ pub struct Paging {
 
 impl Paging {
     pub fn new(start: u64, limit: u32) -> Self {
-        Self { start: Some(start), limit: Some(limit) }
+        Self {
+            start: Some(start),
+            limit: Some(limit),
+        }
     }
 
     pub fn starting_at(start: u64) -> Self {
-        Self { start: Some(start), limit: None }
+        Self {
+            start: Some(start),
+            limit: None,
+        }
     }
 }
 

@@ -100,18 +100,27 @@ impl Quotas {
     /// The limit of accounts without a setting of their own.
     pub fn default_limit(&self, kind: LimitKind) -> Option<u64> {
         let built_in = (kind == LimitKind::State).then_some(STATE_DEFAULT);
-        self.default.0.get(&kind).map_or(built_in, |setting| setting.amount)
+        self.default
+            .0
+            .get(&kind)
+            .map_or(built_in, |setting| setting.amount)
     }
 
     /// The weight of an account, in thousandths.
     pub fn weight(&self, account: AccountId) -> u64 {
-        self.limit(account, LimitKind::Weight).unwrap_or(WHOLE).max(1)
+        self.limit(account, LimitKind::Weight)
+            .unwrap_or(WHOLE)
+            .max(1)
     }
 
     pub fn apply(&mut self, change: QuotaChange) {
         match change {
             QuotaChange::Nothing => {}
-            QuotaChange::Limit { account, kind, setting } => {
+            QuotaChange::Limit {
+                account,
+                kind,
+                setting,
+            } => {
                 let settings = match account {
                     Some(account) => self.accounts.entry(account).or_default(),
                     None => &mut self.default,
@@ -122,7 +131,10 @@ impl Quotas {
                 };
                 self.accounts.retain(|_, settings| !settings.0.is_empty());
             }
-            QuotaChange::Pool { name, amount: Some(amount) } => drop(self.pools.insert(name, amount)),
+            QuotaChange::Pool {
+                name,
+                amount: Some(amount),
+            } => drop(self.pools.insert(name, amount)),
             QuotaChange::Pool { name, amount: None } => drop(self.pools.remove(&name)),
         }
     }

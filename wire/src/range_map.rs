@@ -14,7 +14,9 @@ pub struct RangeMap<V> {
 
 impl<V> Default for RangeMap<V> {
     fn default() -> Self {
-        Self { runs: BTreeMap::new() }
+        Self {
+            runs: BTreeMap::new(),
+        }
     }
 }
 
@@ -32,7 +34,10 @@ impl<V: Copy + PartialEq> RangeMap<V> {
     pub fn is_valid(&self) -> bool {
         let mut end_before = 0;
         for (first, (end, _)) in &self.runs {
-            if u64::from(*first) < end_before || *end <= u64::from(*first) || *end > u64::from(u32::MAX) {
+            if u64::from(*first) < end_before
+                || *end <= u64::from(*first)
+                || *end > u64::from(u32::MAX)
+            {
                 return false;
             }
             end_before = *end;
@@ -47,15 +52,24 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// All runs, in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (ChunkRange, V)> + '_ {
-        self.runs.iter().map(|(first, (end, value))| (between(u64::from(*first), *end), *value))
+        self.runs
+            .iter()
+            .map(|(first, (end, value))| (between(u64::from(*first), *end), *value))
     }
 
     /// The parts of runs that lie in `range`, in order.
     pub fn pieces(&self, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, V)> + '_ {
         let (first, end) = (u64::from(range.first), range.end());
         // A run that begins before the range may overlap it.
-        let start = self.runs.range(..=range.first).next_back().map_or(range.first, |(first, _)| *first);
-        let runs = self.runs.range(start..).take_while(move |(run, _)| u64::from(**run) < end);
+        let start = self
+            .runs
+            .range(..=range.first)
+            .next_back()
+            .map_or(range.first, |(first, _)| *first);
+        let runs = self
+            .runs
+            .range(start..)
+            .take_while(move |(run, _)| u64::from(**run) < end);
         runs.filter_map(move |(run, (run_end, value))| {
             let (low, high) = (first.max(u64::from(*run)), end.min(*run_end));
             (low < high).then(|| (between(low, high), *value))
@@ -70,12 +84,23 @@ impl<V: Copy + PartialEq> RangeMap<V> {
     /// Removes the values in `range`, and returns the removed parts of runs, in order.
     pub fn remove(&mut self, range: ChunkRange) -> Vec<(ChunkRange, V)> {
         let removed: Vec<_> = self.pieces(range).collect();
-        let (Some((low, _)), Some((high, _))) = (removed.first(), removed.last()) else { return removed };
+        let (Some((low, _)), Some((high, _))) = (removed.first(), removed.last()) else {
+            return removed;
+        };
         let (low, high) = (low.first, high.end());
         // Parts of the first and the last run outside the range stay.
-        let before = self.runs.range(..=low).next_back().map(|(first, (_, value))| (*first, *value));
-        let after = self.runs.range(..high.min(u64::from(u32::MAX)) as u32).next_back();
-        let after = after.map(|(_, (end, value))| (*end, *value)).filter(|(end, _)| *end > high);
+        let before = self
+            .runs
+            .range(..=low)
+            .next_back()
+            .map(|(first, (_, value))| (*first, *value));
+        let after = self
+            .runs
+            .range(..high.min(u64::from(u32::MAX)) as u32)
+            .next_back();
+        let after = after
+            .map(|(_, (end, value))| (*end, *value))
+            .filter(|(end, _)| *end > high);
         for (piece, _) in &removed {
             self.runs.remove(&piece.first);
         }
@@ -124,7 +149,9 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// The first chunk from `from` on that has a value.
     pub fn next(&self, from: u32) -> Option<u32> {
-        self.pieces(ChunkRange::new(from, u32::MAX - from)).next().map(|(piece, _)| piece.first)
+        self.pieces(ChunkRange::new(from, u32::MAX - from))
+            .next()
+            .map(|(piece, _)| piece.first)
     }
 
     /// The value at `chunk`, if any, and the end of the run or gap that contains it.
@@ -132,13 +159,20 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         if let Some((run, value)) = self.with(chunk) {
             return (Some(value), run.end());
         }
-        let next = self.runs.range(chunk..).next().map_or(u64::MAX, |(first, _)| u64::from(*first));
+        let next = self
+            .runs
+            .range(chunk..)
+            .next()
+            .map_or(u64::MAX, |(first, _)| u64::from(*first));
         (None, next)
     }
 }
 
 /// The parts of `whole` outside `parts`, which must be in order and within `whole`.
-pub fn complement(whole: ChunkRange, parts: impl IntoIterator<Item = ChunkRange>) -> Vec<ChunkRange> {
+pub fn complement(
+    whole: ChunkRange,
+    parts: impl IntoIterator<Item = ChunkRange>,
+) -> Vec<ChunkRange> {
     let mut rest = Vec::new();
     // A range from a peer may go beyond the highest chunk number.
     let (mut from, end) = (u64::from(whole.first), whole.end().min(u64::from(u32::MAX)));
@@ -170,15 +204,27 @@ mod tests {
         map.insert(range(5, 5), 'a');
         assert_eq!(map.iter().collect::<Vec<_>>(), [(range(0, 15), 'a')]);
         map.insert(range(3, 2), 'b');
-        assert_eq!(map.iter().collect::<Vec<_>>(), [(range(0, 3), 'a'), (range(3, 2), 'b'), (range(5, 10), 'a')]);
-        assert_eq!(map.remove(range(2, 4)), [(range(2, 1), 'a'), (range(3, 2), 'b'), (range(5, 1), 'a')]);
+        assert_eq!(
+            map.iter().collect::<Vec<_>>(),
+            [(range(0, 3), 'a'), (range(3, 2), 'b'), (range(5, 10), 'a')]
+        );
+        assert_eq!(
+            map.remove(range(2, 4)),
+            [(range(2, 1), 'a'), (range(3, 2), 'b'), (range(5, 1), 'a')]
+        );
         assert_eq!(map.gaps(range(0, 20)), [range(2, 4), range(15, 5)]);
-        assert_eq!((map.run_at(1), map.run_at(3), map.run_at(15)), ((Some('a'), 2), (None, 6), (None, u64::MAX)));
+        assert_eq!(
+            (map.run_at(1), map.run_at(3), map.run_at(15)),
+            ((Some('a'), 2), (None, 6), (None, u64::MAX))
+        );
         assert_eq!(
             (map.with(1), map.with(2), map.with(14)),
             (Some((range(0, 2), 'a')), None, Some((range(6, 9), 'a')))
         );
-        assert_eq!((map.next(1), map.next(2), map.next(15)), (Some(1), Some(6), None));
+        assert_eq!(
+            (map.next(1), map.next(2), map.next(15)),
+            (Some(1), Some(6), None)
+        );
         map.insert_apart(range(15, 1), 'a');
         assert_eq!((map.with(15), map.len()), (Some((range(15, 1), 'a')), 3));
     }
@@ -187,7 +233,10 @@ mod tests {
     fn the_highest_chunk_number_can_have_a_value() {
         let mut map = RangeMap::default();
         map.insert(range(0, u32::MAX), 1);
-        assert_eq!(map.remove(range(u32::MAX - 2, 2)), [(range(u32::MAX - 2, 2), 1)]);
+        assert_eq!(
+            map.remove(range(u32::MAX - 2, 2)),
+            [(range(u32::MAX - 2, 2), 1)]
+        );
         map.insert(range(u32::MAX, 1), 2);
         assert_eq!(
             map.pieces(range(u32::MAX - 3, 4)).collect::<Vec<_>>(),
@@ -206,18 +255,34 @@ mod tests {
             let changed = range(first, count.min(64 - first));
             let chunks: Vec<usize> = changed.chunks().map(|chunk| chunk as usize).collect();
             if value == 0 {
-                let removed: u32 = map.remove(changed).iter().map(|(piece, _)| piece.count).sum();
-                assert_eq!(removed as usize, chunks.iter().filter(|chunk| plain[**chunk].is_some()).count());
+                let removed: u32 = map
+                    .remove(changed)
+                    .iter()
+                    .map(|(piece, _)| piece.count)
+                    .sum();
+                assert_eq!(
+                    removed as usize,
+                    chunks
+                        .iter()
+                        .filter(|chunk| plain[**chunk].is_some())
+                        .count()
+                );
                 chunks.into_iter().for_each(|chunk| plain[chunk] = None);
             } else {
                 map.insert(changed, value);
-                chunks.into_iter().for_each(|chunk| plain[chunk] = Some(value));
+                chunks
+                    .into_iter()
+                    .for_each(|chunk| plain[chunk] = Some(value));
             }
             for (chunk, value) in plain.iter().enumerate() {
                 assert_eq!(map.run_at(chunk as u32).0, *value);
             }
             let runs: Vec<_> = map.iter().collect();
-            assert!(runs.windows(2).all(|pair| pair[0].0.end() < u64::from(pair[1].0.first) || pair[0].1 != pair[1].1));
+            assert!(
+                runs.windows(2)
+                    .all(|pair| pair[0].0.end() < u64::from(pair[1].0.first)
+                        || pair[0].1 != pair[1].1)
+            );
         }
     }
 }

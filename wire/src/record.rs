@@ -5,8 +5,9 @@ mod answer;
 mod totals;
 
 pub use answer::{
-    AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord,
-    NodeHealth, NodeList, NodeRecord, Placement, RestoreRecord, RunLoad, StateRecord, StatusRecord, WorkerOffer,
+    AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord,
+    JobRecord, KeyRecord, NodeHealth, NodeList, NodeRecord, Placement, RestoreRecord, RunLoad,
+    StateRecord, StatusRecord, WorkerOffer,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 
@@ -16,7 +17,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use crate::encoding::{Encoding, encode_fields};
 use crate::tagged::field_as;
 use crate::{
-    ChunkRange, ClientKey, DecodeError, FileClass, FileId, Hash, JobId, NodeId, Reader, U32, U64, WorkerStatus, Writer,
+    ChunkRange, ClientKey, DecodeError, FileClass, FileId, Hash, JobId, NodeId, Reader, U32, U64,
+    WorkerStatus, Writer,
 };
 
 encode_fields! {
@@ -48,7 +50,13 @@ pub struct ChunkItem {
 
 impl ChunkItem {
     pub fn new(job: JobId, range: ChunkRange, attempt: u32, state: u8) -> Self {
-        Self { job_uuid: job.0, first: range.first, count: range.count, attempt, state }
+        Self {
+            job_uuid: job.0,
+            first: range.first,
+            count: range.count,
+            attempt,
+            state,
+        }
     }
 
     pub fn job(&self) -> JobId {
@@ -62,14 +70,21 @@ impl ChunkItem {
 
 /// Casts `bytes` to records without copying. Fails unless they are a whole number of records.
 pub fn records<T: Pod>(bytes: &[u8]) -> Result<&[T], DecodeError> {
-    bytemuck::try_cast_slice(bytes)
-        .map_err(|_| DecodeError::Body { what: "its length is not a multiple of the record size" })
+    bytemuck::try_cast_slice(bytes).map_err(|_| DecodeError::Body {
+        what: "its length is not a multiple of the record size",
+    })
 }
 
 /// Casts the first `count` records of `bytes`.
 pub fn records_of<T: Pod>(bytes: &[u8], count: u32) -> Result<&[T], DecodeError> {
-    let size = (count as usize).checked_mul(size_of::<T>()).filter(|size| *size <= bytes.len());
-    records(&bytes[..size.ok_or(DecodeError::Body { what: "it has fewer records than stated" })?])
+    let size = (count as usize)
+        .checked_mul(size_of::<T>())
+        .filter(|size| *size <= bytes.len());
+    records(
+        &bytes[..size.ok_or(DecodeError::Body {
+            what: "it has fewer records than stated",
+        })?],
+    )
 }
 
 pub fn records_bytes<T: Pod>(records: &[T]) -> &[u8] {
@@ -111,9 +126,24 @@ pub struct InputCounts {
 impl InputCounts {
     /// Reads the counters from a heartbeat or a batch of results.
     pub fn from_status(status: &WorkerStatus) -> Self {
-        let WorkerStatus { opens_passthrough, opens_cached, opens_waited, .. } = *status;
-        let WorkerStatus { reads_failed, bytes_served, bytes_fetched, .. } = *status;
-        let WorkerStatus { opens_missed, cache_bytes, cache_bytes_max, .. } = *status;
+        let WorkerStatus {
+            opens_passthrough,
+            opens_cached,
+            opens_waited,
+            ..
+        } = *status;
+        let WorkerStatus {
+            reads_failed,
+            bytes_served,
+            bytes_fetched,
+            ..
+        } = *status;
+        let WorkerStatus {
+            opens_missed,
+            cache_bytes,
+            cache_bytes_max,
+            ..
+        } = *status;
         Self {
             opens_passthrough,
             opens_cached,
@@ -135,8 +165,21 @@ impl InputCounts {
 
     /// Writes the counters into a status.
     pub fn add_to(self, status: WorkerStatus) -> WorkerStatus {
-        let Self { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, .. } = self;
-        let Self { bytes_fetched, opens_missed, cache_bytes, cache_bytes_max, .. } = self;
+        let Self {
+            opens_passthrough,
+            opens_cached,
+            opens_waited,
+            reads_failed,
+            bytes_served,
+            ..
+        } = self;
+        let Self {
+            bytes_fetched,
+            opens_missed,
+            cache_bytes,
+            cache_bytes_max,
+            ..
+        } = self;
         WorkerStatus {
             opens_passthrough,
             opens_cached,
@@ -162,7 +205,19 @@ pub struct NodeInputs {
 }
 
 /// Proof by a storage node that it stores a file durably: a MAC with the cluster's receipt key. 48 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Debug,
+    Default,
+    FromBytes,
+    IntoBytes,
+    KnownLayout,
+    Immutable,
+    Unaligned,
+)]
 #[repr(C)]
 pub struct Receipt {
     pub node: NodeId,
@@ -170,7 +225,19 @@ pub struct Receipt {
 }
 
 /// A key that may connect, as sent by the masters to other nodes. 57 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Debug,
+    Default,
+    FromBytes,
+    IntoBytes,
+    KnownLayout,
+    Immutable,
+    Unaligned,
+)]
 #[repr(C)]
 pub struct AdmittedKey {
     pub key: ClientKey,
@@ -184,7 +251,19 @@ pub struct AdmittedKey {
 
 /// Proof that a range of chunks was assigned to a worker: a MAC with the key that masters and load balancers share. 24
 /// bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Debug,
+    Default,
+    FromBytes,
+    IntoBytes,
+    KnownLayout,
+    Immutable,
+    Unaligned,
+)]
 #[repr(C)]
 pub struct Seal {
     pub first: U32,
@@ -234,7 +313,13 @@ pub struct StoredFile {
 impl StoredFile {
     /// Names a file of an earlier job in a batch with reused results. The masters know the rest.
     pub fn reference(file: FileId) -> Self {
-        Self { file, hash: Hash::NIL, length: 0, class: FileClass::Result, receipts: Vec::new() }
+        Self {
+            file,
+            hash: Hash::NIL,
+            length: 0,
+            class: FileClass::Result,
+            receipts: Vec::new(),
+        }
     }
 
     pub fn is_reference(&self) -> bool {

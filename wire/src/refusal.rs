@@ -12,7 +12,13 @@ pub fn error_frame(
     detail: &str,
 ) -> Vec<u8> {
     let regarding = regarding.map_or(0, |kind| kind as u8);
-    let error = Error { request, code: code as u16, regarding, job_uuid: job, ..Error::DEFAULT };
+    let error = Error {
+        request,
+        code: code as u16,
+        regarding,
+        job_uuid: job,
+        ..Error::DEFAULT
+    };
     error.frame(sender, detail.as_bytes())
 }
 
@@ -24,5 +30,12 @@ pub fn refusal(sender: NodeId, frame: &[u8], error: DecodeError) -> Option<Vec<u
         return None;
     }
     let request = Message::decode(frame).map_or(0, |message| message.request());
-    Some(error_frame(sender, error.code(), kind, request, JobId::NIL, &error.to_string()))
+    Some(error_frame(
+        sender,
+        error.code(),
+        kind,
+        request,
+        JobId::NIL,
+        &error.to_string(),
+    ))
 }

@@ -76,14 +76,21 @@ impl Resources {
             cpus_milli: self.cpus_milli / count,
             memory: self.memory / count,
             gpus_milli: self.gpus_milli / count,
-            named: self.named.iter().map(|(name, amount)| (name.clone(), amount / count)).collect(),
+            named: self
+                .named
+                .iter()
+                .map(|(name, amount)| (name.clone(), amount / count))
+                .collect(),
         }
     }
 
     /// How many times `need` fits into these amounts. A name that they lack is no limit: it belongs to another pool.
     pub fn count_of(&self, need: &Self) -> u64 {
         let count = |amount: u64, each: u64| amount.checked_div(each).unwrap_or(u64::MAX);
-        let named = need.named.iter().filter_map(|(name, each)| Some(count(*self.named.get(name)?, *each)));
+        let named = need
+            .named
+            .iter()
+            .filter_map(|(name, each)| Some(count(*self.named.get(name)?, *each)));
         let fixed = count(self.cpus_milli, need.cpus_milli)
             .min(count(self.memory, need.memory))
             .min(count(self.gpus_milli, need.gpus_milli));
@@ -95,7 +102,10 @@ impl Resources {
         need.cpus_milli <= self.cpus_milli
             && need.memory <= self.memory
             && need.gpus_milli <= self.gpus_milli
-            && need.named.iter().all(|(name, each)| self.named.get(name).is_none_or(|amount| each <= amount))
+            && need
+                .named
+                .iter()
+                .all(|(name, each)| self.named.get(name).is_none_or(|amount| each <= amount))
     }
 
     /// The resources of which there is less than `need`.
@@ -105,15 +115,30 @@ impl Resources {
             (ResourceName::Cpus, self.cpus_milli < need.cpus_milli),
             (ResourceName::Memory, self.memory < need.memory),
         ];
-        let is_short = |(name, each): &(&String, &u64)| self.named.get(*name).is_some_and(|amount| amount < each);
-        let named = need.named.iter().filter(is_short).map(|(name, _)| ResourceName::Named(name.clone()));
-        named.chain(fixed.into_iter().filter(|(_, is_short)| *is_short).map(|(name, _)| name)).collect()
+        let is_short = |(name, each): &(&String, &u64)| {
+            self.named.get(*name).is_some_and(|amount| amount < each)
+        };
+        let named = need
+            .named
+            .iter()
+            .filter(is_short)
+            .map(|(name, _)| ResourceName::Named(name.clone()));
+        named
+            .chain(
+                fixed
+                    .into_iter()
+                    .filter(|(_, is_short)| *is_short)
+                    .map(|(name, _)| name),
+            )
+            .collect()
     }
 
     /// The largest of the parts that these CPUs, memory and GPUs are of `total`, in billionths.
     pub fn dominant_share(&self, total: &Self) -> u64 {
         let share = |amount: u64, all: u64| {
-            let share = (u128::from(amount) * 1_000_000_000).checked_div(all.into()).unwrap_or(0);
+            let share = (u128::from(amount) * 1_000_000_000)
+                .checked_div(all.into())
+                .unwrap_or(0);
             u64::try_from(share).unwrap_or(u64::MAX)
         };
         share(self.cpus_milli, total.cpus_milli)
@@ -155,6 +180,8 @@ pub fn check_word(what: &str, word: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/+@".contains(&byte);
     match (1..=64).contains(&word.len()) && word.bytes().all(is_allowed) {
         true => Ok(()),
-        false => Err(format!("'{word}' cannot be {what}: use 1 to 64 letters, digits and . _ - / + @")),
+        false => Err(format!(
+            "'{word}' cannot be {what}: use 1 to 64 letters, digits and . _ - / + @"
+        )),
     }
 }

@@ -4,8 +4,8 @@ use crate::encoding::{Encoding, encode_fields};
 use crate::job::CacheMark;
 use crate::tree::EntryTime;
 use crate::{
-    Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader, SandboxLevel, WallTime,
-    Writer,
+    Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader,
+    SandboxLevel, WallTime, Writer,
 };
 
 encode_fields! {
@@ -56,7 +56,10 @@ impl Bundle {
     }
 
     pub fn stderr(&self) -> Option<FileAddress> {
-        self.piece(self.offset + self.index_length + self.stdout_length, self.stderr_length)
+        self.piece(
+            self.offset + self.index_length + self.stdout_length,
+            self.stderr_length,
+        )
     }
 
     pub fn stream(&self, stream: OutputStream) -> Option<FileAddress> {
@@ -82,7 +85,10 @@ impl Bundle {
     }
 
     fn piece(&self, offset: u64, length: u64) -> Option<FileAddress> {
-        (length > 0).then_some(FileAddress { file: self.file, piece: Some((offset, length)) })
+        (length > 0).then_some(FileAddress {
+            file: self.file,
+            piece: Some((offset, length)),
+        })
     }
 }
 
@@ -113,7 +119,9 @@ impl OutputEntry {
 
     /// Number of bytes in the bundle.
     pub fn stored_length(&self) -> u64 {
-        self.holes.iter().fold(self.length, |rest, (_, length)| rest.saturating_sub(*length))
+        self.holes.iter().fold(self.length, |rest, (_, length)| {
+            rest.saturating_sub(*length)
+        })
     }
 
     /// The parts of a file that are stored, as offset and length, in order.
@@ -160,26 +168,43 @@ impl OutputIndex {
             modified_ns: 0,
             ..*output
         };
-        Self { outputs: self.outputs.iter().map(comparable).collect(), stdout: self.stdout }.encode()
+        Self {
+            outputs: self.outputs.iter().map(comparable).collect(),
+            stdout: self.stdout,
+        }
+        .encode()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut from = Reader::new(bytes);
         let outputs = Encoding::take(&mut from)?;
-        let stdout = if from.is_empty() { None } else { Some(*from.plain()?) };
+        let stdout = if from.is_empty() {
+            None
+        } else {
+            Some(*from.plain()?)
+        };
         from.end()?;
         let index = Self { outputs, stdout };
-        index.outputs.iter().try_for_each(check_output).map_err(|what| DecodeError::Body { what })?;
+        index
+            .outputs
+            .iter()
+            .try_for_each(check_output)
+            .map_err(|what| DecodeError::Body { what })?;
         Ok(index)
     }
 }
 
 /// Validates an output. Indexes come from workers, and clients create files from them.
 fn check_output(output: &OutputEntry) -> Result<(), &'static str> {
-    output.name.split(|byte| *byte == b'/').try_for_each(crate::tree::check_name)?;
+    output
+        .name
+        .split(|byte| *byte == b'/')
+        .try_for_each(crate::tree::check_name)?;
     let mut end = 0;
     for (offset, length) in &output.holes {
-        let next = offset.checked_add(*length).filter(|next| *offset >= end && *length > 0 && *next <= output.length);
+        let next = offset
+            .checked_add(*length)
+            .filter(|next| *offset >= end && *length > 0 && *next <= output.length);
         end = next.ok_or("the holes of an output are not in order")?;
     }
     Ok(())
@@ -234,19 +259,27 @@ impl ChunkResult {
     }
 
     pub fn finished_at(&self) -> Option<WallTime> {
-        self.started_at.map(|at| WallTime(at.0.saturating_add(self.duration_us)))
+        self.started_at
+            .map(|at| WallTime(at.0.saturating_add(self.duration_us)))
     }
 
     /// Appends the result once for `count` neighbouring chunks that all have it. The start is written relative to
     /// `base`, see `earliest_start`.
     pub fn encode_alike(&self, count: u32, base: WallTime, to: &mut Writer) {
-        let plain_exit =
-            self.exit_code == Some(0) && self.signal.is_none() && self.cause == Cause::None && self.cache.is_none();
+        let plain_exit = self.exit_code == Some(0)
+            && self.signal.is_none()
+            && self.cause == Cause::None
+            && self.cache.is_none();
         // A missing start is written as zero. That cannot be relative to a base, so it has a flag.
         let never_started = self.started_at.is_none() && base != WallTime(0);
         let flags = [!plain_exit, self.bundle.is_some(), never_started, count > 1];
-        let flags: u8 = (0..).zip(flags).map(|(bit, is_set)| u8::from(is_set) << bit).sum();
-        to.raw(&[flags | (self.sandbox as u8) << SANDBOX_SHIFT | (self.executor as u8) << EXECUTOR_SHIFT]);
+        let flags: u8 = (0..)
+            .zip(flags)
+            .map(|(bit, is_set)| u8::from(is_set) << bit)
+            .sum();
+        to.raw(&[flags
+            | (self.sandbox as u8) << SANDBOX_SHIFT
+            | (self.executor as u8) << EXECUTOR_SHIFT]);
         if count > 1 {
             to.varint(count.into());
         }
@@ -256,7 +289,13 @@ impl ChunkResult {
             .varint(self.max_rss_kib);
         if !plain_exit {
             self.exit_code.map(u32::from).put(to);
-            let cache_bits = self.cache.map_or(0, |mark| if mark.is_reused { HAS_KEY | IS_REUSED } else { HAS_KEY });
+            let cache_bits = self.cache.map_or(0, |mark| {
+                if mark.is_reused {
+                    HAS_KEY | IS_REUSED
+                } else {
+                    HAS_KEY
+                }
+            });
             to.raw(&[self.signal.unwrap_or(0), self.cause as u8 | cache_bits]);
             if let Some(mark) = &self.cache {
                 to.plain(&mark.key);
@@ -269,34 +308,58 @@ impl ChunkResult {
 
     /// Reads a result and the number of neighbouring chunks that have it, at least one. The file of its bundle is
     /// looked up in `files` by position; it is nil if `files` is empty.
-    pub fn decode_alike(base: WallTime, files: &[FileId], from: &mut Reader<'_>) -> Result<(u32, Self), DecodeError> {
+    pub fn decode_alike(
+        base: WallTime,
+        files: &[FileId],
+        from: &mut Reader<'_>,
+    ) -> Result<(u32, Self), DecodeError> {
         let flags = from.raw(1)?[0];
         let count = if flags & 8 == 0 { 1 } else { from.varint32()? };
         let executor = Executor::from_number(flags >> EXECUTOR_SHIFT);
         let sandbox = SandboxLevel::from_number(flags >> SANDBOX_SHIFT & 3);
         let (Some(executor), Some(sandbox)) = (executor, sandbox) else {
-            return Err(DecodeError::Body { what: "unknown flags in a result" });
+            return Err(DecodeError::Body {
+                what: "unknown flags in a result",
+            });
         };
         if flags & 8 != 0 && count < 2 {
-            return Err(DecodeError::Body { what: "a repeated result has fewer than two chunks" });
+            return Err(DecodeError::Body {
+                what: "a repeated result has fewer than two chunks",
+            });
         }
         let base = if flags & 4 == 0 { base } else { WallTime(0) };
-        let started_at =
-            known_time(base.0.checked_add(from.varint()?).ok_or(DecodeError::Body { what: "a time is too large" })?);
+        let started_at = known_time(base.0.checked_add(from.varint()?).ok_or(
+            DecodeError::Body {
+                what: "a time is too large",
+            },
+        )?);
         let (duration_us, cpu_us, max_rss_kib) = (from.varint()?, from.varint()?, from.varint()?);
         let (mut exit_code, mut signal, mut cause, mut cache) = (Some(0), None, Cause::None, None);
         if flags & 1 != 0 {
-            let code = <Option<u32> as Encoding>::take(from)?.map(u8::try_from).transpose();
-            exit_code = code.map_err(|_| DecodeError::Body { what: "an exit code is above 255" })?;
+            let code = <Option<u32> as Encoding>::take(from)?
+                .map(u8::try_from)
+                .transpose();
+            exit_code = code.map_err(|_| DecodeError::Body {
+                what: "an exit code is above 255",
+            })?;
             signal = Some(from.raw(1)?[0]).filter(|number| *number != 0);
             let mut number = from.raw(1)?[0];
             if number & HAS_KEY != 0 {
-                cache = Some(CacheMark { key: *from.plain()?, is_reused: number & IS_REUSED != 0 });
+                cache = Some(CacheMark {
+                    key: *from.plain()?,
+                    is_reused: number & IS_REUSED != 0,
+                });
                 number &= !(HAS_KEY | IS_REUSED);
             }
-            cause = Cause::from_number(number).ok_or(DecodeError::Body { what: "unknown Cause" })?;
+            cause = Cause::from_number(number).ok_or(DecodeError::Body {
+                what: "unknown Cause",
+            })?;
         }
-        let bundle = if flags & 2 != 0 { Some(decode_bundle(files, from)?) } else { None };
+        let bundle = if flags & 2 != 0 {
+            Some(decode_bundle(files, from)?)
+        } else {
+            None
+        };
         Ok((
             count,
             Self {
@@ -318,7 +381,10 @@ impl ChunkResult {
 
 /// The earliest start of the results: the base for a batch. `None` if no chunk started.
 pub fn earliest_start<'a>(results: impl IntoIterator<Item = &'a ChunkResult>) -> Option<WallTime> {
-    results.into_iter().filter_map(|result| result.started_at).min()
+    results
+        .into_iter()
+        .filter_map(|result| result.started_at)
+        .min()
 }
 
 /// Reads a time of a dense encoding, in which zero stands for none.
@@ -331,9 +397,23 @@ fn decode_bundle(files: &[FileId], from: &mut Reader<'_>) -> Result<Bundle, Deco
     let file = match files.get(bundle.file_index as usize) {
         Some(file) => *file,
         None if files.is_empty() => FileId::NIL,
-        None => return Err(DecodeError::Body { what: "a bundle refers to a file that is not listed" }),
+        None => {
+            return Err(DecodeError::Body {
+                what: "a bundle refers to a file that is not listed",
+            });
+        }
     };
-    let parts = [bundle.index_length, bundle.stdout_length, bundle.stderr_length, bundle.outputs_length];
-    let end = parts.iter().try_fold(bundle.offset, |sum, part| sum.checked_add(*part));
-    end.map(|_| Bundle { file, ..bundle }).ok_or(DecodeError::Body { what: "the lengths of a bundle are too large" })
+    let parts = [
+        bundle.index_length,
+        bundle.stdout_length,
+        bundle.stderr_length,
+        bundle.outputs_length,
+    ];
+    let end = parts
+        .iter()
+        .try_fold(bundle.offset, |sum, part| sum.checked_add(*part));
+    end.map(|_| Bundle { file, ..bundle })
+        .ok_or(DecodeError::Body {
+            what: "the lengths of a bundle are too large",
+        })
 }

@@ -18,13 +18,18 @@ pub struct RunningChunk {
 }
 
 /// Builds the body. `runs` has the age and the load of each chunk of `items`, in order.
-pub fn encode_running(items: &[ChunkItem], runs: impl IntoIterator<Item = (Duration, Option<RunLoad>)>) -> Vec<u8> {
+pub fn encode_running(
+    items: &[ChunkItem],
+    runs: impl IntoIterator<Item = (Duration, Option<RunLoad>)>,
+) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(records_bytes(items));
     for (age, load) in runs {
         to.varint(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         match load {
-            Some(load) => to.varint(load.cpus_milli.saturating_add(1)).varint(load.memory),
+            Some(load) => to
+                .varint(load.cpus_milli.saturating_add(1))
+                .varint(load.memory),
             None => to.varint(0),
         };
     }
@@ -32,20 +37,34 @@ pub fn encode_running(items: &[ChunkItem], runs: impl IntoIterator<Item = (Durat
 }
 
 /// Returns the running chunks. Workers may omit the durations of the last chunks; these chunks are skipped.
-pub fn decode_running(body: &[u8], num_items: u32) -> Result<impl Iterator<Item = RunningChunk> + '_, DecodeError> {
+pub fn decode_running(
+    body: &[u8],
+    num_items: u32,
+) -> Result<impl Iterator<Item = RunningChunk> + '_, DecodeError> {
     let items = records_of::<ChunkItem>(body, num_items)?;
     let mut ages = Reader::new(&body[size_of_val(items)..]);
     let chunks = items.iter().flat_map(|item| {
         let (job, attempt) = (item.job(), item.attempt);
-        item.range().chunks().map(move |chunk| (job, chunk, attempt))
+        item.range()
+            .chunks()
+            .map(move |chunk| (job, chunk, attempt))
     });
     Ok(chunks.map_while(move |(job, chunk, attempt)| {
         let age = Duration::from_micros(ages.varint().ok()?);
         let load = match ages.varint().ok()?.checked_sub(1) {
-            Some(cpus_milli) => Some(RunLoad { cpus_milli, memory: ages.varint().ok()? }),
+            Some(cpus_milli) => Some(RunLoad {
+                cpus_milli,
+                memory: ages.varint().ok()?,
+            }),
             None => None,
         };
-        Some(RunningChunk { job, chunk, attempt, age, load })
+        Some(RunningChunk {
+            job,
+            chunk,
+            attempt,
+            age,
+            load,
+        })
     }))
 }
 
@@ -58,11 +77,19 @@ mod tests {
     fn chunks_without_a_duration_are_skipped() {
         let job = JobId([1; 16]);
         let item = |range, attempt| ChunkItem::new(job, range, attempt, holding::RUNNING);
-        let items =
-            [item(ChunkRange::new(4, 2), 1), item(ChunkRange::one(9), 3), item(ChunkRange::new(0, u32::MAX), 1)];
-        let body = encode_running(&items, [7, 900, 5].map(|age| (Duration::from_micros(age), None)));
-        let running: Vec<_> =
-            decode_running(&body, 3).unwrap().map(|r| (r.chunk, r.attempt, r.age.as_micros())).collect();
+        let items = [
+            item(ChunkRange::new(4, 2), 1),
+            item(ChunkRange::one(9), 3),
+            item(ChunkRange::new(0, u32::MAX), 1),
+        ];
+        let body = encode_running(
+            &items,
+            [7, 900, 5].map(|age| (Duration::from_micros(age), None)),
+        );
+        let running: Vec<_> = decode_running(&body, 3)
+            .unwrap()
+            .map(|r| (r.chunk, r.attempt, r.age.as_micros()))
+            .collect();
         assert_eq!(running, [(4, 1, 7), (5, 1, 900), (9, 3, 5)]);
         assert_eq!(decode_running(records_bytes(&items), 3).unwrap().count(), 0);
         assert!(decode_running(&body, 4).is_err());

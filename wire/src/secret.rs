@@ -96,42 +96,69 @@ pub struct RegistryLogin {
 pub fn check_variable_name(name: &str) -> Result<(), String> {
     // What follows may be the value, so it is not repeated.
     if let Some((name, _)) = name.split_once('=') {
-        return Err(format!("a secret is named without its value. Set it first: zg secret set {name}"));
+        return Err(format!(
+            "a secret is named without its value. Set it first: zg secret set {name}"
+        ));
     }
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    let has_valid_start = name.starts_with(|first: char| !first.is_ascii_digit()) && !name.starts_with("ZG_");
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let has_valid_start =
+        name.starts_with(|first: char| !first.is_ascii_digit()) && !name.starts_with("ZG_");
     if is_plain && has_valid_start && name.len() <= NAME_SIZE_MAX {
         return Ok(());
     }
-    Err(format!("'{name}' cannot be the variable of a secret: use letters, digits and '_', and do not begin with ZG_"))
+    Err(format!(
+        "'{name}' cannot be the variable of a secret: use letters, digits and '_', and do not begin with ZG_"
+    ))
 }
 
 /// Checks the name of any secret.
 pub fn check_secret_name(name: &str) -> Result<(), String> {
-    let Some(host) = name.strip_prefix(REGISTRY_PREFIX) else { return check_variable_name(name) };
-    let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
+    let Some(host) = name.strip_prefix(REGISTRY_PREFIX) else {
+        return check_variable_name(name);
+    };
+    let is_plain = host
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
     if is_plain && !host.is_empty() && name.len() <= NAME_SIZE_MAX {
         return Ok(());
     }
-    Err(format!("the name of a registry's secret has only its host and port, as in {REGISTRY_PREFIX}ghcr.io"))
+    Err(format!(
+        "the name of a registry's secret has only its host and port, as in {REGISTRY_PREFIX}ghcr.io"
+    ))
 }
 
 impl NewSecret {
     /// Returns the rule that the secret breaks, if any.
     pub fn check(&self) -> Result<(), String> {
-        let Self { name, value: SecretValue(value), nodes } = self;
+        let Self {
+            name,
+            value: SecretValue(value),
+            nodes,
+        } = self;
         check_secret_name(name)?;
         if value.is_empty() || value.len() > VALUE_SIZE_MAX {
-            return Err(format!("the value of {name} has {} bytes, but must have 1 to {VALUE_SIZE_MAX}", value.len()));
+            return Err(format!(
+                "the value of {name} has {} bytes, but must have 1 to {VALUE_SIZE_MAX}",
+                value.len()
+            ));
         }
         if value.contains(&0) {
-            return Err(format!("the value of {name} contains a NUL byte. Encode it, for example with base64"));
+            return Err(format!(
+                "the value of {name} contains a NUL byte. Encode it, for example with base64"
+            ));
         }
         if name.starts_with(REGISTRY_PREFIX) && !value.contains(&b':') {
-            return Err(format!("the value of {name} must have the form USER:PASSWORD"));
+            return Err(format!(
+                "the value of {name} must have the form USER:PASSWORD"
+            ));
         }
         if nodes.len() > NAMED_MAX {
-            return Err(format!("{name} names {} nodes, but the limit is {NAMED_MAX}", nodes.len()));
+            return Err(format!(
+                "{name} names {} nodes, but the limit is {NAMED_MAX}",
+                nodes.len()
+            ));
         }
         Ok(())
     }

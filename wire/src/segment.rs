@@ -11,7 +11,9 @@ use crate::limit::SEGMENT_CHUNKS_MAX;
 use crate::record::ChunkRecord;
 use crate::result::{Bundle, ChunkResult, earliest_start, known_time};
 use crate::run::{Alike, decode_alike};
-use crate::{ChunkRange, ChunkState, DecodeError, FileId, Hash, JobId, NodeId, Reader, WallTime, Writer};
+use crate::{
+    ChunkRange, ChunkState, DecodeError, FileId, Hash, JobId, NodeId, Reader, WallTime, Writer,
+};
 
 /// The first bytes of every segment.
 const MAGIC: &[u8] = b"zgchunk1\n";
@@ -33,7 +35,11 @@ impl Segment {
     pub fn encode(&self) -> Vec<u8> {
         let mut nodes = Numbered::default();
         let mut files = Numbered::default();
-        let results = || self.records.iter().filter_map(|record| record.result.as_ref());
+        let results = || {
+            self.records
+                .iter()
+                .filter_map(|record| record.result.as_ref())
+        };
         let base = earliest_start(results()).unwrap_or_default();
         let mut runs = Writer::new();
         for run in self.records.chunk_by(is_same_run) {
@@ -49,18 +55,33 @@ impl Segment {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let from = &mut Reader::new(bytes);
         if from.raw(MAGIC.len())? != MAGIC {
-            return Err(DecodeError::Body { what: "this is not a segment of a known version" });
+            return Err(DecodeError::Body {
+                what: "this is not a segment of a known version",
+            });
         }
         let (job, range) = <(JobId, ChunkRange)>::take(from)?;
         if range.count == 0 || range.count > SEGMENT_CHUNKS_MAX || !range.is_within(u32::MAX) {
-            return Err(DecodeError::Body { what: "a segment is empty, too long, or exceeds the last chunk" });
+            return Err(DecodeError::Body {
+                what: "a segment is empty, too long, or exceeds the last chunk",
+            });
         }
         let (base, (nodes, files)) = <(WallTime, (Vec<NodeId>, Vec<FileId>))>::take(from)?;
-        let mut segment = Self { job, records: Vec::with_capacity(range.count as usize) };
+        let mut segment = Self {
+            job,
+            records: Vec::with_capacity(range.count as usize),
+        };
         while segment.records.len() < range.count as usize {
             let first = range.first + segment.records.len() as u32;
             let rest = range.count - segment.records.len() as u32;
-            decode_run(first, rest, base, &nodes, &files, from, &mut segment.records)?;
+            decode_run(
+                first,
+                rest,
+                base,
+                &nodes,
+                &files,
+                from,
+                &mut segment.records,
+            )?;
         }
         from.end()?;
         Ok(segment)
@@ -101,7 +122,8 @@ impl<T: Copy + Ord> Numbered<T> {
 
 /// True if two neighbours can be in the same run: they differ only in their results.
 fn is_same_run(a: &ChunkRecord, b: &ChunkRecord) -> bool {
-    (a.state, a.attempt, a.node, a.result.is_some()) == (b.state, b.attempt, b.node, b.result.is_some())
+    (a.state, a.attempt, a.node, a.result.is_some())
+        == (b.state, b.attempt, b.node, b.result.is_some())
         && (a.result.is_some() || (a.started_at, a.finished_at) == (b.started_at, b.finished_at))
 }
 
@@ -112,11 +134,22 @@ fn encode_run(
     files: &mut Numbered<FileId>,
     to: &mut Writer,
 ) {
-    let ChunkRecord { state, attempt, node, started_at, finished_at, ref result, .. } = run[0];
-    to.varint(run.len() as u64).raw(&[state as u8 | u8::from(result.is_some()) << 7]).varint(attempt.into());
+    let ChunkRecord {
+        state,
+        attempt,
+        node,
+        started_at,
+        finished_at,
+        ref result,
+        ..
+    } = run[0];
+    to.varint(run.len() as u64)
+        .raw(&[state as u8 | u8::from(result.is_some()) << 7])
+        .varint(attempt.into());
     to.varint(node.map_or(0, |node| u64::from(nodes.number(node)) + 1));
     if result.is_none() {
-        to.varint(started_at.unwrap_or_default().0).varint(finished_at.unwrap_or_default().0);
+        to.varint(started_at.unwrap_or_default().0)
+            .varint(finished_at.unwrap_or_default().0);
         return;
     }
     // Each run has its own base time, which keeps the offsets small: a job may last for hours, but the chunks of one
@@ -126,8 +159,15 @@ fn encode_run(
     to.varint(run_base.map_or(0, |earliest| earliest.0 - base.0 + 1));
     for alike in run.chunk_by(|a, b| a.result == b.result) {
         let result = alike[0].result.expect("all of the run have results");
-        let bundle = result.bundle.map(|bundle| Bundle { file_index: files.number(bundle.file), ..bundle });
-        ChunkResult { bundle, ..result }.encode_alike(alike.len() as u32, run_base.unwrap_or_default(), to);
+        let bundle = result.bundle.map(|bundle| Bundle {
+            file_index: files.number(bundle.file),
+            ..bundle
+        });
+        ChunkResult { bundle, ..result }.encode_alike(
+            alike.len() as u32,
+            run_base.unwrap_or_default(),
+            to,
+        );
     }
 }
 
@@ -143,15 +183,19 @@ fn decode_run(
 ) -> Result<(), DecodeError> {
     let (count, kind, attempt) = (from.varint32()?, from.raw(1)?[0], from.varint32()?);
     if count == 0 || count > rest {
-        return Err(DecodeError::Body { what: "a run of a segment is empty or too long" });
+        return Err(DecodeError::Body {
+            what: "a run of a segment is empty or too long",
+        });
     }
     let state = ChunkState::from_number(kind & 0x7f).filter(|state| state.is_terminal());
-    let state = state.ok_or(DecodeError::Body { what: "a chunk of a segment has not ended" })?;
+    let state = state.ok_or(DecodeError::Body {
+        what: "a chunk of a segment has not ended",
+    })?;
     let node = match from.varint32()?.checked_sub(1) {
         None => None,
-        Some(number) => {
-            Some(*nodes.get(number as usize).ok_or(DecodeError::Body { what: "a node of a segment is not listed" })?)
-        }
+        Some(number) => Some(*nodes.get(number as usize).ok_or(DecodeError::Body {
+            what: "a node of a segment is not listed",
+        })?),
     };
     let nothing = ChunkRecord {
         load: None,
@@ -166,13 +210,20 @@ fn decode_run(
     };
     if kind & 0x80 == 0 {
         let (started_at, finished_at) = (known_time(from.varint()?), known_time(from.varint()?));
-        let record = |chunk| ChunkRecord { chunk, started_at, finished_at, ..nothing.clone() };
+        let record = |chunk| ChunkRecord {
+            chunk,
+            started_at,
+            finished_at,
+            ..nothing.clone()
+        };
         records.extend(ChunkRange::new(first, count).chunks().map(record));
         return Ok(());
     }
     let run_base = match from.varint()?.checked_sub(1) {
         None => WallTime(0),
-        Some(after) => WallTime(base.0.checked_add(after).ok_or(DecodeError::Body { what: "a time is too large" })?),
+        Some(after) => WallTime(base.0.checked_add(after).ok_or(DecodeError::Body {
+            what: "a time is too large",
+        })?),
     };
     let mut chunks = ChunkRange::new(first, count).chunks();
     for Alike { count, mut result } in decode_alike(count, run_base, files, usize::MAX, from)? {
@@ -180,7 +231,13 @@ fn decode_run(
             bundle.file_index = 0;
         }
         let (started_at, finished_at) = (result.started_at, result.finished_at());
-        let record = |chunk| ChunkRecord { chunk, started_at, finished_at, result: Some(result), ..nothing.clone() };
+        let record = |chunk| ChunkRecord {
+            chunk,
+            started_at,
+            finished_at,
+            result: Some(result),
+            ..nothing.clone()
+        };
         records.extend(chunks.by_ref().take(count as usize).map(record));
     }
     Ok(())
@@ -228,7 +285,12 @@ mod tests {
 
     /// A segment with one chunk for each way of ending.
     fn a_segment() -> Segment {
-        let written = Bundle { file: FileId([9; 16]), offset: 3, stdout_length: 5, ..Bundle::default() };
+        let written = Bundle {
+            file: FileId([9; 16]),
+            offset: 3,
+            stdout_length: 5,
+            ..Bundle::default()
+        };
         let with_output = |mut record: ChunkRecord| {
             record.result.as_mut().expect("it has one").bundle = Some(written);
             record
@@ -269,7 +331,10 @@ mod tests {
             canceled(12, None, 0, 0),
             canceled(13, None, 0, 0),
         ];
-        Segment { job: JobId([1; 16]), records }
+        Segment {
+            job: JobId([1; 16]),
+            records,
+        }
     }
 
     #[test]
@@ -335,9 +400,16 @@ mod tests {
             node: Some(NodeId([(chunk / 10 % 2 + 1) as u8; 16])),
             ..finished(chunk, START + u64::from(chunk) * 500)
         });
-        let segment = Segment { job: JobId([1; 16]), records: records.collect() };
+        let segment = Segment {
+            job: JobId([1; 16]),
+            records: records.collect(),
+        };
         let bytes = segment.encode();
-        assert!(bytes.len() < 12 * SEGMENT_CHUNKS_MAX as usize, "{} bytes", bytes.len());
+        assert!(
+            bytes.len() < 12 * SEGMENT_CHUNKS_MAX as usize,
+            "{} bytes",
+            bytes.len()
+        );
         assert_eq!(Segment::decode(&bytes), Ok(segment));
     }
 }

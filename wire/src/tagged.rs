@@ -8,8 +8,9 @@ use bilrost::BorrowedMessage;
 
 use crate::DecodeError;
 
-const MALFORMED: DecodeError =
-    DecodeError::Body { what: "a record is damaged, or has a value that this version does not know" };
+const MALFORMED: DecodeError = DecodeError::Body {
+    what: "a record is damaged, or has a value that this version does not know",
+};
 
 /// A value with numbered fields. Equal values have equal bytes.
 pub trait Record<'a>: Sized {

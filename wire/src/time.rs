@@ -23,14 +23,20 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Instant;
     fn add(self, duration: Duration) -> Instant {
-        Instant(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+        Instant(
+            self.0
+                .saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
 impl Sub<Duration> for Instant {
     type Output = Instant;
     fn sub(self, duration: Duration) -> Instant {
-        Instant(self.0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+        Instant(
+            self.0
+                .saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
@@ -50,11 +56,16 @@ impl WallTime {
         let z = days + 719_468;
         let era = z / 146_097;
         let day_of_era = z % 146_097;
-        let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+        let year_of_era =
+            (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
         let month_index = (5 * day_of_year + 2) / 153;
         let day = day_of_year - (153 * month_index + 2) / 5 + 1;
-        let month = if month_index < 10 { month_index + 3 } else { month_index - 9 };
+        let month = if month_index < 10 {
+            month_index + 3
+        } else {
+            month_index - 9
+        };
         let year = year_of_era + era * 400 + u64::from(month <= 2);
         let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
@@ -68,14 +79,23 @@ mod tests {
     #[test]
     fn wall_time_prints_as_rfc_3339() {
         assert_eq!(WallTime(0).rfc3339(), "1970-01-01T00:00:00.000000Z");
-        assert_eq!(WallTime(951_782_400_000_001).rfc3339(), "2000-02-29T00:00:00.000001Z");
-        assert_eq!(WallTime(1_795_513_666_500_000).rfc3339(), "2026-11-24T09:47:46.500000Z");
+        assert_eq!(
+            WallTime(951_782_400_000_001).rfc3339(),
+            "2000-02-29T00:00:00.000001Z"
+        );
+        assert_eq!(
+            WallTime(1_795_513_666_500_000).rfc3339(),
+            "2026-11-24T09:47:46.500000Z"
+        );
     }
 
     #[test]
     fn instants_neither_wrap_nor_go_below_zero() {
         assert_eq!(Instant(1).since(Instant(2)), Duration::ZERO);
         assert_eq!(Instant(1) - Duration::from_secs(1), Instant(0));
-        assert_eq!(Instant(u64::MAX) + Duration::from_secs(1), Instant(u64::MAX));
+        assert_eq!(
+            Instant(u64::MAX) + Duration::from_secs(1),
+            Instant(u64::MAX)
+        );
     }
 }

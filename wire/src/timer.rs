@@ -12,7 +12,9 @@ pub struct TimerTable<K: Ord + Copy> {
 
 impl<K: Ord + Copy> Default for TimerTable<K> {
     fn default() -> Self {
-        Self { deadlines: BTreeMap::new() }
+        Self {
+            deadlines: BTreeMap::new(),
+        }
     }
 }
 
@@ -38,8 +40,11 @@ impl<K: Ord + Copy> TimerTable<K> {
 
     /// Removes and returns the earliest timer that is due at `now`. Call it until it returns `None`.
     pub fn pop_due(&mut self, now: Instant) -> Option<K> {
-        let (timer, _) =
-            self.deadlines.iter().filter(|(_, at)| **at <= now).min_by_key(|(timer, at)| (**at, **timer))?;
+        let (timer, _) = self
+            .deadlines
+            .iter()
+            .filter(|(_, at)| **at <= now)
+            .min_by_key(|(timer, at)| (**at, **timer))?;
         let timer = *timer;
         self.deadlines.remove(&timer);
         Some(timer)

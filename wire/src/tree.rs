@@ -36,7 +36,9 @@ pub const SIZE_MAX: u64 = 2 << 30;
 pub const NO_FILE: u32 = u32::MAX;
 
 /// A stored file that holds the content of one or more entries. 40 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+)]
 #[repr(C)]
 pub struct TreeFile {
     pub hash: Hash,
@@ -50,7 +52,9 @@ impl TreeFile {
 }
 
 /// A file, directory or symlink in a tree. 80 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+)]
 #[repr(C)]
 pub struct Entry {
     /// Offset of the name in the name table.
@@ -107,7 +111,10 @@ impl Entry {
 
     /// Time of the last modification.
     pub fn modified(&self) -> EntryTime {
-        EntryTime { s: self.mtime_s.get(), ns: self.mtime_ns.get() }
+        EntryTime {
+            s: self.mtime_s.get(),
+            ns: self.mtime_ns.get(),
+        }
     }
 
     /// Hash of the bytes of a file.
@@ -135,7 +142,10 @@ pub struct EntryTime {
 impl EntryTime {
     /// The time this many nanoseconds after 1970.
     pub fn of_nanoseconds(count: u64) -> Self {
-        Self { s: (count / 1_000_000_000) as i64, ns: (count % 1_000_000_000) as u32 }
+        Self {
+            s: (count / 1_000_000_000) as i64,
+            ns: (count % 1_000_000_000) as u32,
+        }
     }
 }
 
@@ -197,7 +207,11 @@ impl<B: AsRef<[u8]>> Tree<B> {
         if names_at.checked_add(head.names_length.get()) != Some(all.len() as u64) {
             return Err(layout("its length does not match its counts"));
         }
-        let tree = Self { files, entries, bytes };
+        let tree = Self {
+            files,
+            entries,
+            bytes,
+        };
         tree.check_files()?;
         tree.check_entries()?;
         Ok(tree)
@@ -211,26 +225,37 @@ impl<B: AsRef<[u8]>> Tree<B> {
     /// The stored files that hold the content of the entries.
     pub fn files(&self) -> &[TreeFile] {
         let end = HEADER_SIZE + self.files * 40;
-        let bytes = self.bytes.as_ref().get(HEADER_SIZE..end).unwrap_or_default();
+        let bytes = self
+            .bytes
+            .as_ref()
+            .get(HEADER_SIZE..end)
+            .unwrap_or_default();
         <[TreeFile]>::ref_from_bytes(bytes).unwrap_or_default()
     }
 
     /// All entries; the first is the root.
     pub fn entries(&self) -> &[Entry] {
         let begin = HEADER_SIZE + self.files * 40;
-        let bytes = self.bytes.as_ref().get(begin..begin + self.entries * 80).unwrap_or_default();
+        let bytes = self
+            .bytes
+            .as_ref()
+            .get(begin..begin + self.entries * 80)
+            .unwrap_or_default();
         <[Entry]>::ref_from_bytes(bytes).unwrap_or_default()
     }
 
     /// Name of the entry, without its directory; the name of the root is empty.
     pub fn name(&self, entry: &Entry) -> &[u8] {
-        self.text(entry.name_offset.get(), entry.name_length.get().into()).unwrap_or_default()
+        self.text(entry.name_offset.get(), entry.name_length.get().into())
+            .unwrap_or_default()
     }
 
     /// Target of a symlink.
     pub fn target(&self, entry: &Entry) -> &[u8] {
         match entry.kind() {
-            EntryKind::Symlink => self.text(entry.first.get(), entry.length.get()).unwrap_or_default(),
+            EntryKind::Symlink => self
+                .text(entry.first.get(), entry.length.get())
+                .unwrap_or_default(),
             EntryKind::File | EntryKind::Directory => &[],
         }
     }
@@ -239,7 +264,9 @@ impl<B: AsRef<[u8]>> Tree<B> {
     pub fn children(&self, entry: &Entry) -> std::ops::Range<usize> {
         match entry.kind() {
             EntryKind::Directory => {
-                let first = usize::try_from(entry.first.get()).unwrap_or(usize::MAX).min(self.entries);
+                let first = usize::try_from(entry.first.get())
+                    .unwrap_or(usize::MAX)
+                    .min(self.entries);
                 let count = usize::try_from(entry.length.get()).unwrap_or(usize::MAX);
                 first..first.saturating_add(count).min(self.entries)
             }
@@ -251,13 +278,17 @@ impl<B: AsRef<[u8]>> Tree<B> {
     pub fn find(&self, directory: &Entry, name: &[u8]) -> Option<usize> {
         let range = self.children(directory);
         let children = self.entries().get(range.clone())?;
-        let at = children.binary_search_by(|child| self.name(child).cmp(name)).ok()?;
+        let at = children
+            .binary_search_by(|child| self.name(child).cmp(name))
+            .ok()?;
         Some(range.start + at)
     }
 
     /// Position of the entry with this relative path. No link is followed.
     pub fn find_path(&self, path: &[u8]) -> Option<usize> {
-        let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let mut names = path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty());
         names.try_fold(0, |at, name| self.find(self.entries().get(at)?, name))
     }
 
@@ -273,13 +304,20 @@ impl<B: AsRef<[u8]>> Tree<B> {
                 let entry = &entries[at];
                 let (name, modified) = (self.name(entry), entry.modified());
                 match entry.kind() {
-                    EntryKind::Directory => open.push_back((at, to.add_directory(name, modified, entry.mode()))),
+                    EntryKind::Directory => {
+                        open.push_back((at, to.add_directory(name, modified, entry.mode())))
+                    }
                     EntryKind::Symlink => drop(to.add_symlink(name, modified, self.target(entry))),
                     EntryKind::File => {
                         let file = to.add_file(name, modified, entry.mode(), entry.length());
                         let place = entry.place().map(|(position, offset)| {
                             let TreeFile { hash, length } = self.files()[position as usize];
-                            (*stored.entry(position).or_insert_with(|| to.add_stored(hash, length.get())), offset)
+                            (
+                                *stored
+                                    .entry(position)
+                                    .or_insert_with(|| to.add_stored(hash, length.get())),
+                                offset,
+                            )
                         });
                         to.set_content(file, entry.hash(), place);
                     }
@@ -292,24 +330,38 @@ impl<B: AsRef<[u8]>> Tree<B> {
 
     /// Total length of all files in bytes.
     pub fn length(&self) -> u64 {
-        let files = self.entries().iter().filter(|entry| entry.kind() == EntryKind::File);
+        let files = self
+            .entries()
+            .iter()
+            .filter(|entry| entry.kind() == EntryKind::File);
         files.fold(0u64, |sum, entry| sum.saturating_add(entry.length()))
     }
 
     /// Total length of the stored files that it lists, in bytes.
     pub fn parts_length(&self) -> u64 {
-        self.files().iter().fold(0, |sum, file| sum.saturating_add(file.length.get()))
+        self.files()
+            .iter()
+            .fold(0, |sum, file| sum.saturating_add(file.length.get()))
     }
 
     fn text(&self, offset: u64, length: u64) -> Option<&[u8]> {
-        let names = self.bytes.as_ref().get(HEADER_SIZE + self.files * 40 + self.entries * 80..)?;
+        let names = self
+            .bytes
+            .as_ref()
+            .get(HEADER_SIZE + self.files * 40 + self.entries * 80..)?;
         let begin = usize::try_from(offset).ok()?;
         names.get(begin..begin.checked_add(usize::try_from(length).ok()?)?)
     }
 
     fn check_files(&self) -> Result<(), TreeError> {
-        if self.files().iter().any(|file| file.hash.is_nil() || file.length.get() == 0) {
-            return Err(TreeError::Layout { what: "a stored file has no hash or no bytes" });
+        if self
+            .files()
+            .iter()
+            .any(|file| file.hash.is_nil() || file.length.get() == 0)
+        {
+            return Err(TreeError::Layout {
+                what: "a stored file has no hash or no bytes",
+            });
         }
         Ok(())
     }
@@ -317,7 +369,10 @@ impl<B: AsRef<[u8]>> Tree<B> {
     fn check_entries(&self) -> Result<(), TreeError> {
         let entries = self.entries();
         if entries[0].kind != 1 || entries[0].name_length.get() != 0 {
-            return Err(TreeError::Entry { entry: 0, what: "the root must be a directory without a name" });
+            return Err(TreeError::Entry {
+                entry: 0,
+                what: "the root must be a directory without a name",
+            });
         }
         // Position of the next directory's first child, current depth, and position where that depth ends.
         let (mut next, mut depth, mut depth_end) = (1u64, 0, 1u64);
@@ -329,13 +384,17 @@ impl<B: AsRef<[u8]>> Tree<B> {
             if at as u64 >= next {
                 return wrong("it is not in any directory");
             }
-            if entry.reserved != 0 || entry.mode.get() > 0o777 || entry.mtime_ns.get() >= 1_000_000_000 {
+            if entry.reserved != 0
+                || entry.mode.get() > 0o777
+                || entry.mtime_ns.get() >= 1_000_000_000
+            {
                 return wrong("unknown bits are set");
             }
             match entry.kind {
                 0 => self.check_file(at, entry)?,
                 1 => {
-                    if entry.first.get() != next || entry.length.get() > self.entries as u64 - next {
+                    if entry.first.get() != next || entry.length.get() > self.entries as u64 - next
+                    {
                         return wrong("its children are at the wrong position");
                     }
                     if depth >= DEPTH_MAX {
@@ -354,7 +413,9 @@ impl<B: AsRef<[u8]>> Tree<B> {
         if next == self.entries as u64 {
             Ok(())
         } else {
-            Err(TreeError::Layout { what: "there are extra entries at the end" })
+            Err(TreeError::Layout {
+                what: "there are extra entries at the end",
+            })
         }
     }
 
@@ -365,7 +426,11 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
         if entry.length.get() == 0 {
             let is_plain = entry.file.get() == NO_FILE && entry.first.get() == 0;
-            return if is_plain { Ok(()) } else { wrong("an empty file must not refer to a stored file") };
+            return if is_plain {
+                Ok(())
+            } else {
+                wrong("an empty file must not refer to a stored file")
+            };
         }
         let Some(file) = self.files().get(entry.file.get() as usize) else {
             return wrong("its stored file is not listed");
@@ -384,9 +449,18 @@ impl<B: AsRef<[u8]>> Tree<B> {
         let mut last: &[u8] = b"";
         for child in &self.entries()[self.children(directory)] {
             let name = self.text(child.name_offset.get(), child.name_length.get().into());
-            let name = name.ok_or(TreeError::Layout { what: "a name lies outside the name table" })?;
-            let order = if name > last { Ok(()) } else { Err("the name is out of order or a duplicate") };
-            check_name(name).and(order).map_err(|why| TreeError::Name { name: bytes_text(name), why })?;
+            let name = name.ok_or(TreeError::Layout {
+                what: "a name lies outside the name table",
+            })?;
+            let order = if name > last {
+                Ok(())
+            } else {
+                Err("the name is out of order or a duplicate")
+            };
+            check_name(name).and(order).map_err(|why| TreeError::Name {
+                name: bytes_text(name),
+                why,
+            })?;
             last = name;
         }
         Ok(())
@@ -394,11 +468,17 @@ impl<B: AsRef<[u8]>> Tree<B> {
 
     fn check_link(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
         let Some(target) = self.text(entry.first.get(), entry.length.get()) else {
-            return Err(TreeError::Entry { entry: at, what: "its target lies outside the name table" });
+            return Err(TreeError::Entry {
+                entry: at,
+                what: "its target lies outside the name table",
+            });
         };
         if target.is_empty() || target.len() >= PATH_SIZE_MAX || target.contains(&0) {
             let why = "the target of a symlink must have 1 to 4095 bytes, and no NUL byte";
-            return Err(TreeError::Name { name: bytes_text(self.name(entry)), why });
+            return Err(TreeError::Name {
+                name: bytes_text(self.name(entry)),
+                why,
+            });
         }
         Ok(())
     }
@@ -427,7 +507,11 @@ pub struct TreeWriter {
 impl TreeWriter {
     /// Creates a tree with an empty root.
     pub fn new(modified: impl Into<EntryTime>) -> Self {
-        let mut writer = Self { files: Vec::new(), entries: Vec::new(), names: Vec::new() };
+        let mut writer = Self {
+            files: Vec::new(),
+            entries: Vec::new(),
+            names: Vec::new(),
+        };
         writer.push(b"", 1, modified, 0o755);
         writer
     }
@@ -463,12 +547,22 @@ impl TreeWriter {
     }
 
     /// Adds a directory and returns its position. `mode` = its permission bits.
-    pub fn add_directory(&mut self, name: &[u8], modified: impl Into<EntryTime>, mode: u32) -> usize {
+    pub fn add_directory(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        mode: u32,
+    ) -> usize {
         self.push(name, 1, modified, mode)
     }
 
     /// Adds a symlink and returns its position.
-    pub fn add_symlink(&mut self, name: &[u8], modified: impl Into<EntryTime>, target: &[u8]) -> usize {
+    pub fn add_symlink(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        target: &[u8],
+    ) -> usize {
         let at = self.push(name, 2, modified, 0o777);
         self.entries[at].first = U64::new(self.names.len() as u64);
         self.entries[at].length = U64::new(target.len() as u64);
@@ -478,7 +572,13 @@ impl TreeWriter {
 
     /// Adds a file of `length` bytes with these permission bits, and returns its position. Call `set_content` for it
     /// later.
-    pub fn add_file(&mut self, name: &[u8], modified: impl Into<EntryTime>, mode: u32, length: u64) -> usize {
+    pub fn add_file(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        mode: u32,
+        length: u64,
+    ) -> usize {
         let at = self.push(name, 0, modified, mode);
         self.entries[at].length = U64::new(length);
         at
@@ -486,13 +586,19 @@ impl TreeWriter {
 
     /// Adds a stored file that holds the content of entries, and returns its position.
     pub fn add_stored(&mut self, hash: Hash, length: u64) -> u32 {
-        self.files.push(TreeFile { hash, length: U64::new(length) });
+        self.files.push(TreeFile {
+            hash,
+            length: U64::new(length),
+        });
         (self.files.len() - 1) as u32
     }
 
     /// Sets the hash and length of a stored file, in case they were not known when it was added.
     pub fn set_stored(&mut self, stored: u32, hash: Hash, length: u64) {
-        self.files[stored as usize] = TreeFile { hash, length: U64::new(length) };
+        self.files[stored as usize] = TreeFile {
+            hash,
+            length: U64::new(length),
+        };
     }
 
     /// Sets the hash of a file, and where its bytes are: stored file and offset, or `None` if it is empty.
@@ -512,7 +618,10 @@ impl TreeWriter {
             names_length: U64::new(self.names.len() as u64),
         };
         let mut to = Writer::new();
-        to.plain(&head).raw(self.files.as_bytes()).raw(self.entries.as_bytes()).raw(&self.names);
+        to.plain(&head)
+            .raw(self.files.as_bytes())
+            .raw(self.entries.as_bytes())
+            .raw(&self.names);
         to.bytes
     }
 

@@ -77,21 +77,30 @@ impl<'a> Reader<'a> {
     }
 
     pub fn raw(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let (part, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Body { what: "it is too short" })?;
+        let (part, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(DecodeError::Body {
+                what: "it is too short",
+            })?;
         self.rest = rest;
         Ok(part)
     }
 
     pub fn plain<T: Plain>(&mut self) -> Result<&'a T, DecodeError> {
-        let (part, rest) = T::ref_from_prefix(self.rest).map_err(|_| DecodeError::Body { what: "it is too short" })?;
+        let (part, rest) = T::ref_from_prefix(self.rest).map_err(|_| DecodeError::Body {
+            what: "it is too short",
+        })?;
         self.rest = rest;
         Ok(part)
     }
 
     /// Returns `count` packed structs, borrowed from the body.
     pub fn slice<T: Plain>(&mut self, count: usize) -> Result<&'a [T], DecodeError> {
-        let (part, rest) = <[T]>::ref_from_prefix_with_elems(self.rest, count)
-            .map_err(|_| DecodeError::Body { what: "it has fewer records than stated" })?;
+        let (part, rest) =
+            <[T]>::ref_from_prefix_with_elems(self.rest, count).map_err(|_| DecodeError::Body {
+                what: "it has fewer records than stated",
+            })?;
         self.rest = rest;
         Ok(part)
     }
@@ -108,27 +117,41 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(DecodeError::Body { what: "a varint is longer than 64 bits" })
+        Err(DecodeError::Body {
+            what: "a varint is longer than 64 bits",
+        })
     }
 
     /// Reads a varint that must fit u32.
     pub fn varint32(&mut self) -> Result<u32, DecodeError> {
-        self.varint()?.try_into().map_err(|_| DecodeError::Body { what: "a number is larger than 32 bits" })
+        self.varint()?.try_into().map_err(|_| DecodeError::Body {
+            what: "a number is larger than 32 bits",
+        })
     }
 
     pub fn string(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = self.varint()?;
-        self.raw(usize::try_from(length).map_err(|_| DecodeError::Body { what: "a string is longer than the body" })?)
+        self.raw(usize::try_from(length).map_err(|_| DecodeError::Body {
+            what: "a string is longer than the body",
+        })?)
     }
 
     /// Returns a list that `Writer::list` wrote, borrowed from the body.
-    pub fn list<T: FromBytes + KnownLayout + Immutable + Unaligned>(&mut self) -> Result<&'a [T], DecodeError> {
+    pub fn list<T: FromBytes + KnownLayout + Immutable + Unaligned>(
+        &mut self,
+    ) -> Result<&'a [T], DecodeError> {
         let count = self.varint()?;
         self.slice(usize::try_from(count).unwrap_or(usize::MAX))
     }
 
     /// Fails unless everything has been read.
     pub fn end(&self) -> Result<(), DecodeError> {
-        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Body { what: "there are extra bytes at the end" }) }
+        if self.rest.is_empty() {
+            Ok(())
+        } else {
+            Err(DecodeError::Body {
+                what: "there are extra bytes at the end",
+            })
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Keys as text in Z85 (ZeroMQ RFC 32). libzmq's own decoder accepts characters that are not Z85, so it is not used.
 
-const DIGITS: &[u8; 85] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
+const DIGITS: &[u8; 85] =
+    b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
 
 /// Encodes a key as 40 characters.
 pub fn z85(key: &[u8; 32]) -> String {

@@ -4,5 +4,8 @@
 fn the_document_matches_the_tables() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../doc/wire.md");
     let written = std::fs::read_to_string(path).expect("doc/wire.md is there");
-    assert!(written == wire::doc::markdown(), "doc/wire.md is out of date; run: cargo xtask reference");
+    assert!(
+        written == wire::doc::markdown(),
+        "doc/wire.md is out of date; run: cargo xtask reference"
+    );
 }

@@ -5,14 +5,15 @@
 use wire::change::{AccessChange, JobStep, NewToken};
 use wire::event::LogEvent;
 use wire::job::{
-    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCache, JobCopy, JobMount, JobPayment,
-    JobSpec, JobTable, MountKind, Project, ResultInput, Service, SystemPython, TableFactor, Volume,
+    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCache, JobCopy,
+    JobMount, JobPayment, JobSpec, JobTable, MountKind, Project, ResultInput, Service,
+    SystemPython, TableFactor, Volume,
 };
 use wire::query::{AnyQuestion, GetJob, ListChunks, Paging, Question};
 use wire::record::{ChunkCounts, JobRecord};
 use wire::{
-    ArraySpec, Cause, ChunkRange, ChunkState, ClientKey, DecodeError, DependencyKind, Hash, JobId, Keep, Record, Scope,
-    WallTime, hex,
+    ArraySpec, Cause, ChunkRange, ChunkState, ClientKey, DecodeError, DependencyKind, Hash, JobId,
+    Keep, Record, Scope, WallTime, hex,
 };
 
 const JOB: JobId = JobId([4; 16]);
@@ -51,8 +52,13 @@ fn a_full_spec() -> JobSpec {
     spec.inputs.stdin = Some(0);
     spec.inputs.program = Some(1);
     spec.inputs.image = Some(2);
-    spec.inputs.results =
-        vec![ResultInput { job: JOB, is_same_chunk: true, path: b"p".to_vec(), to: b"t".to_vec(), is_merged: false }];
+    spec.inputs.results = vec![ResultInput {
+        job: JOB,
+        is_same_chunk: true,
+        path: b"p".to_vec(),
+        to: b"t".to_vec(),
+        is_merged: false,
+    }];
     spec.inputs.uses = vec![JOB];
     spec.inputs.prefetch = true;
     spec.outputs.patterns = vec![b"*".to_vec()];
@@ -66,7 +72,11 @@ fn a_full_spec() -> JobSpec {
     spec.limits.cpus_milli = 500;
     spec.limits.memory = Some(1 << 30);
     spec.limits.time_limit_ms = Some(60_000);
-    spec.limits.signal = Some(EarlySignal { number: 10, before_ms: 7, target: wire::SignalTarget::Children });
+    spec.limits.signal = Some(EarlySignal {
+        number: 10,
+        before_ms: 7,
+        target: wire::SignalTarget::Children,
+    });
     spec.limits.grace_ms = 8;
     spec.retry.count = 2;
     spec.retry.on.causes = [Cause::Exit, Cause::Oom].into();
@@ -78,14 +88,20 @@ fn a_full_spec() -> JobSpec {
     spec.start.after = vec![Dependency::on(DependencyKind::Each, JOB)];
     spec.start.is_held = true;
     spec.start.begin_at = Some(WallTime(6));
-    spec.payment = Some(JobPayment { researcher: "ann".parse().unwrap(), protocol: "j.smith-2".parse().ok() });
+    spec.payment = Some(JobPayment {
+        researcher: "ann".parse().unwrap(),
+        protocol: "j.smith-2".parse().ok(),
+    });
     spec.redundancy = Some(3);
     spec
 }
 
 #[test]
 fn a_spec_keeps_its_bytes() {
-    check(JobSpec::default(), "09050100000100190704e80610b0e900050a09060504010203040803");
+    check(
+        JobSpec::default(),
+        "09050100000100190704e80610b0e900050a09060504010203040803",
+    );
     check(
         a_full_spec(),
         "05016e050501010303020924050273680101ff0504014b0156050b014308257b4348554e4b7d05027b7d05022f\
@@ -99,23 +115,49 @@ fn a_spec_keeps_its_bytes() {
 
 #[test]
 fn a_table_and_a_project_keep_their_bytes() {
-    let factor = |column: &str, rows| TableFactor { columns: vec![column.into()], rows };
+    let factor = |column: &str, rows| TableFactor {
+        columns: vec![column.into()],
+        rows,
+    };
     let factors = vec![
-        factor("a", FactorRows::Listed { cells: vec![b"x".to_vec()] }),
-        factor("b", FactorRows::Values { values: vec![b"1-2".to_vec()] }),
+        factor(
+            "a",
+            FactorRows::Listed {
+                cells: vec![b"x".to_vec()],
+            },
+        ),
+        factor(
+            "b",
+            FactorRows::Values {
+                values: vec![b"1-2".to_vec()],
+            },
+        ),
         factor("c", FactorRows::Stored(3)),
     ];
     let project = Project {
         folder: Some(b"/f".to_vec()),
-        mounts: vec![JobMount { path: b"/m".to_vec(), kind: MountKind::Prefix }],
-        chunk_inputs: vec![ChunkInput { path: b"{a}".to_vec(), to: Some(b"t".to_vec()) }],
+        mounts: vec![JobMount {
+            path: b"/m".to_vec(),
+            kind: MountKind::Prefix,
+        }],
+        chunk_inputs: vec![ChunkInput {
+            path: b"{a}".to_vec(),
+            to: Some(b"t".to_vec()),
+        }],
         program: Some(b"/p".to_vec()),
         architecture: Some("x".into()),
-        interpreters: vec![SystemPython { path: b"/i".to_vec(), version: "3".into() }],
+        interpreters: vec![SystemPython {
+            path: b"/i".to_vec(),
+            version: "3".into(),
+        }],
         object_columns: Vec::new(),
     };
     check(
-        JobSpec { table: JobTable { factors }, project, ..JobSpec::default() },
+        JobSpec {
+            table: JobTable { factors },
+            project,
+            ..JobSpec::default()
+        },
         "09050100000100190704e80610b0e900050a09060504010203040803111d05080501610503050178010a05016209050503312d\
          3201050501630c03052605022f66050605022f6d0401050805037b617d05017405022f70050178050705022f69050133",
     );
@@ -123,11 +165,22 @@ fn a_table_and_a_project_keep_their_bytes() {
 
 #[test]
 fn a_cache_secrets_and_objects_keep_their_bytes() {
-    let mut spec = JobSpec { cache: Some(JobCache { earlier: vec![JOB], is_chosen: true }), ..JobSpec::default() };
+    let mut spec = JobSpec {
+        cache: Some(JobCache {
+            earlier: vec![JOB],
+            is_chosen: true,
+        }),
+        ..JobSpec::default()
+    };
     spec.command.secrets = ["S".to_owned()].into();
     spec.project.object_columns = vec!["o".into()];
-    spec.inputs.results =
-        vec![ResultInput { job: JOB, is_same_chunk: false, path: Vec::new(), to: b"t".to_vec(), is_merged: true }];
+    spec.inputs.results = vec![ResultInput {
+        job: JOB,
+        is_same_chunk: false,
+        path: Vec::new(),
+        to: b"t".to_vec(),
+        is_merged: true,
+    }];
     check(
         spec,
         "090501000001000903210153051915170510040404040404040404040404040404040d017404010d0704e80610b0e900050a\
@@ -145,11 +198,24 @@ fn the_additions_of_the_masters_keep_their_bytes() {
         seller: "bob".parse().ok(),
         after: Vec::new(),
     };
-    let volumes = vec![Volume { workload: 1, size: 9, path: b"/d".to_vec() }];
-    let service =
-        Service { reservation: 7, workload: 2, port: 31_000, until: WallTime(5), volumes, secrets: [].into() };
+    let volumes = vec![Volume {
+        workload: 1,
+        size: 9,
+        path: b"/d".to_vec(),
+    }];
+    let service = Service {
+        reservation: 7,
+        workload: 2,
+        port: 31_000,
+        until: WallTime(5),
+        volumes,
+        secrets: [].into(),
+    };
     check(
-        JobAdditions { copy: Some(copy), service: Some(service) },
+        JobAdditions {
+            copy: Some(copy),
+            service: Some(service),
+        },
         "051b051004040404040404040404040404040404040704020503626f620514040704020498f100040505080401040905022f\
          64",
     );
@@ -160,21 +226,37 @@ fn requests_and_queries_keep_their_bytes() {
     check(JobStep::Hold, "0500");
     check(JobStep::SetTimeLimit(None), "1900");
     let account = "ann".parse().unwrap();
-    let token = NewToken { account, key: ClientKey([1; 32]), scope: Scope::Write, seconds: Some(6), note: "n".into() };
+    let token = NewToken {
+        account,
+        key: ClientKey([1; 32]),
+        scope: Scope::Write,
+        seconds: Some(6),
+        note: "n".into(),
+    };
     check(
         AccessChange::AddToken(token),
         "152e0503616e6e052001010101010101010101010101010101010101010101010101010101010101010401040605016e",
     );
     check(
-        AnyQuestion::from(ListChunks { job: JOB, page: Paging::new(0, 5) }),
+        AnyQuestion::from(ListChunks {
+            job: JOB,
+            page: Paging::new(0, 5),
+        }),
         "1118051004040404040404040404040404040404050404000405",
     );
 }
 
 #[test]
 fn an_event_keeps_its_bytes() {
-    let event = LogEvent::ChunksEnded { job: JOB, state: ChunkState::Failed, ranges: vec![ChunkRange::new(1, 2)] };
-    assert_eq!(hex(&event.to_record()), "091a0510040404040404040404040404040404040403050404010402");
+    let event = LogEvent::ChunksEnded {
+        job: JOB,
+        state: ChunkState::Failed,
+        ranges: vec![ChunkRange::new(1, 2)],
+    };
+    assert_eq!(
+        hex(&event.to_record()),
+        "091a0510040404040404040404040404040404040403050404010402"
+    );
 }
 
 #[test]
@@ -184,12 +266,22 @@ fn a_spec_with_an_unknown_field_is_refused() {
     // The same inside a subject: field 4 is the command, and its last field is followed by a newer one.
     let nested = [&[4 << 2 | 1, NEWER_FIELD.len() as u8][..], &NEWER_FIELD].concat();
     assert!(JobSpec::from_record_lenient(&nested).is_ok());
-    assert_eq!(JobSpec::from_record(&nested), Err(DecodeError::UnknownField));
+    assert_eq!(
+        JobSpec::from_record(&nested),
+        Err(DecodeError::UnknownField)
+    );
 }
 
 #[test]
 fn an_answer_with_an_unknown_field_is_read() {
-    let record = JobRecord::new(JOB, 7, ChunkCounts { finished: 2, ..ChunkCounts::default() });
+    let record = JobRecord::new(
+        JOB,
+        7,
+        ChunkCounts {
+            finished: 2,
+            ..ChunkCounts::default()
+        },
+    );
     let newer = [record.to_record(), NEWER_FIELD.into()].concat();
     assert_eq!(GetJob::read_answer(&newer), Ok(record));
 }

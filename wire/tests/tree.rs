@@ -33,7 +33,13 @@ fn walk(tree: &Tree<&[u8]>) -> usize {
             assert_eq!(tree.find(entry, tree.name(&entries[at])), Some(at));
         }
         assert_eq!(tree.find(entry, b"not there at all"), None);
-        let _ = (tree.target(entry), tree.length(), entry.place(), entry.modified(), entry.is_executable());
+        let _ = (
+            tree.target(entry),
+            tree.length(),
+            entry.place(),
+            entry.modified(),
+            entry.is_executable(),
+        );
     }
     entries.len()
 }
@@ -43,17 +49,23 @@ fn a_tree_has_these_bytes() {
     let nil = "00".repeat(32);
     let none = "ffffffff";
     let word = |value: u64| hex(&value.to_le_bytes());
-    let entry =
-        |name: u64, name_length: &str, kind: &str, file: &str, first: u64, length: u64, mtime: u64, hash: &str| {
-            let mode = match (kind, mtime) {
-                ("0000", 4) => 0o644,
-                ("0200", _) => 0o777,
-                _ => 0o755,
-            };
-            // The lower half of the last word holds the nanoseconds of the modification time, which are 0 here.
-            let numbers = [first, length, mtime, mode << 32].map(word).concat();
-            format!("{}{name_length}{kind}{file}{numbers}{hash}", word(name))
+    let entry = |name: u64,
+                 name_length: &str,
+                 kind: &str,
+                 file: &str,
+                 first: u64,
+                 length: u64,
+                 mtime: u64,
+                 hash: &str| {
+        let mode = match (kind, mtime) {
+            ("0000", 4) => 0o644,
+            ("0200", _) => 0o777,
+            _ => 0o755,
         };
+        // The lower half of the last word holds the nanoseconds of the modification time, which are 0 here.
+        let numbers = [first, length, mtime, mode << 32].map(word).concat();
+        format!("{}{name_length}{kind}{file}{numbers}{hash}", word(name))
+    };
     let expected = [
         &hex(b"zgtree2\n"),
         "01000000",
@@ -79,13 +91,30 @@ fn a_tree_can_be_read() {
     let root = &tree.entries()[0];
     let a = &tree.entries()[tree.find(root, b"a").expect("it is there")];
     let x = &tree.entries()[tree.find(a, b"x").expect("it is there")];
-    assert_eq!((x.kind(), x.is_executable(), x.place(), x.length()), (EntryKind::File, true, Some((0, 2)), 7));
-    assert_eq!((x.hash(), x.modified().s, tree.files()[0].hash, tree.length()), (HASH, 5, PACK, 7));
+    assert_eq!(
+        (x.kind(), x.is_executable(), x.place(), x.length()),
+        (EntryKind::File, true, Some((0, 2)), 7)
+    );
+    assert_eq!(
+        (
+            x.hash(),
+            x.modified().s,
+            tree.files()[0].hash,
+            tree.length()
+        ),
+        (HASH, 5, PACK, 7)
+    );
     let b = &tree.entries()[tree.find(root, b"b").expect("it is there")];
-    assert_eq!((b.kind(), tree.target(b), tree.children(b)), (EntryKind::Symlink, &b"a/x"[..], 0..0));
+    assert_eq!(
+        (b.kind(), tree.target(b), tree.children(b)),
+        (EntryKind::Symlink, &b"a/x"[..], 0..0)
+    );
     assert_eq!(tree.find(root, b"x"), None);
     let empty = TreeWriter::new(0).finish();
-    assert!(Tree::decode(&empty[..]).is_err(), "even an empty root is opened and closed");
+    assert!(
+        Tree::decode(&empty[..]).is_err(),
+        "even an empty root is opened and closed"
+    );
 }
 
 /// Builds and decodes a tree with the symlinks `in_root` in its root and the symlinks `in_d` in its directory `d`.
@@ -93,28 +122,50 @@ fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeErro
     let mut to = TreeWriter::new(0);
     to.open_directory(0);
     let d = to.add_directory(b"d", 0, 0o755);
-    in_root.iter().for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
+    in_root
+        .iter()
+        .for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
     to.close_directory(0);
     to.open_directory(d);
-    in_d.iter().for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
+    in_d.iter()
+        .for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
     to.close_directory(d);
     Tree::decode(&to.finish()[..]).map(drop)
 }
 
 #[test]
 fn invalid_names_and_symlinks_are_refused() {
-    assert_eq!(links(&[("l", "d/x"), ("m", "missing/./x/")], &[("l", "../l"), ("m", "..")]), Ok(()));
+    assert_eq!(
+        links(
+            &[("l", "d/x"), ("m", "missing/./x/")],
+            &[("l", "../l"), ("m", "..")]
+        ),
+        Ok(())
+    );
     for name in ["", ".", "..", "a/b", "a\0b", &"x".repeat(256)] {
-        assert!(matches!(links(&[], &[(name, "x")]), Err(TreeError::Name { .. })), "{name:?}");
+        assert!(
+            matches!(links(&[], &[(name, "x")]), Err(TreeError::Name { .. })),
+            "{name:?}"
+        );
     }
     for target in ["", "x\0", &"x".repeat(4096)] {
         let refused = links(&[("l", target)], &[]);
-        assert!(matches!(&refused, Err(TreeError::Name { name, .. }) if name == "l"), "{target:?}: {refused:?}");
+        assert!(
+            matches!(&refused, Err(TreeError::Name { name, .. }) if name == "l"),
+            "{target:?}: {refused:?}"
+        );
     }
     for pair in [[("l", "x"), ("l", "y")], [("m", "x"), ("l", "y")]] {
-        assert!(matches!(links(&[], &pair), Err(TreeError::Name { .. })), "{pair:?}");
+        assert!(
+            matches!(links(&[], &pair), Err(TreeError::Name { .. })),
+            "{pair:?}"
+        );
     }
-    assert_eq!(links(&[("l", "/etc/passwd"), ("m", "../x")], &[]), Ok(()), "links may lead anywhere");
+    assert_eq!(
+        links(&[("l", "/etc/passwd"), ("m", "../x")], &[]),
+        Ok(()),
+        "links may lead anywhere"
+    );
 }
 
 #[test]
@@ -130,18 +181,31 @@ fn entries_that_extend_beyond_their_stored_file_are_refused() {
     };
     assert_eq!(with(Some((0, 2)), 7), Ok(()));
     assert_eq!(with(None, 0), Ok(()));
-    assert!(with(Some((0, 0)), 9).is_err(), "an entry that covers a whole stored file must have its hash");
+    assert!(
+        with(Some((0, 0)), 9).is_err(),
+        "an entry that covers a whole stored file must have its hash"
+    );
     let mut to = TreeWriter::new(0);
     let large = to.add_stored(PACK, PACK_SIZE_MAX + 1);
     to.open_directory(0);
     let file = to.add_file(b"f", 0, 0o644, PACK_SIZE_MAX);
     to.close_directory(0);
     to.set_content(file, HASH, Some((large, 0)));
-    assert!(Tree::decode(&to.finish()[..]).is_ok(), "an entry can be a part of a large file");
-    for (place, length) in
-        [(Some((0, 3)), 7), (Some((1, 0)), 1), (Some((0, u64::MAX)), 2), (None, 1), (Some((0, 0)), 0)]
-    {
-        assert!(matches!(with(place, length), Err(TreeError::Entry { entry: 1, .. })), "{place:?} {length}");
+    assert!(
+        Tree::decode(&to.finish()[..]).is_ok(),
+        "an entry can be a part of a large file"
+    );
+    for (place, length) in [
+        (Some((0, 3)), 7),
+        (Some((1, 0)), 1),
+        (Some((0, u64::MAX)), 2),
+        (None, 1),
+        (Some((0, 0)), 0),
+    ] {
+        assert!(
+            matches!(with(place, length), Err(TreeError::Entry { entry: 1, .. })),
+            "{place:?} {length}"
+        );
     }
 }
 
@@ -151,7 +215,10 @@ fn wrong_counts_are_refused_without_allocating() {
     for (at, width) in [(8, 4), (12, 4), (16, 8)] {
         let whole = bytes.clone();
         bytes[at..at + width].fill(0xff);
-        assert!(matches!(Tree::decode(&bytes[..]), Err(TreeError::Layout { .. })));
+        assert!(matches!(
+            Tree::decode(&bytes[..]),
+            Err(TreeError::Layout { .. })
+        ));
         bytes = whole;
     }
     assert!(Tree::decode(&bytes[..bytes.len() - 1]).is_err());
@@ -172,7 +239,12 @@ fn bytes_that_change_after_decoding_never_cause_a_panic() {
         let tree = Tree::decode(Changed(false.into(), right.clone(), wrong)).expect("it is right");
         tree.bytes().0.set(true);
         for entry in tree.entries() {
-            let _ = (tree.name(entry), tree.target(entry), tree.find(entry, b"x"), entry.place());
+            let _ = (
+                tree.name(entry),
+                tree.target(entry),
+                tree.find(entry, b"x"),
+                entry.place(),
+            );
             assert!(tree.children(entry).end <= 5);
         }
     }

@@ -68,34 +68,71 @@ pub struct WorkerOptions {
 pub struct IdleLimit(pub Option<Duration>);
 
 pub fn parse_label(text: &str) -> Result<(String, String), String> {
-    text.split_once('=').map(|(key, value)| (key.into(), value.into())).ok_or("expected for example site=north".into())
+    text.split_once('=')
+        .map(|(key, value)| (key.into(), value.into()))
+        .ok_or("expected for example site=north".into())
 }
 
 pub fn parse_pool(text: &str) -> Result<(String, u64), String> {
-    let pool = text.split_once('=').and_then(|(name, amount)| Some((name.into(), amount.parse().ok()?)));
+    let pool = text
+        .split_once('=')
+        .and_then(|(name, amount)| Some((name.into(), amount.parse().ok()?)));
     pool.ok_or("expected for example fpga=2".into())
 }
 
 fn parse_idle(text: &str) -> Result<IdleLimit, String> {
-    let limit_ms = (text != "never").then(|| parse_duration_ms(text)).transpose().map_err(|error| error.to_string())?;
+    let limit_ms = (text != "never")
+        .then(|| parse_duration_ms(text))
+        .transpose()
+        .map_err(|error| error.to_string())?;
     Ok(IdleLimit(limit_ms.map(Duration::from_millis)))
 }
 
 impl WorkerOptions {
     /// The arguments that give these options.
     pub fn to_arguments(&self) -> Vec<String> {
-        let Self { cpus, mem, labels, resources, until, trust_all_accounts, guest, no_guest, idle } = self;
+        let Self {
+            cpus,
+            mem,
+            labels,
+            resources,
+            until,
+            trust_all_accounts,
+            guest,
+            no_guest,
+            idle,
+        } = self;
         let mut arguments = Vec::new();
         arguments.extend(cpus.map(|cpus| format!("--cpus={cpus}")));
         arguments.extend(mem.map(|bytes| format!("--mem={bytes}B")));
-        arguments.extend(labels.iter().map(|(key, value)| format!("--label={key}={value}")));
-        arguments.extend(resources.iter().map(|(name, amount)| format!("--resource={name}={amount}")));
+        arguments.extend(
+            labels
+                .iter()
+                .map(|(key, value)| format!("--label={key}={value}")),
+        );
+        arguments.extend(
+            resources
+                .iter()
+                .map(|(name, amount)| format!("--resource={name}={amount}")),
+        );
         arguments.extend(until.iter().map(|until| format!("--until={until}")));
-        let limit =
-            |IdleLimit(limit)| limit.map_or("never".into(), |limit: Duration| format!("{}ms", limit.as_millis()));
+        let limit = |IdleLimit(limit)| {
+            limit.map_or("never".into(), |limit: Duration| {
+                format!("{}ms", limit.as_millis())
+            })
+        };
         arguments.extend(idle.map(|idle| format!("--idle={}", limit(idle))));
-        let flags = [("--trust-all-accounts", trust_all_accounts), ("--guest", guest), ("--no-guest", no_guest)];
-        arguments.extend(flags.into_iter().filter(|(_, is_set)| **is_set).map(|(flag, _)| flag.to_owned()));
+        let flags = [
+            ("--trust-all-accounts", trust_all_accounts),
+            ("--guest", guest),
+            ("--no-guest", no_guest),
+        ];
+        arguments.extend(
+            flags
+                .into_iter()
+                .filter(|(_, is_set)| **is_set)
+                .map(|(flag, _)| flag.to_owned()),
+        );
         arguments
     }
 
@@ -115,7 +152,9 @@ impl WorkerOptions {
 pub fn command() -> Command {
     let common = program::command(Role::Worker);
     let about = common.get_about().cloned().unwrap_or_default();
-    WorkerOptions::augment_args(common).about(about).long_about(None)
+    WorkerOptions::augment_args(common)
+        .about(about)
+        .long_about(None)
 }
 
 /// Runs a worker or one of its helper processes, with the arguments that follow the name of the program.
@@ -126,7 +165,9 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         [word, rest @ ..] if word == "transfer" => remote::main(rest),
         #[cfg(not(feature = "remote"))]
         [word, ..] if word == "transfer" => {
-            eprintln!("zg: this worker was built without the feature 'remote', so it cannot use URLs");
+            eprintln!(
+                "zg: this worker was built without the feature 'remote', so it cannot use URLs"
+            );
             ExitCode::FAILURE
         }
         [word, mount, source] if word == "watch" && source.to_str().is_some() => {
@@ -138,11 +179,20 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
             contain(what, Path::new(socket), &name.to_string_lossy())
         }
         _ => {
-            let is_check = arguments.pop_if(|last| last == program::CHECK_ONLY).is_some();
+            let is_check = arguments
+                .pop_if(|last| last == program::CHECK_ONLY)
+                .is_some();
             let (common, matches) = program::parse(command(), arguments);
-            let options = WorkerOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-            program::execute(Role::Worker, || if is_check { check(&common, &options) } else { run(&common, &options) })
-                .into()
+            let options =
+                WorkerOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+            program::execute(Role::Worker, || {
+                if is_check {
+                    check(&common, &options)
+                } else {
+                    run(&common, &options)
+                }
+            })
+            .into()
         }
     }
 }
@@ -157,10 +207,13 @@ fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellErr
 fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
     slot::check_kernel()?;
     let batch_job = BatchJob::of_environment();
-    let is_guest = options.guest || !options.no_guest && common.settings.is_none() && batch_job.is_some();
+    let is_guest =
+        options.guest || !options.no_guest && common.settings.is_none() && batch_job.is_some();
     if !is_guest {
         if options.idle.is_some() {
-            return Err("only a guest leaves when it is idle: add --guest, or leave out --idle".into());
+            return Err(
+                "only a guest leaves when it is idle: add --guest, or leave out --idle".into(),
+            );
         }
         return shell::run(&options.load(&common.settings(Role::Worker)?)?);
     }
@@ -168,10 +221,19 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
     let (dir, settings, allocation) = match &common.settings {
         Some(settings) => (None, settings.clone(), None),
         None => {
-            let invitation = InvitationFile::load(common.join.as_deref())?.for_role(Role::Worker)?;
+            let invitation =
+                InvitationFile::load(common.join.as_deref())?.for_role(Role::Worker)?;
             let dir = GuestDir::create(common.place.dir.as_deref())?;
-            let name = common.place.name.clone().unwrap_or_else(|| guest::name(batch_job.as_ref()));
-            let join = JoinOptions { name: Some(name), is_guest: true, ..common.place.join_options() };
+            let name = common
+                .place
+                .name
+                .clone()
+                .unwrap_or_else(|| guest::name(batch_job.as_ref()));
+            let join = JoinOptions {
+                name: Some(name),
+                is_guest: true,
+                ..common.place.join_options()
+            };
             let own = dir.process_dir();
             invitation.accept(&own, &join)?;
             (Some(dir), own.settings(), invitation.allocation)
@@ -179,7 +241,10 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
     };
     let mut config = options.load(&settings)?;
     config.mount_dir = config.mount_dir.or_else(|| dir.as_ref()?.mount_dir());
-    config.guest = Some(GuestSettings { idle_max: options.idle.map_or(Some(IDLE_MAX), |idle| idle.0), allocation });
+    config.guest = Some(GuestSettings {
+        idle_max: options.idle.map_or(Some(IDLE_MAX), |idle| idle.0),
+        allocation,
+    });
     guest::fit(&mut config, batch_job.as_ref())?;
     shell::run(&config)
 }
@@ -190,7 +255,10 @@ fn contain(what: &OsStr, socket: &Path, name: &str) -> ExitCode {
         let Some(code) = image::engine::run(socket, name) else {
             // The container's program was killed. Die by SIGKILL too, so that the slot process reports the correct
             // cause.
-            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            let _ = rustix::process::kill_process(
+                rustix::process::getpid(),
+                rustix::process::Signal::KILL,
+            );
             return ExitCode::FAILURE;
         };
         return ExitCode::from(code as u8);
@@ -211,11 +279,17 @@ mod tests {
     #[test]
     fn options_survive_their_conversion_to_arguments() {
         let parse = |words: Vec<String>| {
-            let matches = command().no_binary_name(true).try_get_matches_from(words).unwrap();
+            let matches = command()
+                .no_binary_name(true)
+                .try_get_matches_from(words)
+                .unwrap();
             WorkerOptions::from_arg_matches(&matches).unwrap()
         };
         let line = "--cpus 3 --mem 5G --label a=b --resource c=2 --until 8h --trust-all-accounts --guest --idle 90s";
         let options = parse(line.split(' ').map(str::to_owned).collect());
-        assert_eq!(format!("{:?}", parse(options.to_arguments())), format!("{options:?}"));
+        assert_eq!(
+            format!("{:?}", parse(options.to_arguments())),
+            format!("{options:?}")
+        );
     }
 }

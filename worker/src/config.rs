@@ -66,10 +66,18 @@ pub struct Config {
     #[serde(default = "cdi_dirs")]
     pub cdi_dirs: Vec<PathBuf>,
     /// Limit for the `--grace` of jobs: the time from SIGTERM to SIGKILL.
-    #[serde(default = "grace_max", deserialize_with = "node::settings::milliseconds", rename = "grace_max_ms")]
+    #[serde(
+        default = "grace_max",
+        deserialize_with = "node::settings::milliseconds",
+        rename = "grace_max_ms"
+    )]
     pub grace_max: Duration,
     /// Fetching an input starts again after this long without data.
-    #[serde(default = "stage_timeout", deserialize_with = "node::settings::milliseconds", rename = "stage_timeout_ms")]
+    #[serde(
+        default = "stage_timeout",
+        deserialize_with = "node::settings::milliseconds",
+        rename = "stage_timeout_ms"
+    )]
     pub stage_timeout: Duration,
     /// Bytes of outputs that are kept of each chunk.
     #[serde(default = "output_size_max")]
@@ -106,7 +114,11 @@ pub struct Config {
     /// Where inputs are mounted. Default: `/run/ziggurat` for root, else in `$XDG_RUNTIME_DIR`.
     pub mount_dir: Option<PathBuf>,
     /// A program's read of an input fails after this long without data, and its chunk runs again.
-    #[serde(default = "read_timeout", deserialize_with = "node::settings::milliseconds", rename = "read_timeout_ms")]
+    #[serde(
+        default = "read_timeout",
+        deserialize_with = "node::settings::milliseconds",
+        rename = "read_timeout_ms"
+    )]
     pub read_timeout: Duration,
     /// With less free disk space, no program starts, and the run that uses the most is killed.
     #[serde(default = "free_bytes_min")]
@@ -188,10 +200,23 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, SettingsError> {
         let mut config: Self = node::settings::load(path)?;
         config.masters = node::settings::masters(config.masters)?;
-        let required = [&mut config.dir, &mut config.certificate, &mut config.gpu_device_dir];
-        let optional =
-            [&mut config.certificates_dir, &mut config.mount_dir, &mut config.docker_socket].into_iter().flatten();
-        let lists = config.storage_dirs.iter_mut().chain(&mut config.hidden).chain(&mut config.cdi_dirs);
+        let required = [
+            &mut config.dir,
+            &mut config.certificate,
+            &mut config.gpu_device_dir,
+        ];
+        let optional = [
+            &mut config.certificates_dir,
+            &mut config.mount_dir,
+            &mut config.docker_socket,
+        ]
+        .into_iter()
+        .flatten();
+        let lists = config
+            .storage_dirs
+            .iter_mut()
+            .chain(&mut config.hidden)
+            .chain(&mut config.cdi_dirs);
         node::settings::resolve(path, required.into_iter().chain(optional).chain(lists));
         Ok(config)
     }
@@ -204,12 +229,23 @@ mod tests {
     #[test]
     fn paths_are_relative_to_the_file_and_unknown_keys_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, text) = (dir.path().join("worker.toml"), "dir = 'w'\nname = 'w'\ncertificate = 'keys/w'\n");
+        let (path, text) = (
+            dir.path().join("worker.toml"),
+            "dir = 'w'\nname = 'w'\ncertificate = 'keys/w'\n",
+        );
         std::fs::write(&path, text).expect("written");
-        assert_eq!(Config::load(&path).expect("readable").certificate, dir.path().join("keys/w"));
+        assert_eq!(
+            Config::load(&path).expect("readable").certificate,
+            dir.path().join("keys/w")
+        );
         for key in ["slotz", "guest"] {
             std::fs::write(&path, format!("{key} = 1\n{text}")).expect("written");
-            assert!(Config::load(&path).expect_err("an unknown key").to_string().contains(key));
+            assert!(
+                Config::load(&path)
+                    .expect_err("an unknown key")
+                    .to_string()
+                    .contains(key)
+            );
         }
     }
 }

@@ -35,7 +35,11 @@ pub(crate) fn directory_state(path: &Path) -> io::Result<DirState> {
         Err(Errno::NOTDIR | Errno::LOOP) => return Ok(DirState::Foreign),
         Err(errno) => return Err(errno.into()),
     };
-    Ok(if is_empty(&directory)? { DirState::Empty } else { DirState::Filled })
+    Ok(if is_empty(&directory)? {
+        DirState::Empty
+    } else {
+        DirState::Filled
+    })
 }
 
 fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
@@ -52,7 +56,9 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
 /// True if this is an empty directory with this mode and no default ACL, which would give new files other modes.
 pub(crate) fn is_untouched(path: &Path, mode: u32) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else { return false };
+    let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else {
+        return false;
+    };
     is_empty(&directory).is_ok_and(|is_empty| is_empty)
         && fstat(&directory).is_ok_and(|metadata| metadata.st_mode & 0o7777 == mode)
         && fgetxattr(&directory, DEFAULT_ACL, &mut [0_u8; 0]).is_err()
@@ -89,7 +95,9 @@ impl Snapshot {
 
     /// True if none of the directories has changed since the snapshot was taken.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.iter().all(|(path, known)| stamp(path) == Some(*known))
+        self.0
+            .iter()
+            .all(|(path, known)| stamp(path) == Some(*known))
     }
 }
 
@@ -150,8 +158,14 @@ mod tests {
         fs::write(path.join("..."), "").expect("written");
         assert_eq!(directory_state(&path).expect("readable"), DirState::Filled);
         std::os::unix::fs::symlink(&path, dir.path().join("link")).expect("created");
-        assert_eq!(directory_state(&dir.path().join("link")).expect("readable"), DirState::Foreign);
-        assert_eq!(directory_state(&path.join("...")).expect("readable"), DirState::Foreign);
+        assert_eq!(
+            directory_state(&dir.path().join("link")).expect("readable"),
+            DirState::Foreign
+        );
+        assert_eq!(
+            directory_state(&path.join("...")).expect("readable"),
+            DirState::Foreign
+        );
         // More entries than one read returns.
         (0..200).for_each(|number| fs::write(path.join(number.to_string()), "").expect("written"));
         assert_eq!(directory_state(&path).expect("readable"), DirState::Filled);

@@ -47,24 +47,61 @@ impl BatchJob {
 
     fn of(variable: impl Fn(&str) -> Option<String>, now: WallTime) -> Option<Self> {
         // Slurm writes 0 for "all memory".
-        let number = |name: &str| variable(name)?.parse::<u64>().ok().filter(|number| *number > 0);
-        let cpus_of = |names: &[&str]| names.iter().find_map(|name| u32::try_from(number(name)?).ok());
+        let number = |name: &str| {
+            variable(name)?
+                .parse::<u64>()
+                .ok()
+                .filter(|number| *number > 0)
+        };
+        let cpus_of = |names: &[&str]| {
+            names
+                .iter()
+                .find_map(|name| u32::try_from(number(name)?).ok())
+        };
         let has_gpus = variable("CUDA_VISIBLE_DEVICES").is_some();
-        let after = |start: WallTime, seconds: u64| WallTime(start.0.saturating_add(seconds.saturating_mul(1_000_000)));
+        let after = |start: WallTime, seconds: u64| {
+            WallTime(start.0.saturating_add(seconds.saturating_mul(1_000_000)))
+        };
         let Some(id) = variable("SLURM_JOB_ID") else {
             let id = variable("PBS_JOBID")?.split('.').next()?.to_owned();
-            let (cpus, ends_at) = (cpus_of(&["NCPUS", "PBS_NUM_PPN"]), number("PBS_WALLTIME").map(|it| after(now, it)));
-            return Some(Self { id, is_slurm: false, cpus, memory: None, has_gpus, ends_at });
+            let (cpus, ends_at) = (
+                cpus_of(&["NCPUS", "PBS_NUM_PPN"]),
+                number("PBS_WALLTIME").map(|it| after(now, it)),
+            );
+            return Some(Self {
+                id,
+                is_slurm: false,
+                cpus,
+                memory: None,
+                has_gpus,
+                ends_at,
+            });
         };
         // The batch script has the job's whole share of its node. A task of srun shares that with the step's others.
         let on_node = cpus_of(&["SLURM_CPUS_ON_NODE"]);
         let is_one_of_several = number("SLURM_STEP_NUM_TASKS") > number("SLURM_STEP_NUM_NODES");
-        let cpus = if is_one_of_several { cpus_of(&["SLURM_CPUS_PER_TASK"]).or(Some(1)) } else { on_node };
-        let part = |mib: u64| mib.saturating_mul(cpus.unwrap_or(1).into()) / u64::from(on_node.or(cpus).unwrap_or(1));
+        let cpus = if is_one_of_several {
+            cpus_of(&["SLURM_CPUS_PER_TASK"]).or(Some(1))
+        } else {
+            on_node
+        };
+        let part = |mib: u64| {
+            mib.saturating_mul(cpus.unwrap_or(1).into()) / u64::from(on_node.or(cpus).unwrap_or(1))
+        };
         let per_cpu = || Some(number("SLURM_MEM_PER_CPU")?.saturating_mul(cpus?.into()));
-        let memory = number("SLURM_MEM_PER_NODE").map(part).or_else(per_cpu).map(|mib| mib.saturating_mul(MIB));
+        let memory = number("SLURM_MEM_PER_NODE")
+            .map(part)
+            .or_else(per_cpu)
+            .map(|mib| mib.saturating_mul(MIB));
         let ends_at = number("SLURM_JOB_END_TIME").map(|seconds| after(WallTime(0), seconds));
-        Some(Self { id, is_slurm: true, cpus, memory, has_gpus, ends_at })
+        Some(Self {
+            id,
+            is_slurm: true,
+            cpus,
+            memory,
+            has_gpus,
+            ends_at,
+        })
     }
 
     /// Time until the job ends. `Ok(None)` = it has no limit.
@@ -77,31 +114,51 @@ impl BatchJob {
         }
         // Slurm before 23.02 has no variable for the end.
         let mut squeue = Command::new("squeue");
-        squeue.args(["--noheader", "--format=%L", "--jobs", &self.id]).stdin(Stdio::null());
+        squeue
+            .args(["--noheader", "--format=%L", "--jobs", &self.id])
+            .stdin(Stdio::null());
         let (tx, rx) = std::sync::mpsc::channel();
         std::thread::spawn(move || tx.send(squeue.output()));
-        let output = rx.recv_timeout(SQUEUE_TIMEOUT).map_err(|_| "squeue does not answer")?;
+        let output = rx
+            .recv_timeout(SQUEUE_TIMEOUT)
+            .map_err(|_| "squeue does not answer")?;
         let output = output.map_err(|error| format!("cannot run squeue: {error}"))?;
         let text = String::from_utf8_lossy(&output.stdout);
         match text.lines().next().unwrap_or_default().trim() {
             "UNLIMITED" | "NOT_SET" => Ok(None),
-            left => parse_slurm_time(left)
-                .map(Some)
-                .ok_or_else(|| format!("squeue printed '{left}': {}", String::from_utf8_lossy(&output.stderr).trim())),
+            left => parse_slurm_time(left).map(Some).ok_or_else(|| {
+                format!(
+                    "squeue printed '{left}': {}",
+                    String::from_utf8_lossy(&output.stderr).trim()
+                )
+            }),
         }
     }
 }
 
 /// Parses `[[DAYS-]HOURS:]MINUTES:SECONDS`.
 fn parse_slurm_time(text: &str) -> Option<Duration> {
-    let parts: Vec<u64> = text.split(['-', ':']).map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    let seconds = parts.iter().rev().zip([1, 60, 3_600, 86_400]).map(|(count, unit)| count * unit).sum();
-    (2..=4).contains(&parts.len()).then(|| Duration::from_secs(seconds))
+    let parts: Vec<u64> = text
+        .split(['-', ':'])
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
+    let seconds = parts
+        .iter()
+        .rev()
+        .zip([1, 60, 3_600, 86_400])
+        .map(|(count, unit)| count * unit)
+        .sum();
+    (2..=4)
+        .contains(&parts.len())
+        .then(|| Duration::from_secs(seconds))
 }
 
 /// The name of a guest: its host, and its job or a random word.
 pub(crate) fn name(job: Option<&BatchJob>) -> String {
-    let id = job.map_or_else(|| NodeId::random().to_string()[..4].to_owned(), |job| job.id.replace(['[', ']'], "_"));
+    let id = job.map_or_else(
+        || NodeId::random().to_string()[..4].to_owned(),
+        |job| job.id.replace(['[', ']'], "_"),
+    );
     format!("{}-{id}", host_name())
 }
 
@@ -109,20 +166,33 @@ pub(crate) fn name(job: Option<&BatchJob>) -> String {
 pub(crate) fn fit(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
     // Without a setting, the worker counts the CPUs that its affinity and its control groups allow.
     config.slots = config.slots.or(job.and_then(|job| job.cpus));
-    let limits = [job.and_then(|job| job.memory), own_memory_limit(), Some(machine_memory())];
+    let limits = [
+        job.and_then(|job| job.memory),
+        own_memory_limit(),
+        Some(machine_memory()),
+    ];
     config.memory = config.memory.or(limits.into_iter().flatten().min());
     let Some(job) = job else { return Ok(()) };
     if !job.has_gpus {
         config.gpus.get_or_insert_default();
     }
     let now = Clock.wall();
-    let given = config.until.as_deref().map(|until| parse_end(until, now)).transpose()?;
+    let given = config
+        .until
+        .as_deref()
+        .map(|until| parse_end(until, now))
+        .transpose()?;
     match job.time_left(now) {
         Ok(Some(left)) => {
             let end = WallTime(now.0 + working_time(left).as_micros() as u64);
-            config.until = Some(format!("@{}", given.map_or(end, |given| given.min(end)).0 / 1_000_000));
+            config.until = Some(format!(
+                "@{}",
+                given.map_or(end, |given| given.min(end)).0 / 1_000_000
+            ));
         }
-        Err(why) if given.is_none() => tracing::warn!(why, "the end of the allocation is unknown: use --until"),
+        Err(why) if given.is_none() => {
+            tracing::warn!(why, "the end of the allocation is unknown: use --until")
+        }
         Ok(None) | Err(_) => {}
     }
     Ok(())
@@ -141,18 +211,31 @@ impl GuestDir {
         let create = || -> io::Result<Self> {
             fs::create_dir_all(&parent)?;
             remove_abandoned(&parent);
-            let path = parent.canonicalize()?.join(format!("{DIR_PREFIX}{}", &NodeId::random().to_string()[..8]));
+            let path = parent.canonicalize()?.join(format!(
+                "{DIR_PREFIX}{}",
+                &NodeId::random().to_string()[..8]
+            ));
             fs::DirBuilder::new().mode(0o700).create(&path)?;
             // The file gets its name once it is locked, so that no other guest takes this directory for abandoned.
-            let (fresh, named) = (path.join("new"), path.join(format!("{LOCK}-{}", host_name())));
+            let (fresh, named) = (
+                path.join("new"),
+                path.join(format!("{LOCK}-{}", host_name())),
+            );
             let lock = File::create(&fresh)?;
             match lock.lock() {
                 Ok(()) => fs::rename(fresh, named)?,
-                Err(error) => tracing::warn!(%error, "cannot lock the directory: it stays if this worker is killed"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot lock the directory: it stays if this worker is killed")
+                }
             }
             Ok(Self { path, _lock: lock })
         };
-        create().map_err(|error| format!("cannot create a directory in {}: {error}; use --dir", parent.display()))
+        create().map_err(|error| {
+            format!(
+                "cannot create a directory in {}: {error}; use --dir",
+                parent.display()
+            )
+        })
     }
 
     pub(crate) fn process_dir(&self) -> ProcessDir {
@@ -176,12 +259,25 @@ impl Drop for GuestDir {
 /// Removes the directories of this user's guests on this machine that no longer run. A shared file system may not
 /// show the locks of other machines.
 fn remove_abandoned(parent: &Path) {
-    let (user, lock) = (rustix::process::geteuid().as_raw(), format!("{LOCK}-{}", host_name()));
+    let (user, lock) = (
+        rustix::process::geteuid().as_raw(),
+        format!("{LOCK}-{}", host_name()),
+    );
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-        let is_own = entry.file_name().as_encoded_bytes().starts_with(DIR_PREFIX.as_bytes())
-            && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == user);
+        let is_own = entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(DIR_PREFIX.as_bytes())
+            && entry
+                .metadata()
+                .is_ok_and(|found| found.is_dir() && found.uid() == user);
         let is_unlocked = |file: File| file.try_lock().is_ok();
-        if is_own && File::options().write(true).open(entry.path().join(&lock)).is_ok_and(is_unlocked) {
+        if is_own
+            && File::options()
+                .write(true)
+                .open(entry.path().join(&lock))
+                .is_ok_and(is_unlocked)
+        {
             // Another guest may be removing it too.
             let _ = remove_tree(&entry.path());
         }
@@ -194,21 +290,39 @@ mod tests {
 
     fn size_of_job(variables: &str) -> Option<(Option<u32>, Option<u64>)> {
         let variable = |name: &str| {
-            variables.split(' ').find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+            variables
+                .split(' ')
+                .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
-        BatchJob::of(variable, WallTime(0)).map(|job| (job.cpus, job.memory.map(|bytes| bytes / MIB)))
+        BatchJob::of(variable, WallTime(0))
+            .map(|job| (job.cpus, job.memory.map(|bytes| bytes / MIB)))
     }
 
     #[test]
     fn the_size_comes_from_the_variables_of_the_batch_system() {
         let job = "SLURM_JOB_ID=7 SLURM_CPUS_ON_NODE=8";
         assert_eq!(size_of_job("HOME=/"), None);
-        assert_eq!(size_of_job(&format!("{job} SLURM_MEM_PER_NODE=500")), Some((Some(8), Some(500))));
-        assert_eq!(size_of_job(&format!("{job} SLURM_MEM_PER_NODE=0")), Some((Some(8), None)));
-        assert_eq!(size_of_job(&format!("{job} SLURM_MEM_PER_CPU=100")), Some((Some(8), Some(800))));
+        assert_eq!(
+            size_of_job(&format!("{job} SLURM_MEM_PER_NODE=500")),
+            Some((Some(8), Some(500)))
+        );
+        assert_eq!(
+            size_of_job(&format!("{job} SLURM_MEM_PER_NODE=0")),
+            Some((Some(8), None))
+        );
+        assert_eq!(
+            size_of_job(&format!("{job} SLURM_MEM_PER_CPU=100")),
+            Some((Some(8), Some(800)))
+        );
         let task = "SLURM_STEP_NUM_TASKS=4 SLURM_STEP_NUM_NODES=1 SLURM_CPUS_PER_TASK=2 SLURM_MEM_PER_NODE=400";
-        assert_eq!(size_of_job(&format!("{job} {task}")), Some((Some(2), Some(100))));
-        assert_eq!(size_of_job("PBS_JOBID=12.server NCPUS=4"), Some((Some(4), None)));
+        assert_eq!(
+            size_of_job(&format!("{job} {task}")),
+            Some((Some(2), Some(100)))
+        );
+        assert_eq!(
+            size_of_job("PBS_JOBID=12.server NCPUS=4"),
+            Some((Some(4), None))
+        );
     }
 
     #[test]
@@ -228,7 +342,10 @@ mod tests {
         fs::create_dir(&killed).unwrap();
         fs::write(killed.join(format!("{LOCK}-{}", host_name())), "").unwrap();
         drop(GuestDir::create(Some(parent.path())).unwrap());
-        let left: Vec<PathBuf> = fs::read_dir(parent.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let left: Vec<PathBuf> = fs::read_dir(parent.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         assert_eq!(left, [running.path.as_path()]);
     }
 }

@@ -52,7 +52,12 @@ impl Listing {
     /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for example, a tree.
     pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, String>> {
         let results = ArrayResults::decode(bytes)?.map_err(|error| error.to_string());
-        Some(results.map(|results| Self { file, results, segment: Mutex::default(), sparse: Mutex::default() }))
+        Some(results.map(|results| Self {
+            file,
+            results,
+            segment: Mutex::default(),
+            sparse: Mutex::default(),
+        }))
     }
 
     /// Number of chunks.
@@ -68,7 +73,10 @@ impl Listing {
     /// The chunk whose directory has this name.
     pub fn chunk(&self, name: &[u8]) -> Option<u32> {
         let number = std::str::from_utf8(name).ok()?.parse().ok()?;
-        self.results.array.index(number).filter(|chunk| self.name(*chunk).as_bytes() == name)
+        self.results
+            .array
+            .index(number)
+            .filter(|chunk| self.name(*chunk).as_bytes() == name)
     }
 
     /// Returns a tree with a directory for each of these chunks.
@@ -76,16 +84,34 @@ impl Listing {
         let mut found: Vec<Placed> = Vec::new();
         let mut bundles = Vec::new();
         for (position, segment) in self.results.segments.iter().enumerate() {
-            let Some(part) = range.within(segment.range) else { continue };
+            let Some(part) = range.within(segment.range) else {
+                continue;
+            };
             let read = self.segment(position, from)?;
-            for record in read.records.iter().filter(|record| part.contains(record.chunk)) {
-                let modified_ns = record.finished_at.map_or(0, |at| at.0.saturating_mul(1_000));
-                found.push((self.name(record.chunk).into_bytes(), directory(modified_ns), None));
-                let bundle = record.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
+            for record in read
+                .records
+                .iter()
+                .filter(|record| part.contains(record.chunk))
+            {
+                let modified_ns = record
+                    .finished_at
+                    .map_or(0, |at| at.0.saturating_mul(1_000));
+                found.push((
+                    self.name(record.chunk).into_bytes(),
+                    directory(modified_ns),
+                    None,
+                ));
+                let bundle = record
+                    .result
+                    .and_then(|result| result.bundle)
+                    .filter(Bundle::has_outputs);
                 bundles.extend(bundle.map(|bundle| (record.chunk, bundle)));
             }
         }
-        let addresses: Vec<FileAddress> = bundles.iter().filter_map(|(_, bundle)| bundle.index()).collect();
+        let addresses: Vec<FileAddress> = bundles
+            .iter()
+            .filter_map(|(_, bundle)| bundle.index())
+            .collect();
         for ((chunk, bundle), index) in bundles.iter().zip(from.read_all(&addresses)?) {
             let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
             for (entry, place) in bundle.places(&index.outputs) {
@@ -94,8 +120,11 @@ impl Listing {
             }
         }
         let bytes = compose(&found, from)?;
-        let sparse = found.into_iter().filter(|(_, entry, _)| !entry.holes.is_empty());
-        lock(&self.sparse).extend(sparse.map(|(_, entry, place)| (FileId::of(entry.hash), (entry, place))));
+        let sparse = found
+            .into_iter()
+            .filter(|(_, entry, _)| !entry.holes.is_empty());
+        lock(&self.sparse)
+            .extend(sparse.map(|(_, entry, place)| (FileId::of(entry.hash), (entry, place))));
         Ok(bytes)
     }
 
@@ -106,22 +135,35 @@ impl Listing {
 
     /// Rebuilds a sparse result in the cache, unless it is already there.
     pub fn restore(&self, file: FileId, from: &StoredReader<'_>) -> Result<(), InputError> {
-        let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else { return Ok(()) };
+        let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else {
+            return Ok(());
+        };
         restore(&entry, place, from)
     }
 
-    fn segment(&self, position: usize, from: &StoredReader<'_>) -> Result<Arc<Segment>, InputError> {
+    fn segment(
+        &self,
+        position: usize,
+        from: &StoredReader<'_>,
+    ) -> Result<Arc<Segment>, InputError> {
         if let Some((last, segment)) = &*lock(&self.segment)
             && *last == position
         {
             return Ok(segment.clone());
         }
         let wanted = &self.results.segments[position];
-        let address = FileAddress { file: wanted.file, piece: Some((0, wanted.length)) };
+        let address = FileAddress {
+            file: wanted.file,
+            piece: Some((0, wanted.length)),
+        };
         let bytes = from.read_all(&[address])?.pop().unwrap_or_default();
         let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
         if segment.job != self.results.job || segment.range() != wanted.range {
-            return Err(format!("file {} is not the expected segment of this job", wanted.file).into());
+            return Err(format!(
+                "file {} is not the expected segment of this job",
+                wanted.file
+            )
+            .into());
         }
         let segment = Arc::new(segment);
         *lock(&self.segment) = Some((position, segment.clone()));
@@ -135,13 +177,22 @@ pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed
 }
 
 /// Lists the outputs of several chunks, whose indexes are fetched in parallel.
-pub fn outputs_of_all(bundles: &[Bundle], from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
-    let (bundles, addresses): (Vec<&Bundle>, Vec<FileAddress>) =
-        bundles.iter().filter_map(|bundle| Some((bundle, bundle.index()?))).unzip();
+pub fn outputs_of_all(
+    bundles: &[Bundle],
+    from: &StoredReader<'_>,
+) -> Result<Vec<Placed>, InputError> {
+    let (bundles, addresses): (Vec<&Bundle>, Vec<FileAddress>) = bundles
+        .iter()
+        .filter_map(|bundle| Some((bundle, bundle.index()?)))
+        .unzip();
     let mut outputs = Vec::new();
     for (bundle, index) in bundles.into_iter().zip(from.read_all(&addresses)?) {
         let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
-        outputs.extend(bundle.places(&index.outputs).map(|(entry, place)| (entry.name.clone(), entry.clone(), place)));
+        outputs.extend(
+            bundle
+                .places(&index.outputs)
+                .map(|(entry, place)| (entry.name.clone(), entry.clone(), place)),
+        );
     }
     Ok(outputs)
 }
@@ -149,31 +200,55 @@ pub fn outputs_of_all(bundles: &[Bundle], from: &StoredReader<'_>) -> Result<Vec
 /// Builds a tree of these results. Sparse results must already be in the cache, or be restored when a program opens
 /// them.
 pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
-    let placed = found.iter().map(|(path, entry, place)| PlacedResult { path, entry, place: *place });
+    let placed = found.iter().map(|(path, entry, place)| PlacedResult {
+        path,
+        entry,
+        place: *place,
+    });
     let placed: Vec<PlacedResult<'_>> = placed.collect();
-    Ok(compose_tree(&placed, &mut WorkerComposer { from, results: &placed })?.0)
+    Ok(compose_tree(
+        &placed,
+        &mut WorkerComposer {
+            from,
+            results: &placed,
+        },
+    )?
+    .0)
 }
 
 /// Writes a result to the cache as a separate file, unless it is already there.
 ///
 /// The hash is the claim of another worker, and might be that of somebody else's cached file. So the stored data must
 /// prove it in any case.
-pub fn restore(entry: &OutputEntry, place: Option<FileAddress>, from: &StoredReader<'_>) -> Result<(), InputError> {
+pub fn restore(
+    entry: &OutputEntry,
+    place: Option<FileAddress>,
+    from: &StoredReader<'_>,
+) -> Result<(), InputError> {
     let (store, file) = (from.cache.store(), FileId::of(entry.hash));
-    let (is_cached, proof) = (store.have(file), (file, place.map(|place| (place.file, place.piece))));
+    let (is_cached, proof) = (
+        store.have(file),
+        (file, place.map(|place| (place.file, place.piece))),
+    );
     if is_cached && lock(&PROVEN).contains(&proof) {
         return Ok(());
     }
     if entry.length > RESTORED_SIZE_MAX {
-        return Err(format!("a sparse result of {} GiB is too large to use as an input", entry.length >> 30).into());
+        return Err(format!(
+            "a sparse result of {} GiB is too large to use as an input",
+            entry.length >> 30
+        )
+        .into());
     }
     if is_cached {
         read_with_holes(entry, place, from, |_, _| Ok(()))?;
     } else {
         let upload = RESTORED.fetch_add(1, Ordering::Relaxed);
         store.begin(upload, None)?;
-        let restored = read_with_holes(entry, place, from, |at, bytes| Ok(store.write(upload, at, bytes).map(drop)?))
-            .and_then(|()| Ok(store.commit(upload, Expected::Hash(entry.hash), entry.length)?));
+        let restored = read_with_holes(entry, place, from, |at, bytes| {
+            Ok(store.write(upload, at, bytes).map(drop)?)
+        })
+        .and_then(|()| Ok(store.commit(upload, Expected::Hash(entry.hash), entry.length)?));
         from.cache.update_size(file);
         restored.inspect_err(|_| store.abort(upload))?;
     }
@@ -199,11 +274,16 @@ fn read_with_holes(
         write(at, bytes)
     };
     let mut at = 0;
-    let mut stored_at = place.and_then(|place| place.piece).map_or(0, |(offset, _)| offset);
+    let mut stored_at = place
+        .and_then(|place| place.piece)
+        .map_or(0, |(offset, _)| offset);
     for (hole, length) in entry.holes.iter().copied().chain([(entry.length, 0)]) {
         while let Some(place) = place.filter(|_| at < hole) {
             let length = (hole - at).min(BLOCK_SIZE as u64);
-            let piece = FileAddress { piece: Some((stored_at, length)), ..place };
+            let piece = FileAddress {
+                piece: Some((stored_at, length)),
+                ..place
+            };
             let bytes = from.read_all(&[piece])?.pop().unwrap_or_default();
             write(at, &bytes)?;
             (at, stored_at) = (at + length, stored_at + length);
@@ -214,13 +294,26 @@ fn read_with_holes(
             at += length;
         }
     }
-    if hasher.finish() == entry.hash { Ok(()) } else { Err("a result does not match its hash".into()) }
+    if hasher.finish() == entry.hash {
+        Ok(())
+    } else {
+        Err("a result does not match its hash".into())
+    }
 }
 
 fn directory(modified_ns: u64) -> OutputEntry {
     let (target, holes) = (Vec::new(), Vec::new());
     let (kind, mode) = (EntryKind::Directory, 0o755);
-    OutputEntry { name: Vec::new(), kind, length: 0, hash: Hash::NIL, mode, modified_ns, target, holes }
+    OutputEntry {
+        name: Vec::new(),
+        kind,
+        length: 0,
+        hash: Hash::NIL,
+        mode,
+        modified_ns,
+        target,
+        holes,
+    }
 }
 
 struct WorkerComposer<'a> {
@@ -252,22 +345,41 @@ pub struct StoredReader<'a> {
 impl StoredReader<'_> {
     /// Reads these pieces of files, fetching them in parallel.
     pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, InputError> {
-        let _pins: Vec<_> = addresses.iter().map(|address| CachePin::new(self.cache, address.file)).collect();
+        let _pins: Vec<_> = addresses
+            .iter()
+            .map(|address| CachePin::new(self.cache, address.file))
+            .collect();
         let lengths = self.fetch_all(addresses)?;
-        addresses.iter().zip(lengths).map(|(address, file_length)| self.read(address, file_length)).collect()
+        addresses
+            .iter()
+            .zip(lengths)
+            .map(|(address, file_length)| self.read(address, file_length))
+            .collect()
     }
 
     /// Fetches these pieces into the cache, and returns the length of the file that contains each.
     fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, InputError> {
         let (tx, rx) = mpsc::channel();
         for (position, address) in addresses.iter().enumerate() {
-            let wanted = Wanted { file: address.file, hash: None, length: None };
+            let wanted = Wanted {
+                file: address.file,
+                hash: None,
+                length: None,
+            };
             let (offset, length) = address.piece.unwrap_or_default();
             let tx = tx.clone();
-            self.supplier.request(wanted, NeededData::Range { offset, length }, self.timeout, move |answer| {
-                // An error means that the reader has stopped waiting.
-                let _ = tx.send((position, answer.map(|answer| answer.length).map_err(InputError::from)));
-            });
+            self.supplier.request(
+                wanted,
+                NeededData::Range { offset, length },
+                self.timeout,
+                move |answer| {
+                    // An error means that the reader has stopped waiting.
+                    let _ = tx.send((
+                        position,
+                        answer.map(|answer| answer.length).map_err(InputError::from),
+                    ));
+                },
+            );
         }
         drop(tx);
         let mut lengths = vec![0; addresses.len()];
@@ -279,15 +391,24 @@ impl StoredReader<'_> {
 
     fn read(&self, address: &FileAddress, file_length: u64) -> Result<Vec<u8>, InputError> {
         let (offset, length) = address.piece.unwrap_or_default();
-        if offset.checked_add(length).is_none_or(|end| end > file_length) {
+        if offset
+            .checked_add(length)
+            .is_none_or(|end| end > file_length)
+        {
             return Err(format!("file {} has only {file_length} bytes", address.file).into());
         }
-        let cached = self.cache.store().cached(address.file, None, file_length).map_err(|error| error.to_string())?;
+        let cached = self
+            .cache
+            .store()
+            .cached(address.file, None, file_length)
+            .map_err(|error| error.to_string())?;
         let mut bytes = vec![0; length as usize];
         if cached.read_at(&mut bytes, offset).is_err() {
             // The cache has dropped these blocks to make room for other pieces.
             self.fetch_all(std::slice::from_ref(address))?;
-            cached.read_at(&mut bytes, offset).map_err(|error| InputError::temporary(error).about(address.file))?;
+            cached
+                .read_at(&mut bytes, offset)
+                .map_err(|error| InputError::temporary(error).about(address.file))?;
         }
         Ok(bytes)
     }
@@ -295,10 +416,24 @@ impl StoredReader<'_> {
     /// The hash and length of a file that has been read at least in part.
     fn describe(&self, file: FileId) -> Result<(Hash, u64), InputError> {
         let _pin = CachePin::new(self.cache, file);
-        let length = self.supplier.fetch(Wanted { file, hash: None, length: None }, NeededData::Length, self.timeout);
+        let length = self.supplier.fetch(
+            Wanted {
+                file,
+                hash: None,
+                length: None,
+            },
+            NeededData::Length,
+            self.timeout,
+        );
         let length = length?;
-        let cached = self.cache.store().cached(file, None, length).map_err(|error| error.to_string())?;
-        let hash = cached.hash().ok_or_else(|| format!("the hash of file {file} is unknown"))?;
+        let cached = self
+            .cache
+            .store()
+            .cached(file, None, length)
+            .map_err(|error| error.to_string())?;
+        let hash = cached
+            .hash()
+            .ok_or_else(|| format!("the hash of file {file} is unknown"))?;
         Ok((hash, length))
     }
 }

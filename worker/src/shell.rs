@@ -13,10 +13,14 @@ use std::{io, thread};
 
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
-use node::{Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
+use node::{
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal,
+};
 use wire::WallTime;
 use wire::record::WorkerOffer;
-use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply};
+use wire::{
+    Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply,
+};
 
 use crate::config::Config;
 use crate::core::{Action, CoreConfig, Event, JobDetails, Parcel, ServerAddress, Worker};
@@ -74,10 +78,13 @@ fn slots_failed(error: io::Error) -> ShellError {
 pub fn run(config: &Config) -> Result<(), ShellError> {
     Directory::check_own(&config.dir)?;
     let identity = NodeIdentity::open(&config.dir, config.node)?;
-    let directory =
-        Directory::open(&config.dir).map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
+    let directory = Directory::open(&config.dir)
+        .map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
     let certificate = Certificate::load(&config.certificate)?;
-    let binds = config.bind.iter().map(|address| Bind { address: address.clone(), class: PeerClass::Control });
+    let binds = config.bind.iter().map(|address| Bind {
+        address: address.clone(),
+        class: PeerClass::Control,
+    });
     let mut endpoint = Endpoint::open(EndpointConfig {
         binds: binds.collect(),
         certificates_dir: config.certificates_dir.clone(),
@@ -85,15 +92,29 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     })?;
     let bell = endpoint.bell();
     let stop = signal::Stop::install(&bell);
-    let about = About { role: Role::Worker, name: config.name.clone(), dir: config.dir.clone() };
+    let about = About {
+        role: Role::Worker,
+        name: config.name.clone(),
+        dir: config.dir.clone(),
+    };
     let exporter = Exporter::start(config.metrics, about, bell.clone())?;
     let clock = Clock::new();
-    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let announcer = Announcer::new(
+        config.address.as_deref(),
+        config.masters.iter().map(|master| &*master.endpoint),
+    );
     let bound = endpoint.bound().first().cloned().unwrap_or_default();
     let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
 
-    let host =
-        endpoint.bound().first().and_then(|bound| Some(bound.strip_prefix("tcp://")?.parse::<SocketAddr>().ok()?.ip()));
+    let host = endpoint.bound().first().and_then(|bound| {
+        Some(
+            bound
+                .strip_prefix("tcp://")?
+                .parse::<SocketAddr>()
+                .ok()?
+                .ip(),
+        )
+    });
     let host = host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let groups = match config.groups.then(|| Groups::open(identity.node)) {
         Some(Ok(groups)) => groups,
@@ -115,17 +136,30 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let mut cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
     let gpus = Arc::new(Gpus::find(config)?);
     let offer = offer(config, &gpus, &groups, clock.wall())?;
-    let ends_at = offer.ends_at.map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
+    let ends_at = offer
+        .ends_at
+        .map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
     let common = settings(config, &identity, &certificate, control.clone());
     // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
     if config.guest.is_some() && (common.slots as usize) < cpus.len() {
         cpus.clear();
     }
-    let settings =
-        CoreConfig { generation: endpoint.generation(), containers, masters, cpus, offer, ends_at, ..common };
+    let settings = CoreConfig {
+        generation: endpoint.generation(),
+        containers,
+        masters,
+        cpus,
+        offer,
+        ends_at,
+        ..common
+    };
     let mut startup = Startup {
         config,
-        ourselves: LocalIdentity { node: identity.node, boot: identity.boot, certificate },
+        ourselves: LocalIdentity {
+            node: identity.node,
+            boot: identity.boot,
+            certificate,
+        },
         directory,
         storage: StorageList::of_settings(&config.storage),
         gate: Arc::new(Mutex::new(())),
@@ -133,23 +167,56 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     };
     let inputs = InputState::open(&mut startup, runtime)?;
     let mut sweeper = Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
-    let runs = RunState::open(&startup, &settings, gpus, groups, inputs.mount.as_deref(), host, &mut sweeper)
-        .map_err(slots_failed)?;
-    let (outputs, left) =
-        OutputState::start(&startup, inputs.cache.clone(), clock.wall()).map_err(cannot_start_threads)?;
+    let runs = RunState::open(
+        &startup,
+        &settings,
+        gpus,
+        groups,
+        inputs.mount.as_deref(),
+        host,
+        &mut sweeper,
+    )
+    .map_err(slots_failed)?;
+    let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
+        .map_err(cannot_start_threads)?;
     let now = clock.now();
     let serves_one_account = runs.level != SandboxLevel::Full && !config.trust_all_accounts;
     if serves_one_account {
-        tracing::info!("this worker cannot change its user, so it runs only the jobs of those who invited it");
+        tracing::info!(
+            "this worker cannot change its user, so it runs only the jobs of those who invited it"
+        );
     }
-    let announced = if control.is_empty() { announcer.endpoint(None, "tcp://0.0.0.0:0") } else { control.clone() };
-    let host =
-        announced.strip_prefix("tcp://").and_then(|address| address.rsplit_once(':')).map_or("", |(host, _)| host);
-    let offer = wire::record::WorkerOffer { isolates: runs.isolates, host: host.into(), ..settings.offer.clone() };
-    let settings = CoreConfig { sandbox: runs.level, serves_one_account, left, offer, ..settings };
+    let announced = if control.is_empty() {
+        announcer.endpoint(None, "tcp://0.0.0.0:0")
+    } else {
+        control.clone()
+    };
+    let host = announced
+        .strip_prefix("tcp://")
+        .and_then(|address| address.rsplit_once(':'))
+        .map_or("", |(host, _)| host);
+    let offer = wire::record::WorkerOffer {
+        isolates: runs.isolates,
+        host: host.into(),
+        ..settings.offer.clone()
+    };
+    let settings = CoreConfig {
+        sandbox: runs.level,
+        serves_one_account,
+        left,
+        offer,
+        ..settings
+    };
 
     tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
-    println!("ready: {}", if control.is_empty() { "this worker has no port" } else { &control });
+    println!(
+        "ready: {}",
+        if control.is_empty() {
+            "this worker has no port"
+        } else {
+            &control
+        }
+    );
     let fixed = settings.load_balancers.clone();
     let mut shell = Shell {
         core: Worker::new(settings, now),
@@ -186,13 +253,30 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
             shell.endpoint.traffic().write_metrics(to);
         });
     }
-    tracing::info!("worker stops: {}", shell.core.end_reason().unwrap_or("it was told to"));
+    tracing::info!(
+        "worker stops: {}",
+        shell.core.end_reason().unwrap_or("it was told to")
+    );
     shell.wind_down()?;
-    let Shell { core, mut endpoint, runs, inputs, directory, .. } = shell;
+    let Shell {
+        core,
+        mut endpoint,
+        runs,
+        inputs,
+        directory,
+        ..
+    } = shell;
     drop(runs);
     // A worker that restarts stays registered, so that it is shown as lost if it does not come back.
-    let is_restarting = membership.as_ref().is_err_and(|why| why.is::<node::StartInstalled>()) && !stop.requested();
-    for (to, frame) in if is_restarting { core.stopped_notices() } else { core.farewell() } {
+    let is_restarting = membership
+        .as_ref()
+        .is_err_and(|why| why.is::<node::StartInstalled>())
+        && !stop.requested();
+    for (to, frame) in if is_restarting {
+        core.stopped_notices()
+    } else {
+        core.farewell()
+    } {
         // If this message is lost, the peers detect the missing heartbeats.
         let _ = endpoint.send(to, frame);
     }
@@ -202,7 +286,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     endpoint.close(LINGER);
     match membership {
         // A guest has given up its key, and a signal must not be forgotten.
-        Err(why) if why.is::<node::StartAfresh>() && (config.guest.is_some() || stop.requested()) => {
+        Err(why)
+            if why.is::<node::StartAfresh>() && (config.guest.is_some() || stop.requested()) =>
+        {
             tracing::warn!("{why}");
             Ok(())
         }
@@ -210,13 +296,25 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
 }
 
-fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> CoreConfig {
+fn settings(
+    config: &Config,
+    identity: &NodeIdentity,
+    certificate: &Certificate,
+    endpoint: String,
+) -> CoreConfig {
     let available = thread::available_parallelism().map_or(1, |cpus| cpus.get());
-    let cpus = if config.cpus.is_empty() { available } else { config.cpus.len() } as u32;
+    let cpus = if config.cpus.is_empty() {
+        available
+    } else {
+        config.cpus.len()
+    } as u32;
     let servers = |servers: &[node::settings::Server]| {
         servers
             .iter()
-            .map(|server| ServerAddress { endpoint: server.endpoint.clone(), key: Some(server.key) })
+            .map(|server| ServerAddress {
+                endpoint: server.endpoint.clone(),
+                key: Some(server.key),
+            })
             .collect()
     };
     CoreConfig {
@@ -230,11 +328,20 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         program_trouble: node::program::restart_failure(),
         idle_max: config.guest.as_ref().and_then(|guest| guest.idle_max),
         leaderless_max: config.guest.as_ref().map(|_| GUEST_LEADERLESS_MAX),
-        ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
+        ..CoreConfig::new(
+            identity.node,
+            identity.boot,
+            config.slots.unwrap_or(cpus).max(1),
+        )
     }
 }
 
-fn offer(config: &Config, gpus: &Gpus, groups: &Groups, now: WallTime) -> Result<WorkerOffer, String> {
+fn offer(
+    config: &Config,
+    gpus: &Gpus,
+    groups: &Groups,
+    now: WallTime,
+) -> Result<WorkerOffer, String> {
     let mut labels = config.labels.clone();
     if let Some(model) = gpus.model() {
         labels.entry("gpu".into()).or_insert(model);
@@ -247,10 +354,17 @@ fn offer(config: &Config, gpus: &Gpus, groups: &Groups, now: WallTime) -> Result
         labels,
         runs_containers: false,
         default_memory: config.default_memory,
-        ends_at: config.until.as_deref().map(|until| node::clock::parse_end(until, now)).transpose()?,
+        ends_at: config
+            .until
+            .as_deref()
+            .map(|until| node::clock::parse_end(until, now))
+            .transpose()?,
         limits_memory: groups.limits_memory(),
         limits_cpus: groups.limits_cpus(),
-        allocation: config.guest.as_ref().and_then(|guest| guest.allocation.clone()),
+        allocation: config
+            .guest
+            .as_ref()
+            .and_then(|guest| guest.allocation.clone()),
     };
     offer.check().map(|()| offer)
 }
@@ -335,11 +449,17 @@ impl Shell {
         let is_busy = self.runs.slots.is_busy();
         let disk_due = (is_busy || self.disk.is_low()).then_some(self.disk.due);
         let reads_due = self.inputs.reads_check_due().filter(|_| is_busy);
-        let deadline = [self.core.next_deadline(), disk_due, reads_due, is_busy.then_some(self.runs.measure_at)]
-            .into_iter()
-            .flatten()
-            .min();
-        self.endpoint.wait_with(deadline, Some(self.runs.slots.as_fd()));
+        let deadline = [
+            self.core.next_deadline(),
+            disk_due,
+            reads_due,
+            is_busy.then_some(self.runs.measure_at),
+        ]
+        .into_iter()
+        .flatten()
+        .min();
+        self.endpoint
+            .wait_with(deadline, Some(self.runs.slots.as_fd()));
         self.now = self.clock.now();
         // This comes before all timers, which would release the results that the signal puts in doubt.
         if self.stop.requested() {
@@ -361,7 +481,10 @@ impl Shell {
             self.on_slot_event(slot, event)?;
         }
         let mut messages = Vec::new();
-        self.endpoint.drain(EVENTS_PER_TURN_MAX, &mut |from, _, frames| messages.push((from, frames)));
+        self.endpoint
+            .drain(EVENTS_PER_TURN_MAX, &mut |from, _, frames| {
+                messages.push((from, frames))
+            });
         self.report_connections()?;
         for (from, frames) in &messages {
             if let Some(frame) = frames.first() {
@@ -370,7 +493,9 @@ impl Shell {
         }
         self.poll_inputs()?;
         self.poll_outputs()?;
-        self.step(Event::Tick { at: self.clock.wall() })
+        self.step(Event::Tick {
+            at: self.clock.wall(),
+        })
     }
 
     /// Reports newly established connections to the core.
@@ -380,12 +505,18 @@ impl Shell {
             let was_connected = connection.is_connected;
             connection.is_connected = self.endpoint.is_connected(*peer);
             if connection.is_connected && !was_connected {
-                tracing::info!(endpoint = connection.endpoint, "connected to a load balancer");
+                tracing::info!(
+                    endpoint = connection.endpoint,
+                    "connected to a load balancer"
+                );
                 connected.push((*peer, connection.endpoint.clone()));
             }
         }
         for (peer, endpoint) in connected {
-            self.step(Event::Connected { peer, endpoint: &endpoint })?;
+            self.step(Event::Connected {
+                peer,
+                endpoint: &endpoint,
+            })?;
         }
         Ok(())
     }
@@ -400,14 +531,27 @@ impl Shell {
         while let Some(pending) = self.pending.pop_front() {
             match pending {
                 Pending::ConnectingMaster { peer, address } => {
-                    self.step_once(Event::ConnectingMaster { peer, address: &address })?;
+                    self.step_once(Event::ConnectingMaster {
+                        peer,
+                        address: &address,
+                    })?;
                 }
                 Pending::Connecting { peer, endpoint } => {
-                    self.step_once(Event::Connecting { peer, endpoint: &endpoint })?;
+                    self.step_once(Event::Connecting {
+                        peer,
+                        endpoint: &endpoint,
+                    })?;
                 }
                 Pending::NotSaved { save } => {
-                    let parcels = [Parcel { run: save, bundle: None, is_refused: false }];
-                    self.step_once(Event::Uploaded { file: None, parcels: &parcels })?;
+                    let parcels = [Parcel {
+                        run: save,
+                        bundle: None,
+                        is_refused: false,
+                    }];
+                    self.step_once(Event::Uploaded {
+                        file: None,
+                        parcels: &parcels,
+                    })?;
                 }
                 Pending::Event(event) => self.step_once(event)?,
             }
@@ -450,7 +594,11 @@ impl Shell {
             }
             Action::Stage { job } => {
                 let job = self.details(job);
-                let level = if job.spec.host.no_sandbox { SandboxLevel::None } else { self.runs.level };
+                let level = if job.spec.host.no_sandbox {
+                    SandboxLevel::None
+                } else {
+                    self.runs.level
+                };
                 self.inputs.stager.push(StageOrder::Job(job, level));
             }
             Action::RemoveJob { job } => {
@@ -461,55 +609,137 @@ impl Shell {
                 self.discard(&self.directory.job(job));
             }
             Action::Answered { request, answer } => self.inputs.on_answered(request, answer),
-            Action::Start { slot, run, job, chunk, attempt, memory, cpus, cpus_milli, gpus } => {
+            Action::Start {
+                slot,
+                run,
+                job,
+                chunk,
+                attempt,
+                memory,
+                cpus,
+                cpus_milli,
+                gpus,
+            } => {
                 let run = ChunkRun::new(run, self.details(job), chunk, attempt);
-                self.start(slot, ChunkRun { memory, cpus_milli, gpus, ..run }, cpus);
+                self.start(
+                    slot,
+                    ChunkRun {
+                        memory,
+                        cpus_milli,
+                        gpus,
+                        ..run
+                    },
+                    cpus,
+                );
             }
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
-            Action::Save { slot, run: _, save, has_files } => self.save(slot, save, has_files),
-            Action::Signal { slot, run, number, target } => self.runs.slots.at(slot).signal(run, number, target),
+            Action::Save {
+                slot,
+                run: _,
+                save,
+                has_files,
+            } => self.save(slot, save, has_files),
+            Action::Signal {
+                slot,
+                run,
+                number,
+                target,
+            } => self.runs.slots.at(slot).signal(run, number, target),
             Action::Terminate { slot, run, reason } => {
                 self.cancel_staging(slot, libc::SIGTERM);
-                self.runs.slots.at(slot).terminate(run, reason, self.clock.wall());
+                self.runs
+                    .slots
+                    .at(slot)
+                    .terminate(run, reason, self.clock.wall());
             }
             Action::Kill { slot, run } => self.kill(slot, run),
-            Action::Evict { slot, run, bytes, is_engine_to_blame } => self.evict(slot, run, bytes, is_engine_to_blame),
+            Action::Evict {
+                slot,
+                run,
+                bytes,
+                is_engine_to_blame,
+            } => self.evict(slot, run, bytes, is_engine_to_blame),
             Action::Clean { slot, run, is_kept } => self.clean(slot, run, is_kept),
             Action::Collect { slot, run: _, take } => self.collect(slot, take),
             Action::StopCollecting { slot, run } => self.runs.slots.at(slot).stop_pack(run),
             Action::Upload { job: _, run } => self.outputs.upload(run),
             Action::Release { run } => self.release_outputs(run),
-            Action::Converse { to, slot, run, request, session, step } => {
+            Action::Converse {
+                to,
+                slot,
+                run,
+                request,
+                session,
+                step,
+            } => {
                 let (reply, output) = self.converse(slot, run, session, &step);
                 let frame = SessionReply { request, ..reply }.frame(self.core.node(), &output);
                 return self.perform(Action::Send { to, frame });
             }
-            Action::SendOutput { to, slot, run, stream, offset, length, answer } => {
+            Action::SendOutput {
+                to,
+                slot,
+                run,
+                stream,
+                offset,
+                length,
+                answer,
+            } => {
                 // Until the program has started, the file holds the output of the previous run.
                 if !self.runs.slots.is_running(slot, run) {
                     let frame = self.outputs.reader.empty(&answer);
                     return self.perform(Action::Send { to, frame });
                 }
                 let path = self.directory.stream(slot, stream);
-                self.outputs.reader.request(ReadRequest { to, slot, run, path, offset, length, answer });
+                self.outputs.reader.request(ReadRequest {
+                    to,
+                    slot,
+                    run,
+                    path,
+                    offset,
+                    length,
+                    answer,
+                });
             }
         }
         Ok(())
     }
 
     fn connect_master(&mut self, address: MasterAddress) {
-        match self.endpoint.connect(&address.endpoint, Some(address.key), Role::Master, PeerClass::Control) {
-            Ok(peer) => self.pending.push_back(Pending::ConnectingMaster { peer, address }),
-            Err(error) => tracing::error!(%address, %error, "cannot connect to a master that the masters listed"),
+        match self.endpoint.connect(
+            &address.endpoint,
+            Some(address.key),
+            Role::Master,
+            PeerClass::Control,
+        ) {
+            Ok(peer) => self
+                .pending
+                .push_back(Pending::ConnectingMaster { peer, address }),
+            Err(error) => {
+                tracing::error!(%address, %error, "cannot connect to a master that the masters listed")
+            }
         }
     }
 
     fn connect(&mut self, server: ServerAddress) -> Result<(), ShellError> {
-        match self.endpoint.connect(&server.endpoint, server.key, Role::LoadBalancer, PeerClass::Control) {
+        match self.endpoint.connect(
+            &server.endpoint,
+            server.key,
+            Role::LoadBalancer,
+            PeerClass::Control,
+        ) {
             Ok(peer) => {
-                self.pending.push_back(Pending::Connecting { peer, endpoint: server.endpoint.clone() });
-                self.connections
-                    .insert(peer, LoadBalancerConnection { endpoint: server.endpoint, is_connected: false });
+                self.pending.push_back(Pending::Connecting {
+                    peer,
+                    endpoint: server.endpoint.clone(),
+                });
+                self.connections.insert(
+                    peer,
+                    LoadBalancerConnection {
+                        endpoint: server.endpoint,
+                        is_connected: false,
+                    },
+                );
                 Ok(())
             }
             Err(error) if self.fixed.contains(&server) => Err(error.into()),
@@ -521,7 +751,10 @@ impl Shell {
     }
 
     fn details(&self, job: JobId) -> Arc<JobDetails> {
-        self.jobs.get(&job).expect("the core refers to known jobs only").clone()
+        self.jobs
+            .get(&job)
+            .expect("the core refers to known jobs only")
+            .clone()
     }
 
     fn discard(&mut self, path: &Path) {

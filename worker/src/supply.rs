@@ -11,13 +11,14 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use content::{
-    Cached, FetchError, Fetching, HolderAddress, NeededData, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTicket, Wanted, take_payload,
+    Cached, FetchError, Fetching, HolderAddress, NeededData, Supply, SupplyAction, SupplyEvent,
+    SupplySettings, SupplyTask, SupplyTicket, Wanted, take_payload,
 };
 use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
 use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
 use wire::{
-    BootNonce, ClientKey, Duration, FileAddress, FileId, FileRequest, FixedPart, HaveRequest, NodeId, PeerId, ToClient,
+    BootNonce, ClientKey, Duration, FileAddress, FileId, FileRequest, FixedPart, HaveRequest,
+    NodeId, PeerId, ToClient,
 };
 
 mod bare;
@@ -108,7 +109,8 @@ impl Supplier {
         let (requests, incoming) = channel::to_owner(REQUESTS_MAX, &bell);
         let (done, finished) = channel::to_owner(TASKS_MAX, &bell);
         let (tasks, waiting) = channel::to_helper(TASKS_MAX);
-        let (bytes_fetched, unanswered_heartbeats) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let (bytes_fetched, unanswered_heartbeats) =
+            (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let recent = Arc::new(Recent::default());
         for _ in 0..FILLERS {
             let filler = Filler {
@@ -142,7 +144,13 @@ impl Supplier {
         };
         spawn("supply", move || thread.run())?;
         let requests = Some(requests);
-        let inner = SupplierInner { requests, bell, unanswered_heartbeats, bytes_fetched, recent };
+        let inner = SupplierInner {
+            requests,
+            bell,
+            unanswered_heartbeats,
+            bytes_fetched,
+            recent,
+        };
         Ok(Self(Arc::new(inner)))
     }
 
@@ -155,19 +163,36 @@ impl Supplier {
         timeout: Duration,
         then: impl FnOnce(Result<Supplied<'_>, &FetchError>) + Send + 'static,
     ) {
-        let request = Request::Fetch { wanted, need, timeout, then: Box::new(then) };
+        let request = Request::Fetch {
+            wanted,
+            need,
+            timeout,
+            then: Box::new(then),
+        };
         if let Some(Request::Fetch { then, .. }) = self.send(request) {
-            then(Err(&local_error(wanted.file, "too many requests are waiting")));
+            then(Err(&local_error(
+                wanted.file,
+                "too many requests are waiting",
+            )));
         }
     }
 
     /// Sends a request, waits for the answer, and returns the length of the file. Must not be called on a thread that
     /// other requests depend on.
-    pub fn fetch(&self, wanted: Wanted, need: NeededData, timeout: Duration) -> Result<u64, FetchError> {
+    pub fn fetch(
+        &self,
+        wanted: Wanted,
+        need: NeededData,
+        timeout: Duration,
+    ) -> Result<u64, FetchError> {
         let (tx, rx) = mpsc::sync_channel(1);
         self.request(wanted, need, timeout, move |answer| {
             // An error means that the caller has stopped waiting.
-            let _ = tx.send(answer.map(|answer| answer.length).map_err(FetchError::clone));
+            let _ = tx.send(
+                answer
+                    .map(|answer| answer.length)
+                    .map_err(FetchError::clone),
+            );
         });
         let mut wait = timeout;
         loop {
@@ -177,7 +202,12 @@ impl Supplier {
                 Err(mpsc::RecvTimeoutError::Timeout) if self.send_heartbeat() < UNANSWERED_MAX => {
                     wait = HEARTBEAT_INTERVAL
                 }
-                Err(_) => return Err(local_error(wanted.file, "the supply thread does not respond")),
+                Err(_) => {
+                    return Err(local_error(
+                        wanted.file,
+                        "the supply thread does not respond",
+                    ));
+                }
             }
         }
     }
@@ -185,7 +215,11 @@ impl Supplier {
     /// Reports that a read from an incomplete file was served from the cache, so that the following blocks can be
     /// fetched ahead.
     pub fn touched(&self, file: FileId, offset: u64, length: u64) {
-        self.send(Request::Step(SupplyEvent::Touched { file, offset, length }));
+        self.send(Request::Step(SupplyEvent::Touched {
+            file,
+            offset,
+            length,
+        }));
     }
 
     /// Fetches a file in the background.
@@ -233,17 +267,31 @@ impl Supplier {
 
     /// Queues a request for the supply thread. Returns the request if the queue is full.
     fn send(&self, request: Request) -> Option<Request> {
-        let requests = self.0.requests.as_ref().expect("it is there until the last handle is dropped");
-        requests.try_send(request).err().map(TrySendError::into_inner)
+        let requests = self
+            .0
+            .requests
+            .as_ref()
+            .expect("it is there until the last handle is dropped");
+        requests
+            .try_send(request)
+            .err()
+            .map(TrySendError::into_inner)
     }
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), EndpointError> {
-    thread::Builder::new().name(name.into()).spawn(run).map(drop).map_err(EndpointError::Thread)
+    thread::Builder::new()
+        .name(name.into())
+        .spawn(run)
+        .map(drop)
+        .map_err(EndpointError::Thread)
 }
 
 fn local_error(file: FileId, why: &str) -> FetchError {
-    FetchError::Local { what: FileAddress { file, piece: None }.to_string(), why: why.to_owned() }
+    FetchError::Local {
+        what: FileAddress { file, piece: None }.to_string(),
+        why: why.to_owned(),
+    }
 }
 
 /// A request that waits for its answer.
@@ -298,7 +346,10 @@ impl SupplyThread {
         loop {
             self.endpoint.wait(self.supply.next_deadline());
             let mut messages = Vec::new();
-            self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| messages.push((from, frames)));
+            self.endpoint
+                .drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
+                    messages.push((from, frames))
+                });
             let mut moving = self.endpoint.moving();
             moving.retain(|peer| messages.iter().all(|(from, _)| from != peer));
             for from in moving {
@@ -324,9 +375,22 @@ impl SupplyThread {
 
     fn on_request(&mut self, request: Request) {
         match request {
-            Request::Fetch { wanted, need, timeout, then } => {
+            Request::Fetch {
+                wanted,
+                need,
+                timeout,
+                then,
+            } => {
                 self.next_ticket += 1;
-                self.on_fetch(SupplyTicket(self.next_ticket), PendingRequest { wanted, need, timeout, then });
+                self.on_fetch(
+                    SupplyTicket(self.next_ticket),
+                    PendingRequest {
+                        wanted,
+                        need,
+                        timeout,
+                        then,
+                    },
+                );
             }
             Request::Step(event) => {
                 if let SupplyEvent::Wanted { wanted, .. } = event {
@@ -345,53 +409,102 @@ impl SupplyThread {
     }
 
     fn on_fetch(&mut self, ticket: SupplyTicket, waiting: PendingRequest) {
-        let PendingRequest { wanted, need, timeout, .. } = waiting;
+        let PendingRequest {
+            wanted,
+            need,
+            timeout,
+            ..
+        } = waiting;
         self.check_eviction(wanted.file);
         self.waiting.insert(ticket, waiting);
-        self.step(SupplyEvent::Asked { ticket, wanted, need, timeout }, Attachment::default());
+        self.step(
+            SupplyEvent::Asked {
+                ticket,
+                wanted,
+                need,
+                timeout,
+            },
+            Attachment::default(),
+        );
     }
 
     /// Drops the progress of a file that the cache has evicted. It is fetched again only if a request waits for it.
     fn check_eviction(&mut self, file: FileId) {
-        if self.open.get(&file).is_some_and(|cached| cached.is_evicted()) {
+        if self
+            .open
+            .get(&file)
+            .is_some_and(|cached| cached.is_evicted())
+        {
             self.open.remove(&file);
-            let is_awaited = self.waiting.values().any(|request| request.wanted.file == file);
-            let event = if is_awaited { SupplyEvent::Doubted { file } } else { SupplyEvent::Forgotten { file } };
+            let is_awaited = self
+                .waiting
+                .values()
+                .any(|request| request.wanted.file == file);
+            let event = if is_awaited {
+                SupplyEvent::Doubted { file }
+            } else {
+                SupplyEvent::Forgotten { file }
+            };
             self.step(event, Attachment::default());
         }
     }
 
     fn on_holders(&mut self, addresses: Vec<HolderAddress>) {
-        let key = |address: &HolderAddress| -> (String, Option<ClientKey>) { (address.endpoint.clone(), address.key) };
+        let key = |address: &HolderAddress| -> (String, Option<ClientKey>) {
+            (address.endpoint.clone(), address.key)
+        };
         let mut before = std::mem::take(&mut self.holders);
         for address in addresses {
-            if let Some(at) = before.iter().position(|(known, _)| key(known) == key(&address)) {
+            if let Some(at) = before
+                .iter()
+                .position(|(known, _)| key(known) == key(&address))
+            {
                 self.holders.push(before.remove(at));
                 continue;
             }
-            match self.endpoint.connect(&address.endpoint, address.key, address.role, address.class) {
+            match self
+                .endpoint
+                .connect(&address.endpoint, address.key, address.role, address.class)
+            {
                 Ok(peer) => self.holders.push((address, peer)),
-                Err(error) => tracing::error!(endpoint = address.endpoint, %error, "cannot connect to a storage node"),
+                Err(error) => {
+                    tracing::error!(endpoint = address.endpoint, %error, "cannot connect to a storage node")
+                }
             }
         }
         for (_, peer) in before {
             self.endpoint.disconnect(peer);
         }
-        let peers: Vec<(PeerId, String)> =
-            self.holders.iter().map(|(address, peer)| (*peer, address.shown().to_owned())).collect();
+        let peers: Vec<(PeerId, String)> = self
+            .holders
+            .iter()
+            .map(|(address, peer)| (*peer, address.shown().to_owned()))
+            .collect();
         self.step(SupplyEvent::Holders(&peers), Attachment::default());
     }
 
     fn on_frames(&mut self, from: PeerId, mut frames: Vec<Frame>) {
         let payload = take_payload(&mut frames);
-        let Ok(message) = ToClient::decode(&frames[0]) else { return };
+        let Ok(message) = ToClient::decode(&frames[0]) else {
+            return;
+        };
         if let ToClient::FileResponse(response, body) = &message
             && is_bare(response)
         {
             return self.on_bare_response(from, response.file_uuid, [body, &payload[..]]);
         }
-        let event = SupplyEvent::Received { from, message: &message, payload_length: payload.len() as u64 };
-        self.step(event, Attachment { payload: Some(payload), block: None });
+        let event = SupplyEvent::Received {
+            from,
+            message: &message,
+            payload_length: payload.len() as u64,
+        };
+        self.step(
+            event,
+            Attachment {
+                payload: Some(payload),
+                block: None,
+            },
+        );
     }
 
     /// Handles a whole file from a peer that knows only the original protocol. It may begin in the first frame.
@@ -403,16 +516,32 @@ impl SupplyThread {
         if !self.bare.has(from, file) {
             self.bare.add(from, file, content.concat());
         }
-        self.events.extend(requests.into_iter().map(|request| FollowUp::AnswerBare(from, request)));
+        self.events.extend(
+            requests
+                .into_iter()
+                .map(|request| FollowUp::AnswerBare(from, request)),
+        );
         // Keep all of it, because the next block would cost the whole file again.
-        let wanted = Wanted { file, hash: None, length: None };
-        self.step(SupplyEvent::Wanted { wanted, how: Fetching::Whole }, Attachment::default());
+        let wanted = Wanted {
+            file,
+            hash: None,
+            length: None,
+        };
+        self.step(
+            SupplyEvent::Wanted {
+                wanted,
+                how: Fetching::Whole,
+            },
+            Attachment::default(),
+        );
     }
 
     /// Answers a request from memory if possible, and otherwise sends it.
     fn answer_bare(&mut self, from: PeerId, request: &FileRequest) {
         match self.bare.answer(from, request) {
-            Some((response, payload)) => self.on_frames(from, vec![response.into(), payload.into()]),
+            Some((response, payload)) => {
+                self.on_frames(from, vec![response.into(), payload.into()])
+            }
             None => self.send(from, request, &[]),
         }
     }
@@ -425,16 +554,33 @@ impl SupplyThread {
             return self.bare.remove(file);
         }
         self.damage.add(file, endpoint, what, self.clock.now());
-        self.send(holder, &HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }, &file.0);
+        self.send(
+            holder,
+            &HaveRequest {
+                num_files: 1,
+                is_checked: true,
+                ..HaveRequest::DEFAULT
+            },
+            &file.0,
+        );
     }
 
     fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
         // A lost request for data is repeated after a timeout, and one for a check after the next wrong data.
-        let _ = self.endpoint.send(to, message.frame(self.endpoint.node(), body));
+        let _ = self
+            .endpoint
+            .send(to, message.frame(self.endpoint.node(), body));
     }
 
     fn on_done(&mut self, done: FinishedTask) {
-        let FinishedTask { work, file, outcome, opened, block, dropped } = done;
+        let FinishedTask {
+            work,
+            file,
+            outcome,
+            opened,
+            block,
+            dropped,
+        } = done;
         // The file may have been cancelled while it was being opened.
         if let Some(cached) = opened.filter(|_| self.supply.is_wanted(work)) {
             self.open.insert(cached.file, cached);
@@ -443,7 +589,13 @@ impl SupplyThread {
         for (file, block) in dropped {
             self.step(SupplyEvent::Dropped { file, block }, Attachment::default());
         }
-        self.step(SupplyEvent::Done { work, outcome }, Attachment { payload: None, block });
+        self.step(
+            SupplyEvent::Done { work, outcome },
+            Attachment {
+                payload: None,
+                block,
+            },
+        );
     }
 
     fn step(&mut self, event: SupplyEvent<'_>, mut attachment: Attachment) {
@@ -454,7 +606,9 @@ impl SupplyThread {
         }
         while let Some(follow) = self.events.pop_front() {
             match follow {
-                FollowUp::Doubt(file) => self.step(SupplyEvent::Doubted { file }, Attachment::default()),
+                FollowUp::Doubt(file) => {
+                    self.step(SupplyEvent::Doubted { file }, Attachment::default())
+                }
                 FollowUp::AskAgain(ticket, waiting) => self.on_fetch(ticket, waiting),
                 FollowUp::AnswerBare(from, request) => self.answer_bare(from, &request),
             }
@@ -469,22 +623,40 @@ impl SupplyThread {
             SupplyAction::Send { to, request } => self.send(to, &request, &[]),
             SupplyAction::Start { work, file, task } => {
                 let bytes = match task {
-                    SupplyTask::Fill { .. } => attachment.payload.take().expect("a fill follows a received block"),
-                    SupplyTask::Outline { .. } => Frame::from(self.outlines.remove(&file).unwrap_or_default()),
-                    SupplyTask::Open(_) | SupplyTask::Check { .. } | SupplyTask::Seal => Frame::from(Vec::new()),
+                    SupplyTask::Fill { .. } => attachment
+                        .payload
+                        .take()
+                        .expect("a fill follows a received block"),
+                    SupplyTask::Outline { .. } => {
+                        Frame::from(self.outlines.remove(&file).unwrap_or_default())
+                    }
+                    SupplyTask::Open(_) | SupplyTask::Check { .. } | SupplyTask::Seal => {
+                        Frame::from(Vec::new())
+                    }
                 };
-                self.backlog.push_back(FillerOrder { work, task, cached: self.open.get(&file).cloned(), bytes });
+                self.backlog.push_back(FillerOrder {
+                    work,
+                    task,
+                    cached: self.open.get(&file).cloned(),
+                    bytes,
+                });
                 self.send_tasks();
             }
             SupplyAction::Append { file, offset } => {
-                let bytes = attachment.payload.take().expect("an append follows a received part");
+                let bytes = attachment
+                    .payload
+                    .take()
+                    .expect("an append follows a received part");
                 let outline = self.outlines.entry(file).or_default();
                 outline.truncate(usize::try_from(offset).unwrap_or(usize::MAX));
                 outline.extend_from_slice(&bytes);
             }
             SupplyAction::Answer { ticket, length } => self.answer(ticket, length, attachment),
             SupplyAction::Fail { ticket, why } => {
-                let waiting = self.waiting.remove(&ticket).expect("only a waiting request fails");
+                let waiting = self
+                    .waiting
+                    .remove(&ticket)
+                    .expect("only a waiting request fails");
                 (waiting.then)(Err(&self.damage.explain(why, self.clock.now())));
             }
             SupplyAction::Distrust { holder, file, what } => self.on_wrong_data(holder, file, what),
@@ -504,7 +676,10 @@ impl SupplyThread {
     }
 
     fn answer(&mut self, ticket: SupplyTicket, length: u64, attachment: &Attachment) {
-        let waiting = self.waiting.remove(&ticket).expect("only a waiting request is answered");
+        let waiting = self
+            .waiting
+            .remove(&ticket)
+            .expect("only a waiting request is answered");
         let file = waiting.wanted.file;
         let is_here = match waiting.need {
             NeededData::Range { offset, length } => self.open.get(&file).is_some_and(|cached| {
@@ -518,16 +693,24 @@ impl SupplyThread {
             self.events.push_back(FollowUp::Doubt(file));
             return self.events.push_back(FollowUp::AskAgain(ticket, waiting));
         }
-        (waiting.then)(Ok(Supplied { length, recent_block: attachment.block.as_ref() }));
+        (waiting.then)(Ok(Supplied {
+            length,
+            recent_block: attachment.block.as_ref(),
+        }));
     }
 
     fn endpoint_of(&self, holder: PeerId) -> Option<&str> {
-        self.holders.iter().find(|(_, peer)| *peer == holder).map(|(known, _)| known.shown())
+        self.holders
+            .iter()
+            .find(|(_, peer)| *peer == holder)
+            .map(|(known, _)| known.shown())
     }
 
     fn send_tasks(&mut self) {
         while let Some(task) = self.backlog.pop_front() {
-            if let Err(TrySendError::Full(task) | TrySendError::Disconnected(task)) = self.tasks.try_send(task) {
+            if let Err(TrySendError::Full(task) | TrySendError::Disconnected(task)) =
+                self.tasks.try_send(task)
+            {
                 return self.backlog.push_front(task);
             }
         }
@@ -537,11 +720,19 @@ impl SupplyThread {
 impl Drop for SupplyThread {
     /// Fails all waiting requests, which would otherwise wait forever.
     fn drop(&mut self) {
-        let waiting = std::mem::take(&mut self.waiting).into_values().map(|request| (request.wanted, request.then));
-        let queued = std::iter::from_fn(|| self.incoming.try_recv().ok()).filter_map(|request| match request {
-            Request::Fetch { wanted, then, .. } => Some((wanted, then)),
-            Request::Step(_) | Request::Holders(_) | Request::RetryDamaged | Request::Heartbeat => None,
-        });
+        let waiting = std::mem::take(&mut self.waiting)
+            .into_values()
+            .map(|request| (request.wanted, request.then));
+        let queued =
+            std::iter::from_fn(|| self.incoming.try_recv().ok()).filter_map(
+                |request| match request {
+                    Request::Fetch { wanted, then, .. } => Some((wanted, then)),
+                    Request::Step(_)
+                    | Request::Holders(_)
+                    | Request::RetryDamaged
+                    | Request::Heartbeat => None,
+                },
+            );
         for (wanted, then) in waiting.chain(queued) {
             then(Err(&local_error(wanted.file, "this worker is stopping")));
         }

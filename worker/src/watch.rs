@@ -19,7 +19,10 @@ use rustix::stdio::stdin;
 use crate::mount::mount_table::{self, remove_directories, unmount_all};
 
 /// How long to wait for one heartbeat.
-const HEARTBEAT_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const HEARTBEAT_TIMEOUT: Timespec = Timespec {
+    tv_sec: 1,
+    tv_nsec: 0,
+};
 /// Consecutive missed heartbeats after which the worker counts as stopped.
 const MISSED_MAX: u32 = 8;
 
@@ -64,7 +67,13 @@ enum Heartbeat {
 
 fn receive() -> Heartbeat {
     // An interrupted wait counts as a missed heartbeat, slightly too early.
-    if !matches!(poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&HEARTBEAT_TIMEOUT)), Ok(1..)) {
+    if !matches!(
+        poll(
+            &mut [PollFd::new(&stdin(), PollFlags::IN)],
+            Some(&HEARTBEAT_TIMEOUT)
+        ),
+        Ok(1..)
+    ) {
         return Heartbeat::Missed;
     }
     match rustix::io::read(stdin(), &mut [0u8; 4096]) {
@@ -76,13 +85,21 @@ fn receive() -> Heartbeat {
 
 /// Returns true if the kernel has unanswered requests for the mount, or if that cannot be determined.
 fn has_waiting_requests(path: &Path, source: &str) -> bool {
-    let Ok(Some(mount)) = mount_table::find(source) else { return true };
+    let Ok(Some(mount)) = mount_table::find(source) else {
+        return true;
+    };
     let waiting = |connections: &Path| {
-        let waiting = fs::read_to_string(connections.join(mount.connection.to_string()).join("waiting"))?;
+        let waiting = fs::read_to_string(
+            connections
+                .join(mount.connection.to_string())
+                .join("waiting"),
+        )?;
         Ok::<bool, io::Error>(waiting.trim() != "0")
     };
     let public = waiting(Path::new("/sys/fs/fuse/connections"));
-    public.or_else(|_| in_private_control(path, waiting)).unwrap_or(true)
+    public
+        .or_else(|_| in_private_control(path, waiting))
+        .unwrap_or(true)
 }
 
 /// Mounts the kernel's FUSE control file system in a directory next to `path`, calls `look` on it, and unmounts it.

@@ -33,13 +33,26 @@ fn an_accepted_range_is_acknowledged_to_both_load_balancers_and_starts() {
 fn a_chunk_assigned_twice_starts_once() {
     let mut worker = a_busy_worker();
     // A repeated command is answered but not executed. A new command with the same chunks starts nothing either.
-    let again = ["lb1: accepted 0+6 epoch 1 seen 1", "lb2: accepted 0+6 epoch 1 seen 1"];
+    let again = [
+        "lb1: accepted 0+6 epoch 1 seen 1",
+        "lb2: accepted 0+6 epoch 1 seen 1",
+    ];
     assert_eq!(worker.assign(1, job(J1), 0, 6), again);
-    let later = ["lb1: accepted 0+6 epoch 1 seen 2", "lb2: accepted 0+6 epoch 1 seen 2"];
+    let later = [
+        "lb1: accepted 0+6 epoch 1 seen 2",
+        "lb2: accepted 0+6 epoch 1 seen 2",
+    ];
     assert_eq!(worker.assign(2, job(J1), 0, 6), later);
     worker.ends(job(J1), 0, RunEnd::Code(0));
-    assert_eq!(worker.assign(3, job(J1), 0, 1).len(), 2, "its result is not confirmed");
-    assert_eq!((worker.worker.queued_count(), worker.worker.running_count()), (3, 2));
+    assert_eq!(
+        worker.assign(3, job(J1), 0, 1).len(),
+        2,
+        "its result is not confirmed"
+    );
+    assert_eq!(
+        (worker.worker.queued_count(), worker.worker.running_count()),
+        (3, 2)
+    );
 }
 
 #[test]
@@ -47,7 +60,10 @@ fn only_new_chunks_of_a_range_are_queued() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 2, 3);
     worker.assign(2, job(J1), 0, 8);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 2 confirmed 5, q 4+1 q 0+2 q 5+3 r 2+2"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 2 confirmed 5, q 4+1 q 0+2 q 5+3 r 2+2"]
+    );
 }
 
 #[test]
@@ -55,8 +71,14 @@ fn a_hundred_thousand_chunks_are_queued_as_one_range() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 100_000);
     assert_eq!(worker.worker.queued_count(), 99_998);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 5, q 2+99998 r 0+2"]);
-    assert_eq!(worker.retract(2, job(J1), 2, 99_998), ["lb1: gave 2+99998 seen 2 confirmed 5"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 1 confirmed 5, q 2+99998 r 0+2"]
+    );
+    assert_eq!(
+        worker.retract(2, job(J1), 2, 99_998),
+        ["lb1: gave 2+99998 seen 2 confirmed 5"]
+    );
     assert_eq!(worker.worker.queued_count(), 0);
 }
 
@@ -72,21 +94,47 @@ fn a_command_after_a_gap_is_ignored() {
 #[test]
 fn a_request_without_the_body_of_an_unknown_job_is_refused() {
     let mut worker = a_worker().build();
-    let known = WorkerRequest { sequence: 1, is_known: true, ..worker.request(job(J1), 0, 1) };
+    let known = WorkerRequest {
+        sequence: 1,
+        is_known: true,
+        ..worker.request(job(J1), 0, 1)
+    };
     let answer = worker.receives(LB1, known.frame(NodeId([1; 16]), &[]));
-    assert_eq!(answer, [format!("lb1: error unknown_job about 1: job {} is unknown to this worker", job(J1))]);
+    assert_eq!(
+        answer,
+        [format!(
+            "lb1: error unknown_job about 1: job {} is unknown to this worker",
+            job(J1)
+        )]
+    );
     // The refused request did not consume its sequence number.
     assert_eq!(worker.assign(1, job(J1), 0, 1).len(), 4);
-    let known = WorkerRequest { sequence: 2, first: 1, ..known };
-    assert_eq!(worker.receives(LB1, known.frame(NodeId([1; 16]), &[])).len(), 3);
+    let known = WorkerRequest {
+        sequence: 2,
+        first: 1,
+        ..known
+    };
+    assert_eq!(
+        worker
+            .receives(LB1, known.frame(NodeId([1; 16]), &[]))
+            .len(),
+        3
+    );
 }
 
 #[test]
 fn a_command_to_another_boot_is_ignored() {
     let mut worker = a_worker().build();
     let body = worker.body();
-    let earlier = WorkerRequest { sequence: 1, worker_boot: BootNonce(BOOT - 1), ..worker.request(job(J1), 0, 1) };
-    assert_eq!(worker.receives(LB1, earlier.frame(NodeId([1; 16]), &body)), [""; 0]);
+    let earlier = WorkerRequest {
+        sequence: 1,
+        worker_boot: BootNonce(BOOT - 1),
+        ..worker.request(job(J1), 0, 1)
+    };
+    assert_eq!(
+        worker.receives(LB1, earlier.frame(NodeId([1; 16]), &body)),
+        [""; 0]
+    );
     assert_eq!(worker.worker.epoch(), 0);
 }
 
@@ -95,7 +143,10 @@ fn chunks_beyond_the_job_are_refused() {
     let mut worker = a_worker().build();
     worker.chunk_count = 10;
     let answer = worker.assign(1, job(J1), 8, 3);
-    assert!(answer[1].contains("error invalid_request about 1: chunks 8+3 are out of range"), "{answer:?}");
+    assert!(
+        answer[1].contains("error invalid_request about 1: chunks 8+3 are out of range"),
+        "{answer:?}"
+    );
     assert_eq!(worker.assign(1, job(J1), 8, 2).len(), 4);
 }
 
@@ -104,7 +155,10 @@ fn only_connected_load_balancers_may_assign() {
     let mut worker = a_worker().build();
     for peer in [MASTER, PeerId(99)] {
         let answer = worker.assign_as(peer, 1, 1, job(J1), 0, 1, 1);
-        assert!(answer.len() == 1 && answer[0].contains("error not_allowed"), "{answer:?}");
+        assert!(
+            answer.len() == 1 && answer[0].contains("error not_allowed"),
+            "{answer:?}"
+        );
     }
 }
 
@@ -113,10 +167,19 @@ fn malformed_messages_are_refused() {
     let mut worker = a_worker().build();
     assert!(worker.receives(LB1, vec![1; 3])[0].contains("error malformed"));
     let body = [0xff; 5];
-    let request = WorkerRequest { sequence: 1, ..worker.request(job(J1), 0, 1) };
-    assert!(worker.receives(LB1, request.frame(NodeId([1; 16]), &body))[0].contains("error malformed about 1"));
+    let request = WorkerRequest {
+        sequence: 1,
+        ..worker.request(job(J1), 0, 1)
+    };
+    assert!(
+        worker.receives(LB1, request.frame(NodeId([1; 16]), &body))[0]
+            .contains("error malformed about 1")
+    );
     assert_eq!(
-        worker.receives(LB1, wire::error_frame(NodeId([1; 16]), ErrorCode::Busy, None, 0, job(J1), "")),
+        worker.receives(
+            LB1,
+            wire::error_frame(NodeId([1; 16]), ErrorCode::Busy, None, 0, job(J1), "")
+        ),
         [""; 0]
     );
 }
@@ -124,20 +187,33 @@ fn malformed_messages_are_refused() {
 #[test]
 fn a_job_with_a_path_outside_its_directory_is_refused_and_later_commands_are_executed() {
     let mut worker = a_worker().build();
-    let input = |path: &[u8]| wire::job::Input { file_length: 1, path: path.to_vec(), ..Default::default() };
+    let input = |path: &[u8]| wire::job::Input {
+        file_length: 1,
+        path: path.to_vec(),
+        ..Default::default()
+    };
     worker.spec.inputs.files = vec![input(b"../../../etc/passwd")];
     let sent = worker.assign(1, job(J1), 0, 1);
-    assert!(sent.len() == 1 && sent[0].contains("error malformed about 1"), "{sent:?}");
+    assert!(
+        sent.len() == 1 && sent[0].contains("error malformed about 1"),
+        "{sent:?}"
+    );
     worker.spec.inputs.files = vec![input(b"in/it")];
     let done = worker.assign(2, job(J1), 0, 1);
-    assert_eq!(done[..3], ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 2"]);
+    assert_eq!(
+        done[..3],
+        ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 2"]
+    );
 }
 
 #[test]
 fn commands_of_an_older_epoch_are_refused() {
     let mut worker = a_worker().build();
     assert_eq!(worker.assign_as(LB1, 1, 1, job(J1), 0, 1, 1).len(), 4);
-    assert_eq!(worker.ask_inventory(LB2, 2), ["lb2: inventory epoch 2 seen 0 confirmed 5, r 0+1"]);
+    assert_eq!(
+        worker.ask_inventory(LB2, 2),
+        ["lb2: inventory epoch 2 seen 0 confirmed 5, r 0+1"]
+    );
     let stale = ["lb1: error stale_epoch about 2: epoch 1 is stale: the current epoch is 2"];
     assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 1, 1, 1), stale);
     assert_eq!(worker.retract(2, job(J1), 0, 1), stale);
@@ -147,7 +223,10 @@ fn commands_of_an_older_epoch_are_refused() {
         ["lb1: error stale_epoch about 0: epoch 1 is stale: the current epoch is 2"]
     );
     // Sequence numbers restart in each epoch.
-    assert_eq!(worker.assign_as(LB2, 2, 1, job(J1), 1, 1, 1)[0], "lb1: accepted 1+1 epoch 2 seen 1");
+    assert_eq!(
+        worker.assign_as(LB2, 2, 1, job(J1), 1, 1, 1)[0],
+        "lb1: accepted 1+1 epoch 2 seen 1"
+    );
 }
 
 #[test]
@@ -173,7 +252,10 @@ fn a_higher_attempt_is_adopted_by_queued_and_running_chunks_but_not_by_successes
     // The result has the new attempt.
     worker.ends(job(J1), 1, RunEnd::Code(3));
     let sent = worker.tick();
-    assert!(sent.contains(&"master: batch 2 j1 attempt 2: 1+1 exit with 0 files".to_owned()), "{sent:?}");
+    assert!(
+        sent.contains(&"master: batch 2 j1 attempt 2: 1+1 exit with 0 files".to_owned()),
+        "{sent:?}"
+    );
 }
 
 #[test]
@@ -182,23 +264,41 @@ fn a_lower_attempt_changes_nothing() {
     worker.assign_as(LB1, 1, 1, job(J1), 0, 1, 3);
     worker.ends(job(J1), 0, RunEnd::Code(1));
     assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 0, 1, 2).len(), 2);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 2 confirmed 5, badly 0+1@3"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 2 confirmed 5, badly 0+1@3"]
+    );
 }
 
 #[test]
 fn a_kill_is_answered_when_its_chunks_have_stopped() {
     let mut worker = a_busy_worker();
-    assert_eq!(worker.kill(77, job(J1), 0, 100, 30), ["terminate 0", "terminate 1"]);
+    assert_eq!(
+        worker.kill(77, job(J1), 0, 100, 30),
+        ["terminate 0", "terminate 1"]
+    );
     assert_eq!(worker.worker.queued_count(), 0);
     assert_eq!(worker.kill(77, job(J1), 0, 100, 30), [""; 0]);
-    assert_eq!(worker.ends(job(J1), 1, RunEnd::Signal(15)), ["collect 1 Remains"]);
+    assert_eq!(
+        worker.ends(job(J1), 1, RunEnd::Signal(15)),
+        ["collect 1 Remains"]
+    );
     // A canceled run is reported for the meter, and repeated until that is confirmed.
     let report = "master: batch 1 j1 attempt 1: 1+1 canceled with 0 files";
-    assert_eq!(worker.wait_quietly(Duration::from_secs(30)), [report, report, "kill 0", "save j1.0 as 3"]);
-    assert_eq!(worker.ends(job(J1), 0, RunEnd::Signal(9)), ["release run 3", "collect 0 Remains", "lb1: killed 77"]);
+    assert_eq!(
+        worker.wait_quietly(Duration::from_secs(30)),
+        [report, report, "kill 0", "save j1.0 as 3"]
+    );
+    assert_eq!(
+        worker.ends(job(J1), 0, RunEnd::Signal(9)),
+        ["release run 3", "collect 0 Remains", "lb1: killed 77"]
+    );
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
     // The confirmed log index advances to that of the cancellation.
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 31"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 1 confirmed 31"]
+    );
 }
 
 #[test]
@@ -212,10 +312,19 @@ fn after_a_kill_only_outputs_are_reported() {
     assert_eq!(worker.collected(job(J1), 1, true), ["upload j1.1"]);
     worker.exits(job(J1), 2, RunEnd::Code(0));
     assert_eq!(worker.kill(5, job(J1), 0, u32::MAX, 40), [""; 0]);
-    assert_eq!(worker.collected(job(J1), 2, true), ["upload j1.2", "lb1: killed 5"]);
+    assert_eq!(
+        worker.collected(job(J1), 2, true),
+        ["upload j1.2", "lb1: killed 5"]
+    );
     worker.uploaded(job(J1), &[1, 2]);
     let sent = worker.tick_quietly();
-    assert!(sent[0].starts_with("master: batch 2 j1 attempt 1: 1+2 none"), "{sent:?}");
+    assert!(
+        sent[0].starts_with("master: batch 2 j1 attempt 1: 1+2 none"),
+        "{sent:?}"
+    );
     assert_eq!(worker.confirm(2, 41), ["release j1.1", "release j1.2"]);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 41"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 1 confirmed 41"]
+    );
 }

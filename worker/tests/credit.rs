@@ -13,39 +13,73 @@ const MS: Duration = Duration::from_millis(1);
 const MIB: u64 = 1 << 20;
 
 /// Assigns chunks of job 1 that wait behind `behind` of its others.
-fn prefetch(worker: &mut Scenario, sequence: u64, first: u32, count: u32, behind: u32) -> Vec<String> {
-    let request = WorkerRequest { sequence, behind, ..worker.request(job(1), first, count) };
+fn prefetch(
+    worker: &mut Scenario,
+    sequence: u64,
+    first: u32,
+    count: u32,
+    behind: u32,
+) -> Vec<String> {
+    let request = WorkerRequest {
+        sequence,
+        behind,
+        ..worker.request(job(1), first, count)
+    };
     worker.receives(LB1, request.frame(NodeId([9; 16]), &worker.body()))
 }
 
 fn succeeds_after(worker: &mut Scenario, chunk: u32, time: Duration) -> Vec<String> {
     let (_, run) = worker.runs[&(job(1), chunk)];
     worker.now = worker.now + time;
-    worker.step(Event::Exited { run, end: RunEnd::Code(0), usage: Default::default(), at: WallTime(1) });
-    worker.step(Event::Collected { run, is_kept: false })
+    worker.step(Event::Exited {
+        run,
+        end: RunEnd::Code(0),
+        usage: Default::default(),
+        at: WallTime(1),
+    });
+    worker.step(Event::Collected {
+        run,
+        is_kept: false,
+    })
 }
 
 /// Reports how much memory the first chunks of job 1 use, in MiB.
 fn measure(worker: &mut Scenario, used: &[u64]) {
-    let load =
-        |(chunk, mib): (u32, &u64)| (worker.runs[&(job(1), chunk)].1, RunLoad { cpus_milli: 0, memory: mib * MIB });
+    let load = |(chunk, mib): (u32, &u64)| {
+        (
+            worker.runs[&(job(1), chunk)].1,
+            RunLoad {
+                cpus_milli: 0,
+                memory: mib * MIB,
+            },
+        )
+    };
     let loads: BTreeMap<u64, RunLoad> = (0..).zip(used).map(load).collect();
     worker.step(Event::Measured { loads: &loads });
 }
 
 fn results(worker: &mut Scenario) -> String {
     let sent = [worker.leads(MASTER, 1), worker.wait(500 * MS)].concat();
-    sent.into_iter().filter(|line| line.starts_with("master: batch")).collect()
+    sent.into_iter()
+        .filter(|line| line.starts_with("master: batch"))
+        .collect()
 }
 
 #[test]
 fn a_chunk_holds_its_resources_while_its_inputs_are_fetched() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.inputs.files = vec![Input { file_length: 3, path: "a".into(), ..Input::default() }];
+    worker.spec.inputs.files = vec![Input {
+        file_length: 3,
+        path: "a".into(),
+        ..Input::default()
+    }];
     worker.spec.limits.memory = Some(1 << 30);
     worker.assign(1, job(1), 0, 1);
     let free = worker.credit().room.free;
-    assert_eq!((free.cpus_milli, free.memory, worker.worker.running_count()), (1_000, 3 << 30, 0));
+    assert_eq!(
+        (free.cpus_milli, free.memory, worker.worker.running_count()),
+        (1_000, 3 << 30, 0)
+    );
 }
 
 #[test]
@@ -55,7 +89,10 @@ fn freed_resources_are_reported_once_per_turn() {
     assert_eq!(worker.tick(), ["lb1: idle free 0"]);
     worker.ends(job(1), 0, RunEnd::Code(0));
     worker.ends(job(1), 1, RunEnd::Code(0));
-    assert_eq!(worker.tick().last().map(String::as_str), Some("lb1: idle free 2"));
+    assert_eq!(
+        worker.tick().last().map(String::as_str),
+        Some("lb1: idle free 2")
+    );
     assert_eq!(worker.tick(), [""; 0]);
 }
 
@@ -63,14 +100,36 @@ fn freed_resources_are_reported_once_per_turn() {
 fn prefetched_chunks_hold_nothing_and_take_over_the_resources_of_their_job() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(1), 0, 1);
-    assert_eq!(prefetch(&mut worker, 2, 1, 30, 1).len(), 1, "nothing starts on the free CPU");
+    assert_eq!(
+        prefetch(&mut worker, 2, 1, 30, 1).len(),
+        1,
+        "nothing starts on the free CPU"
+    );
     let credit = worker.credit();
-    assert_eq!((credit.room.free.cpus_milli, credit.jobs[0].holding, credit.jobs[0].prefetched), (1_000, 1, 30));
-    assert_eq!(credit.jobs[0].prefetch_window(1), 0, "no success was measured");
-    assert_eq!(succeeds_after(&mut worker, 0, 5 * MS), ["start j1.1 attempt 1 in 0"]);
+    assert_eq!(
+        (
+            credit.room.free.cpus_milli,
+            credit.jobs[0].holding,
+            credit.jobs[0].prefetched
+        ),
+        (1_000, 1, 30)
+    );
+    assert_eq!(
+        credit.jobs[0].prefetch_window(1),
+        0,
+        "no success was measured"
+    );
+    assert_eq!(
+        succeeds_after(&mut worker, 0, 5 * MS),
+        ["start j1.1 attempt 1 in 0"]
+    );
     assert_eq!(worker.credit().jobs[0].prefetch_window(1), 20);
     worker.wait(101 * MS);
-    assert_eq!(worker.credit().jobs[0].prefetch_window(1), 0, "this chunk is not short");
+    assert_eq!(
+        worker.credit().jobs[0].prefetch_window(1),
+        0,
+        "this chunk is not short"
+    );
 }
 
 #[test]
@@ -79,23 +138,45 @@ fn failures_say_nothing_about_the_pace_of_a_job() {
     worker.assign(1, job(1), 0, 2);
     worker.ends(job(1), 0, RunEnd::NotStarted { exit_code: 127 });
     let credit = worker.credit();
-    assert_eq!((credit.jobs[0].failures, credit.jobs[0].chunk_time_us), (1, None));
+    assert_eq!(
+        (credit.jobs[0].failures, credit.jobs[0].chunk_time_us),
+        (1, None)
+    );
 }
 
 #[test]
 fn a_cpu_runs_ten_chunks_of_a_tenth() {
-    let mut worker = a_worker().with_one_load_balancer().with(|settings| settings.memory = 16 << 30).build();
+    let mut worker = a_worker()
+        .with_one_load_balancer()
+        .with(|settings| settings.memory = 16 << 30)
+        .build();
     worker.spec.limits.cpus_milli = 100;
     worker.assign(1, job(1), 0, 20);
-    assert_eq!((worker.worker.running_count(), worker.credit().room.free.cpus_milli), (20, 0));
+    assert_eq!(
+        (
+            worker.worker.running_count(),
+            worker.credit().room.free.cpus_milli
+        ),
+        (20, 0)
+    );
 }
 
 #[test]
 fn fractions_of_a_gpu_fill_one_device_first() {
-    let mut worker = a_worker().slots(4).with_one_load_balancer().with(|settings| settings.offer.gpus = 2).build();
+    let mut worker = a_worker()
+        .slots(4)
+        .with_one_load_balancer()
+        .with(|settings| settings.offer.gpus = 2)
+        .build();
     worker.spec.requirements.gpus_milli = 400;
     worker.assign(1, job(1), 0, 3);
-    let free: Vec<u64> = worker.credit().room.devices.iter().map(|device| device.free_milli).collect();
+    let free: Vec<u64> = worker
+        .credit()
+        .room
+        .devices
+        .iter()
+        .map(|device| device.free_milli)
+        .collect();
     assert_eq!(free, [200, 600]);
 }
 
@@ -106,7 +187,11 @@ fn a_chunk_with_a_memory_limit_waits_for_memory_that_others_are_using() {
     measure(&mut worker, &[3_500]);
     worker.spec.limits.memory = Some(1 << 30);
     assert_eq!(worker.assign(2, job(2), 0, 1).len(), 2, "it does not start");
-    assert_eq!(worker.ends(job(1), 0, RunEnd::Code(0)).len(), 2, "it starts");
+    assert_eq!(
+        worker.ends(job(1), 0, RunEnd::Code(0)).len(),
+        2,
+        "it starts"
+    );
 }
 
 #[test]
@@ -116,7 +201,10 @@ fn when_the_shared_memory_runs_out_only_a_chunk_above_its_part_is_to_blame() {
         worker.assign(1, job(1), 0, 2);
         measure(&mut worker, &[1_000, 3_000]);
         // The kernel has chosen a process of the smaller chunk.
-        assert_eq!(worker.exits(job(1), 0, RunEnd::OutOfMemory), ["kill 1", "collect 0 Remains"]);
+        assert_eq!(
+            worker.exits(job(1), 0, RunEnd::OutOfMemory),
+            ["kill 1", "collect 0 Remains"]
+        );
         worker
     };
     let mut worker = out_of_memory();
@@ -138,7 +226,10 @@ fn a_chunk_that_grows_too_fast_to_be_measured_does_not_run_again_for_ever() {
 #[test]
 fn at_its_end_a_worker_returns_its_chunks_and_starts_none_that_would_pass_it() {
     let end = Instant(10_000_000);
-    let mut worker = a_worker().with_one_load_balancer().with(|settings| settings.ends_at = Some(end)).build();
+    let mut worker = a_worker()
+        .with_one_load_balancer()
+        .with(|settings| settings.ends_at = Some(end))
+        .build();
     worker.assign(1, job(1), 0, 1);
     worker.spec.limits.time_limit_ms = Some(11_000);
     assert_eq!(worker.assign(2, job(2), 0, 1).len(), 2, "it does not start");
@@ -154,7 +245,10 @@ fn at_its_end_a_worker_returns_its_chunks_and_starts_none_that_would_pass_it() {
 fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
     let a_guest = || {
         let limits = (Some(3_000 * MS), Some(9_000 * MS));
-        a_worker().with_one_load_balancer().with(|it| (it.idle_max, it.leaderless_max) = limits).build()
+        a_worker()
+            .with_one_load_balancer()
+            .with(|it| (it.idle_max, it.leaderless_max) = limits)
+            .build()
     };
     let mut idle = a_guest();
     idle.wait(2_000 * MS);

@@ -15,12 +15,19 @@ fn results_are_kept_until_confirmed() {
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert_eq!(
         worker.tick(),
-        ["master: batch 1 j1 attempt 1: 0+1 none with 0 files", "lb1: idle free 2", "lb2: idle free 2",]
+        [
+            "master: batch 1 j1 attempt 1: 0+1 none with 0 files",
+            "lb1: idle free 2",
+            "lb2: idle free 2",
+        ]
     );
     assert_eq!(worker.worker.unconfirmed_count(), 1);
     assert_eq!(worker.confirm(1, 9), [""; 0]);
     assert_eq!(worker.worker.unconfirmed_count(), 0);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 9"]);
+    assert_eq!(
+        worker.ask_inventory(LB1, 1),
+        ["lb1: inventory epoch 1 seen 1 confirmed 9"]
+    );
 }
 
 #[test]
@@ -28,12 +35,25 @@ fn a_result_carries_the_current_input_counters() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
     worker.ends(job(J1), 0, RunEnd::Code(0));
-    let counts = InputCounts { opens_passthrough: 2, bytes_fetched: 7, ..InputCounts::default() };
+    let counts = InputCounts {
+        opens_passthrough: 2,
+        bytes_fetched: 7,
+        ..InputCounts::default()
+    };
     worker.step(Event::InputsCounted { counts });
     worker.tick();
-    let (_, frame) = worker.frames.iter().find(|(to, _)| *to == MASTER).expect("the result");
-    let Ok(Message::WorkerStatus(status, _)) = Message::decode(frame) else { panic!("a result is a status") };
-    assert_eq!((InputCounts::from_status(&status), status.num_runs), (counts, 1));
+    let (_, frame) = worker
+        .frames
+        .iter()
+        .find(|(to, _)| *to == MASTER)
+        .expect("the result");
+    let Ok(Message::WorkerStatus(status, _)) = Message::decode(frame) else {
+        panic!("a result is a status")
+    };
+    assert_eq!(
+        (InputCounts::from_status(&status), status.num_runs),
+        (counts, 1)
+    );
 }
 
 #[test]
@@ -42,25 +62,52 @@ fn unconfirmed_results_are_sent_to_a_new_leader_at_once() {
     worker.assign(1, job(J1), 0, 1);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.tick();
-    assert_eq!(worker.leads(MASTER2, 2), ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]);
-    assert_eq!(worker.leads(MASTER, 1), [""; 0], "a deposed leader is not followed");
-    assert_eq!(worker.wait_quietly(1_000 * MS), ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]);
+    assert_eq!(
+        worker.leads(MASTER2, 2),
+        ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]
+    );
+    assert_eq!(
+        worker.leads(MASTER, 1),
+        [""; 0],
+        "a deposed leader is not followed"
+    );
+    assert_eq!(
+        worker.wait_quietly(1_000 * MS),
+        ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]
+    );
 }
 
 #[test]
 fn without_a_leader_results_wait() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
-    worker.receives(MASTER, wire::error_frame(scenario::ME, ErrorCode::NotLeader, None, 0, job(J1), "master2"));
+    worker.receives(
+        MASTER,
+        wire::error_frame(
+            scenario::ME,
+            ErrorCode::NotLeader,
+            None,
+            0,
+            job(J1),
+            "master2",
+        ),
+    );
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert_eq!(worker.tick(), ["lb1: idle free 2", "lb2: idle free 2"]);
     worker.leads(MASTER2, 2);
-    assert_eq!(worker.tick(), ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]);
+    assert_eq!(
+        worker.tick(),
+        ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]
+    );
 }
 
 #[test]
 fn results_in_quick_succession_are_sent_together() {
-    let mut worker = a_worker().slots(8).with_one_load_balancer().with_result_delay(Duration::from_secs(1)).build();
+    let mut worker = a_worker()
+        .slots(8)
+        .with_one_load_balancer()
+        .with_result_delay(Duration::from_secs(1))
+        .build();
     worker.assign(1, job(J1), 0, 8);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.tick();
@@ -81,12 +128,20 @@ fn results_in_quick_succession_are_sent_together() {
 
 #[test]
 fn the_last_result_is_sent_at_once() {
-    let mut worker = a_worker().slots(2).with_one_load_balancer().with_result_delay(Duration::from_secs(1)).build();
+    let mut worker = a_worker()
+        .slots(2)
+        .with_one_load_balancer()
+        .with_result_delay(Duration::from_secs(1))
+        .build();
     worker.assign(1, job(J1), 0, 2);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.tick();
     worker.ends(job(J1), 1, RunEnd::Code(0));
-    assert!(worker.tick().contains(&"master: batch 2 j1 attempt 1: 1+1 none with 0 files".to_owned()));
+    assert!(
+        worker
+            .tick()
+            .contains(&"master: batch 2 j1 attempt 1: 1+1 none with 0 files".to_owned())
+    );
 }
 
 #[test]
@@ -95,11 +150,17 @@ fn a_result_with_outputs_is_reported_when_they_are_stored() {
     worker.assign(1, job(J1), 0, 2);
     for chunk in [0, 1] {
         worker.exits(job(J1), chunk, RunEnd::Code(0));
-        assert_eq!(worker.collected(job(J1), chunk, true), [format!("upload j1.{chunk}")]);
+        assert_eq!(
+            worker.collected(job(J1), chunk, true),
+            [format!("upload j1.{chunk}")]
+        );
     }
     assert_eq!(worker.tick(), ["lb1: idle free 2"]);
     assert_eq!(worker.uploaded(job(J1), &[0, 1]), [""; 0]);
-    assert_eq!(worker.tick(), ["master: batch 1 j1 attempt 1: 0+2 none with 1 files"]);
+    assert_eq!(
+        worker.tick(),
+        ["master: batch 1 j1 attempt 1: 0+2 none with 1 files"]
+    );
     assert_eq!(worker.confirm(1, 9), ["release j1.0", "release j1.1"]);
 }
 
@@ -113,10 +174,21 @@ fn refused_outputs_fail_the_chunk() {
     }
     let (one, other) = (worker.runs[&(job(J1), 0)].1, worker.runs[&(job(J1), 1)].1);
     let parcels = [
-        Parcel { run: one, bundle: Some(a_bundle(0)), is_refused: true },
-        Parcel { run: other, bundle: None, is_refused: false },
+        Parcel {
+            run: one,
+            bundle: Some(a_bundle(0)),
+            is_refused: true,
+        },
+        Parcel {
+            run: other,
+            bundle: None,
+            is_refused: false,
+        },
     ];
-    worker.step(Event::Uploaded { file: Some(&a_file()), parcels: &parcels });
+    worker.step(Event::Uploaded {
+        file: Some(&a_file()),
+        parcels: &parcels,
+    });
     let batches = [
         "master: batch 1 j1 attempt 1: 1+1 none with 0 files",
         "master: batch 2 j1 attempt 1: 0+1 policy with 1 files",
@@ -136,7 +208,10 @@ fn outputs_with_a_refused_receipt_are_uploaded_again() {
     assert_eq!(worker.master_refuses(1, ErrorCode::ReceiptInvalid), [""; 0]);
     assert_eq!(worker.wait_quietly(1_000 * MS), ["upload j1.0"]);
     worker.uploaded(job(J1), &[0]);
-    assert_eq!(worker.tick(), ["master: batch 2 j1 attempt 1: 0+1 none with 1 files"]);
+    assert_eq!(
+        worker.tick(),
+        ["master: batch 2 j1 attempt 1: 0+1 none with 1 files"]
+    );
     assert_eq!(worker.confirm(2, 9), ["release j1.0"]);
 }
 
@@ -178,7 +253,12 @@ fn results_of_a_job_unknown_to_the_masters_are_dropped() {
 fn a_busy_leader_gets_one_batch_at_a_time() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.limits.cpus_milli = 64_000;
-    let batch = |n: u32| format!("master: batch {n} j1 attempt 1: {}+1024 policy with 0 files", (n - 1) * 1024);
+    let batch = |n: u32| {
+        format!(
+            "master: batch {n} j1 attempt 1: {}+1024 policy with 0 files",
+            (n - 1) * 1024
+        )
+    };
     worker.assign(1, job(J1), 0, 5 * 1024);
     assert_eq!(worker.tick_quietly(), [1, 2, 3, 4, 5].map(batch));
     for n in 1..=5 {
@@ -207,7 +287,10 @@ fn only_a_master_confirms() {
     worker.assign(1, job(J1), 0, 1);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.tick();
-    let confirmed = wire::ResultConfirmed { batch: 1, ..wire::ResultConfirmed::DEFAULT };
+    let confirmed = wire::ResultConfirmed {
+        batch: 1,
+        ..wire::ResultConfirmed::DEFAULT
+    };
     for peer in [LB1, PeerId(99)] {
         let answer = worker.receives(peer, wire::FixedPart::frame(&confirmed, scenario::ME, &[]));
         assert!(answer[0].contains("not_allowed"), "{answer:?}");

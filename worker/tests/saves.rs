@@ -8,8 +8,15 @@ const J1: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn stored(worker: &mut scenario::Scenario, save: u64) -> Vec<String> {
-    let parcels = [Parcel { run: save, bundle: Some(a_bundle(0)), is_refused: false }];
-    worker.step(Event::Uploaded { file: Some(&a_file()), parcels: &parcels })
+    let parcels = [Parcel {
+        run: save,
+        bundle: Some(a_bundle(0)),
+        is_refused: false,
+    }];
+    worker.step(Event::Uploaded {
+        file: Some(&a_file()),
+        parcels: &parcels,
+    })
 }
 
 /// Advances the time with a leader heartbeat every second, and returns all actions except heartbeats.
@@ -29,13 +36,23 @@ fn outputs_are_saved_periodically_until_the_program_ends() {
     assert_eq!(wait(&mut worker, 29 * SECOND), [""; 0]);
     assert_eq!(wait(&mut worker, SECOND), ["save j1.0 as 2"]);
     assert_eq!(wait(&mut worker, 60 * SECOND), [""; 0], "one at a time");
-    assert_eq!(stored(&mut worker, 2), ["master: batch 1 j1 attempt 1: 0+1 worker_lost with 1 files"]);
+    assert_eq!(
+        stored(&mut worker, 2),
+        ["master: batch 1 j1 attempt 1: 0+1 worker_lost with 1 files"]
+    );
     assert_eq!(worker.confirm(1, 5), ["release run 2"]);
     // That save took 60 s, so the pause before the next one is much longer than usual.
     assert_eq!(wait(&mut worker, 600 * SECOND), [""; 0]);
     assert_eq!(wait(&mut worker, 60 * SECOND), ["save j1.0 as 3"]);
-    assert_eq!(worker.exits(job(J1), 0, RunEnd::Code(0)), ["release run 3", "collect 0 Everything"]);
-    assert_eq!(stored(&mut worker, 3), [""; 0], "the save is not reported, because the final result follows");
+    assert_eq!(
+        worker.exits(job(J1), 0, RunEnd::Code(0)),
+        ["release run 3", "collect 0 Everything"]
+    );
+    assert_eq!(
+        stored(&mut worker, 3),
+        [""; 0],
+        "the save is not reported, because the final result follows"
+    );
 }
 
 #[test]
@@ -45,10 +62,16 @@ fn a_save_is_repeated_until_it_is_confirmed() {
     wait(&mut worker, 30 * SECOND);
     stored(&mut worker, 2);
     let report = "batch 1 j1 attempt 1: 0+1 worker_lost with 1 files";
-    assert_eq!(wait(&mut worker, 3 * SECOND), vec![format!("master: {report}"); 2]);
+    assert_eq!(
+        wait(&mut worker, 3 * SECOND),
+        vec![format!("master: {report}"); 2]
+    );
     worker.leads(MASTER2, 2);
     assert_eq!(worker.wait_quietly(SECOND), [format!("master2: {report}")]);
-    assert_eq!(worker.master_refuses(1, ErrorCode::UnknownJob), ["release run 2"]);
+    assert_eq!(
+        worker.master_refuses(1, ErrorCode::UnknownJob),
+        ["release run 2"]
+    );
 }
 
 #[test]
@@ -56,19 +79,41 @@ fn a_save_without_new_output_is_dropped() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
     wait(&mut worker, 30 * SECOND);
-    let parcels = [Parcel { run: 2, bundle: None, is_refused: false }];
-    assert_eq!(worker.step(Event::Uploaded { file: None, parcels: &parcels }), ["release run 2"]);
+    let parcels = [Parcel {
+        run: 2,
+        bundle: None,
+        is_refused: false,
+    }];
+    assert_eq!(
+        worker.step(Event::Uploaded {
+            file: None,
+            parcels: &parcels
+        }),
+        ["release run 2"]
+    );
     assert_eq!(wait(&mut worker, 30 * SECOND), ["save j1.0 as 3"]);
 }
 
 #[test]
 fn runs_left_by_an_earlier_process_are_reported() {
     let (started_at, found_at) = (WallTime(1), WallTime(2));
-    let left = LeftRun { job: job(J1), chunk: 4, attempt: 3, started_at, found_at };
+    let left = LeftRun {
+        job: job(J1),
+        chunk: 4,
+        attempt: 3,
+        started_at,
+        found_at,
+    };
     let mut worker = a_worker().with_left(left).build();
     let report = "master: batch 1 j1 attempt 3: 4+1 worker_lost with 1 files";
     assert_eq!(stored(&mut worker, 1), [report]);
-    assert_eq!(worker.master_refuses(1, ErrorCode::ReceiptInvalid), ["upload run 1"]);
-    assert_eq!(stored(&mut worker, 1), [report.replace("batch 1", "batch 2")]);
+    assert_eq!(
+        worker.master_refuses(1, ErrorCode::ReceiptInvalid),
+        ["upload run 1"]
+    );
+    assert_eq!(
+        stored(&mut worker, 1),
+        [report.replace("batch 1", "batch 2")]
+    );
     assert_eq!(worker.confirm(2, 5), ["release run 1"]);
 }

@@ -18,22 +18,36 @@ const TAKE: &str = "take() { head -c $1 /dev/zero | tail | wc -c; }";
 fn some_groups(node: NodeId) -> Option<Groups> {
     match Groups::open(node) {
         Ok(groups) => Some(groups),
-        Err(error) if rustix::process::geteuid().is_root() => panic!("root cannot create groups: {error}"),
+        Err(error) if rustix::process::geteuid().is_root() => {
+            panic!("root cannot create groups: {error}")
+        }
         Err(_) => None,
     }
 }
 
 fn slot_in(groups: &Groups, slot: u32) -> SlotLink {
-    let group = groups.slot(slot, false).expect("it can be made").expect("there are groups");
-    let group = group.directories().iter().map(|path| string(path.as_os_str().as_encoded_bytes())).collect();
-    let settings = SlotSettings { group, ..no_sandbox() };
+    let group = groups
+        .slot(slot, false)
+        .expect("it can be made")
+        .expect("there are groups");
+    let group = group
+        .directories()
+        .iter()
+        .map(|path| string(path.as_os_str().as_encoded_bytes()))
+        .collect();
+    let settings = SlotSettings {
+        group,
+        ..no_sandbox()
+    };
     SlotLink::spawn(EXECUTABLE.as_ref(), settings).expect("the worker's executable is there")
 }
 
 #[test]
 fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let slot_process = slot.pid();
 
@@ -41,16 +55,25 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     start.memory = Some(64 * MIB);
     let over = run(&mut slot, start);
     assert_eq!(over.end, RunEnd::OutOfMemory);
-    assert!((60 * MIB..=64 * MIB).contains(&over.memory_peak_bytes.unwrap_or(0)), "{over:?}");
+    assert!(
+        (60 * MIB..=64 * MIB).contains(&over.memory_peak_bytes.unwrap_or(0)),
+        "{over:?}"
+    );
 
     let mut start = dir.script(&format!("{TAKE}; take 20000000"));
     start.memory = Some(64 * MIB);
     let within = run(&mut slot, start);
-    assert_eq!((within.end, within.memory_peak_bytes), (RunEnd::Code(0), None));
+    assert_eq!(
+        (within.end, within.memory_peak_bytes),
+        (RunEnd::Code(0), None)
+    );
     assert_eq!(dir.stdout(), b"20000000\n");
 
     // The limit applied to that run, not to the slot.
-    assert_eq!(run(&mut slot, dir.script(&format!("{TAKE}; take 200000000"))).end, RunEnd::Code(0));
+    assert_eq!(
+        run(&mut slot, dir.script(&format!("{TAKE}; take 200000000"))).end,
+        RunEnd::Code(0)
+    );
     assert_eq!(dir.stdout(), b"200000000\n");
     assert_eq!(slot.pid(), slot_process);
     assert!(is_alive(slot_process));
@@ -59,7 +82,9 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
 #[test]
 fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script(&format!("{TAKE}; take 200000000; exit 0"));
     start.memory = Some(32 * MIB);
@@ -69,7 +94,9 @@ fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
 #[test]
 fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     for _ in 0..3 {
         // The slot process has the program's OOM score until it is scheduled again after the start.
@@ -79,17 +106,23 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
     // On a busy machine, killed processes may take longer to end than the slot process waits before it reports.
-    wait_until("all processes are reaped", TIMEOUT, || children(slot.pid()).is_empty());
+    wait_until("all processes are reaped", TIMEOUT, || {
+        children(slot.pid()).is_empty()
+    });
     assert_eq!(slot.try_recv(), None);
 }
 
 #[test]
 fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let path = format!("/dev/shm/zg-{node}");
-    let mut start = dir.script(&format!("head -c 50000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"));
+    let mut start = dir.script(&format!(
+        "head -c 50000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"
+    ));
     start.memory = Some(32 * MIB);
     let ended = run(&mut slot, start).end;
     // The slot process itself needs memory to receive the next command.
@@ -103,7 +136,9 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
 #[test]
 fn a_memory_limit_below_the_current_usage_fails_the_start() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script("exit 0");
     start.memory = Some(1);
@@ -112,18 +147,30 @@ fn a_memory_limit_below_the_current_usage_fails_the_start() {
         SlotReport::Failed { error, .. } => error,
         other => panic!("one byte is not enough for a program, but {other:?}"),
     };
-    let StartError { exit_code, errno, message } = error;
+    let StartError {
+        exit_code,
+        errno,
+        message,
+    } = error;
     assert_eq!((exit_code, errno), (126, libc::EBUSY));
-    assert!(message.contains("cannot limit memory to 1 bytes"), "{message}");
+    assert!(
+        message.contains("cannot limit memory to 1 bytes"),
+        "{message}"
+    );
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
 }
 
 #[test]
 fn a_fork_bomb_is_stopped_by_the_process_limit() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
-    let mut limits = groups_of(node).into_iter().map(|home| home.join("0/pids.max")).filter(|path| path.exists());
+    let mut limits = groups_of(node)
+        .into_iter()
+        .map(|home| home.join("0/pids.max"))
+        .filter(|path| path.exists());
     let limit = limits.next().expect("processes are counted here");
     assert_eq!(fs::read_to_string(&limit).expect("a file"), "4096\n");
     // Lower the limit, so that the fork bomb does not overload the machine.
@@ -138,14 +185,25 @@ fn a_fork_bomb_is_stopped_by_the_process_limit() {
 #[test]
 fn daemons_die_with_their_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let start = dir.script("setsid sh -c 'echo $$ >daemon; exec sleep 1000' & sleep 1000");
     let main = started(&mut slot, start);
     let daemon = dir.pid_in("daemon");
-    Program::new("kill").arg("-9").arg(slot.pid().to_string()).status().expect("kill exists");
+    Program::new("kill")
+        .arg("-9")
+        .arg(slot.pid().to_string())
+        .status()
+        .expect("kill exists");
     let died = slot.recv().expect("the link is readable");
-    let Some(SlotEvent::Died { died_before_ready: false, is_out_of_memory: false, .. }) = died else {
+    let Some(SlotEvent::Died {
+        died_before_ready: false,
+        is_out_of_memory: false,
+        ..
+    }) = died
+    else {
         panic!("{died:?}")
     };
     assert_eq!([main, daemon].map(is_alive), [false; 2]);
@@ -158,25 +216,41 @@ fn daemons_die_with_their_slot_process() {
 fn a_death_before_the_slot_process_is_ready_is_reported_as_such() {
     let mut slot = SlotLink::spawn("/bin/false".as_ref(), no_sandbox()).expect("it exists");
     let died = slot.recv().expect("the link is readable");
-    let Some(SlotEvent::Died { died_before_ready: true, .. }) = died else { panic!("{died:?}") };
+    let Some(SlotEvent::Died {
+        died_before_ready: true,
+        ..
+    }) = died
+    else {
+        panic!("{died:?}")
+    };
 }
 
 #[test]
 fn groups_are_removed_with_their_last_user() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let other = slot_in(&groups, 1);
     // A program may create groups of its own and move there.
     let homes = groups_of(node);
     let inner = homes[0].join("0/inner");
-    let hide = format!("mkdir {0}; echo 0 >{0}/cgroup.procs; echo $$ >hidden; sleep 1000", inner.display());
+    let hide = format!(
+        "mkdir {0}; echo 0 >{0}/cgroup.procs; echo $$ >hidden; sleep 1000",
+        inner.display()
+    );
     let start = dir.script(&hide);
     let hidden = started(&mut slot, start);
     assert_eq!(dir.pid_in("hidden"), hidden);
     drop(slot);
     assert!(!is_alive(hidden));
-    assert!(homes.iter().all(|home| !home.join("0").exists() && home.join("1").exists()), "{homes:?}");
+    assert!(
+        homes
+            .iter()
+            .all(|home| !home.join("0").exists() && home.join("1").exists()),
+        "{homes:?}"
+    );
     drop(other);
     drop(groups);
     assert!(groups_of(node).is_empty());
@@ -185,11 +259,17 @@ fn groups_are_removed_with_their_last_user() {
 #[test]
 fn the_next_start_kills_leftover_processes() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else { return };
+    let Some(groups) = some_groups(node) else {
+        return;
+    };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let main = started(&mut slot, dir.script("setsid sleep 1000 & sleep 1000"));
     // The worker and its slot process are killed at the same time, so neither cleans up.
-    Program::new("kill").arg("-9").arg(slot.pid().to_string()).status().expect("kill exists");
+    Program::new("kill")
+        .arg("-9")
+        .arg(slot.pid().to_string())
+        .status()
+        .expect("kill exists");
     std::mem::forget((slot, groups));
     assert!(is_alive(main));
     let groups = some_groups(node).expect("it was possible before");

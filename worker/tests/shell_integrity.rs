@@ -16,25 +16,43 @@ const SUM: &str = "cksum <\"$ZG_INPUT_DIR/f\"";
 
 /// A script that writes a line to `printed`, and continues when `go` exists.
 fn waits(printed: &Path, go: &Path) -> String {
-    format!("echo begun >'{}'; until [ -e '{}' ]; do sleep 0.01; done", printed.display(), go.display())
+    format!(
+        "echo begun >'{}'; until [ -e '{}' ]; do sleep 0.01; done",
+        printed.display(),
+        go.display()
+    )
 }
 
 /// Assigns chunks of a job with several chunks, numbered from 0.
-fn assign(mounted: &mut Mounted, job: JobId, first: u32, count: u32, inputs: &[(FileId, Input)], script: &str) {
+fn assign(
+    mounted: &mut Mounted,
+    job: JobId,
+    first: u32,
+    count: u32,
+    inputs: &[(FileId, Input)],
+    script: &str,
+) {
     let array = ArraySpec::parse("0-9").expect("an array");
-    let spec = JobSpec { array, ..script_over(inputs, script) };
+    let spec = JobSpec {
+        array,
+        ..script_over(inputs, script)
+    };
     let files: Vec<FileId> = inputs.iter().map(|(file, _)| *file).collect();
     mounted.site.assign(job, first, count, b"", &files, &spec);
 }
 
 fn cause(mounted: &mut Mounted, job: JobId, chunk: u32) -> Cause {
-    mounted.site.until("the result", |site| site.results.contains_key(&(job, chunk)));
+    mounted.site.until("the result", |site| {
+        site.results.contains_key(&(job, chunk))
+    });
     mounted.site.results[&(job, chunk)].cause
 }
 
 #[test]
 fn a_chunk_runs_again_if_its_open_input_is_changed() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [(b"f", 9 * MIB), (b"p", 24 * MIB), (b"s", 40_000)];
     let inputs = inputs.map(|(name, length)| mounted.input(&bytes(length), name));
@@ -45,22 +63,42 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
     let is_right = format!("[ \"$(cksum <&3)\" = '{}' ] || exit 9", right_sum.trim());
     let closed = format!("{is_right}; exec 3<&-; sleep 0.3");
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
-    let part = mounted.site.path("data/cache/partial").join(format!("{}.part", inputs[1].0));
+    let part = mounted
+        .site
+        .path("data/cache/partial")
+        .join(format!("{}.part", inputs[1].0));
     // Four ways to read the input: with FUSE passthrough; with passthrough, closing the file long before the program
     // ends; through the worker from a partly cached file; and through the worker from a fully cached file, where every
     // read is verified.
     let ways = [
         (&inputs[0], "exec 3<f", &*is_right, Cause::Interrupted),
         (&inputs[0], "exec 3<f", &closed, Cause::Interrupted),
-        (&inputs[1], "exec 3<p", "dd bs=1M skip=10 count=1 <&3 >/dev/null; true", Cause::Interrupted),
-        (&inputs[2], "dd if=s iflag=nocache count=0 status=none; exec 3<s", "cksum f s >&2 <&3; true", Cause::None),
+        (
+            &inputs[1],
+            "exec 3<p",
+            "dd bs=1M skip=10 count=1 <&3 >/dev/null; true",
+            Cause::Interrupted,
+        ),
+        (
+            &inputs[2],
+            "dd if=s iflag=nocache count=0 status=none; exec 3<s",
+            "cksum f s >&2 <&3; true",
+            Cause::None,
+        ),
     ];
     for (input, open, read, expected) in ways {
-        let script = format!("cd \"$ZG_INPUT_DIR\"; {open}; {}; {read}", waits(&printed, &go));
+        let script = format!(
+            "cd \"$ZG_INPUT_DIR\"; {open}; {}; {read}",
+            waits(&printed, &go)
+        );
         let job = JobId::now();
         assign(&mut mounted, job, 0, 1, &inputs, &script);
         mounted.site.until("the file is open", |_| printed.exists());
-        let path = if input.1.path == b"p" { part.clone() } else { stored(&mounted, input) };
+        let path = if input.1.path == b"p" {
+            part.clone()
+        } else {
+            stored(&mounted, input)
+        };
         flip(&path, 10 * MIB as u64 % input.1.file_length + 5);
         fs::write(&go, "").expect("written");
         assert_eq!(cause(&mut mounted, job, 0), expected, "{read}");
@@ -72,52 +110,81 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
         );
     }
     // A chunk that only read correct data succeeds.
-    assert_eq!(mounted.run(&inputs, sum), (Cause::None, right, String::new()));
+    assert_eq!(
+        mounted.run(&inputs, sum),
+        (Cause::None, right, String::new())
+    );
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
 fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     let job = JobId::now();
     let is_right = format!("[ \"$(cksum <&3)\" = '{}' ] || exit 9", right.trim());
-    let script = format!("exec 3<\"$ZG_INPUT_DIR/f\"; {}; {is_right}", waits(&printed, &go));
+    let script = format!(
+        "exec 3<\"$ZG_INPUT_DIR/f\"; {}; {is_right}",
+        waits(&printed, &go)
+    );
     assign(&mut mounted, job, 0, 1, &inputs, &script);
     mounted.site.until("the file is open", |_| printed.exists());
     let path = stored(&mounted, &inputs[0]);
-    let modified = fs::metadata(&path).and_then(|it| it.modified()).expect("it has a time");
+    let modified = fs::metadata(&path)
+        .and_then(|it| it.modified())
+        .expect("it has a time");
     flip(&path, 5 * MIB as u64);
     let times = fs::FileTimes::new().set_modified(modified);
-    fs::File::open(&path).and_then(|file| file.set_times(times)).expect("we own it");
+    fs::File::open(&path)
+        .and_then(|file| file.set_times(times))
+        .expect("we own it");
     fs::write(&go, "").expect("written");
     assert_eq!(cause(&mut mounted, job, 0), Cause::Interrupted);
-    assert_eq!(mounted.run(&inputs, SUM), (Cause::None, right, String::new()), "the next chunk reads correct data");
+    assert_eq!(
+        mounted.run(&inputs, SUM),
+        (Cause::None, right, String::new()),
+        "the next chunk reads correct data"
+    );
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
 fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
     let printed = mounted.site.path("printed");
     let read = "while cat \"$ZG_INPUT_DIR/f\" >/dev/null 2>&1; do :; done";
-    let script = format!("[ $ZG_CHUNK = 2 ] && exec {SUM}; echo >>'{}'; {read}; exit $ZG_CHUNK", printed.display());
+    let script = format!(
+        "[ $ZG_CHUNK = 2 ] && exec {SUM}; echo >>'{}'; {read}; exit $ZG_CHUNK",
+        printed.display()
+    );
     let job = JobId::now();
     // There are two slots: the third chunk starts when one of the others has ended.
     assign(&mut mounted, job, 0, 3, &inputs, &script);
-    mounted.site.until("both chunks read", |_| fs::read(&printed).is_ok_and(|printed| printed.len() == 2));
+    mounted.site.until("both chunks read", |_| {
+        fs::read(&printed).is_ok_and(|printed| printed.len() == 2)
+    });
     signal(running.child.id(), Signal::STOP);
-    wait_until("the mount is gone", Duration::from_secs(15), || mounted.listed().is_empty());
+    wait_until("the mount is gone", Duration::from_secs(15), || {
+        mounted.listed().is_empty()
+    });
     std::thread::sleep(Duration::from_secs(1));
     signal(running.child.id(), Signal::CONT);
     for chunk in [0, 1] {
-        assert_eq!(cause(&mut mounted, job, chunk), Cause::Interrupted, "{chunk}");
+        assert_eq!(
+            cause(&mut mounted, job, chunk),
+            Cause::Interrupted,
+            "{chunk}"
+        );
     }
     assert_eq!(cause(&mut mounted, job, 2), Cause::None);
     let bundle = mounted.site.results[&(job, 2)].bundle;
@@ -127,11 +194,16 @@ fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
 
 #[test]
 fn a_failed_read_fails_only_the_chunk_that_read() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     // Too large to be fetched before it is read.
-    let inputs = [mounted.input(&bytes(9 * MIB), b"f"), mounted.input(b"text", b"g")];
+    let inputs = [
+        mounted.input(&bytes(9 * MIB), b"f"),
+        mounted.input(b"text", b"g"),
+    ];
     let [reader, idle, later] = [
         format!("setsid {SUM}; exit 0"),
         format!("until [ -e '{}2' ]; do sleep 0.01; done", go.display()),
@@ -145,13 +217,19 @@ fn a_failed_read_fails_only_the_chunk_that_read() {
     );
     let job = JobId::now();
     assign(&mut mounted, job, 0, 2, &inputs, &script);
-    mounted.site.until("both run", |_| fs::read(&printed).is_ok_and(|printed| printed.len() == 2));
+    mounted.site.until("both run", |_| {
+        fs::read(&printed).is_ok_and(|printed| printed.len() == 2)
+    });
     mounted.site.store.evict(inputs[0].0).expect("it exists");
     fs::write(&go, "").expect("written");
     assert_eq!(cause(&mut mounted, job, 0), Cause::InputMissing);
     assign(&mut mounted, job, 2, 1, &inputs, &script);
     assert_eq!(cause(&mut mounted, job, 2), Cause::None, "it started later");
     fs::write(mounted.site.path("go2"), "").expect("written");
-    assert_eq!(cause(&mut mounted, job, 1), Cause::None, "it has read nothing");
+    assert_eq!(
+        cause(&mut mounted, job, 1),
+        Cause::None,
+        "it has read nothing"
+    );
     assert_eq!(running.terminate(), Some(0));
 }

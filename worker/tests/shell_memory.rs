@@ -18,11 +18,21 @@ fn may_make_groups() -> bool {
 }
 
 fn with_memory(memory: u64) -> JobSpec {
-    JobSpec { limits: ChunkLimits { memory: Some(memory), ..ChunkLimits::default() }, ..JobSpec::default() }
+    JobSpec {
+        limits: ChunkLimits {
+            memory: Some(memory),
+            ..ChunkLimits::default()
+        },
+        ..JobSpec::default()
+    }
 }
 
 fn kill(pids: &str) {
-    Command::new("kill").arg("-9").args(pids.split_whitespace()).status().expect("kill exists");
+    Command::new("kill")
+        .arg("-9")
+        .args(pids.split_whitespace())
+        .status()
+        .expect("kill exists");
 }
 
 /// Waits for a worker that stops by itself.
@@ -42,16 +52,31 @@ fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
     }
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
-    let (result, streams) = site.shell(&format!("echo begun >&2; {TAKE_200_MB}; exit 0"), with_memory(64 * MIB));
-    assert_eq!((result.cause, result.exit_code, result.signal), (Cause::Oom, None, Some(9)));
+    let (result, streams) = site.shell(
+        &format!("echo begun >&2; {TAKE_200_MB}; exit 0"),
+        with_memory(64 * MIB),
+    );
+    assert_eq!(
+        (result.cause, result.exit_code, result.signal),
+        (Cause::Oom, None, Some(9))
+    );
     let output = streams.stderr().lines().collect::<Vec<_>>();
     let last = output[output.len() - 1];
     assert_eq!(output[0], "begun");
-    assert!(last.starts_with("zg: killed: out of memory: 6"), "{output:?}");
-    assert!(last.ends_with(" bytes used (limit: 67108864 bytes)"), "{output:?}");
+    assert!(
+        last.starts_with("zg: killed: out of memory: 6"),
+        "{output:?}"
+    );
+    assert!(
+        last.ends_with(" bytes used (limit: 67108864 bytes)"),
+        "{output:?}"
+    );
 
     let (result, streams) = site.shell(TAKE_200_MB, with_memory(512 * MIB));
-    assert_eq!((result.cause, streams.stdout()), (Cause::None, "200000000\n"));
+    assert_eq!(
+        (result.cause, streams.stdout()),
+        (Cause::None, "200000000\n")
+    );
     let (result, _) = site.shell(TAKE_200_MB, JobSpec::default());
     assert_eq!(result.cause, Cause::None);
     assert!(!groups_of(site.node()).is_empty());
@@ -66,7 +91,10 @@ fn without_groups_a_program_that_keeps_too_much_memory_is_killed() {
     let hold = "echo begun; exec perl -e '$x = \"x\" x 200_000_000; sleep 100'";
     let (result, streams) = site.shell(hold, with_memory(64 * MIB));
     assert_eq!((result.cause, streams.stdout()), (Cause::Oom, "begun\n"));
-    assert_eq!(site.shell(TAKE_200_MB, with_memory(1 << 30)).0.cause, Cause::None);
+    assert_eq!(
+        site.shell(TAKE_200_MB, with_memory(1 << 30)).0.cause,
+        Cause::None
+    );
     assert!(groups_of(site.node()).is_empty());
     assert_eq!(running.terminate(), Some(0));
 }
@@ -80,7 +108,9 @@ fn a_killed_worker_leaves_neither_process_nor_group() {
     let mut running = site.start_in_cluster();
     let pids = start_a_daemon(&mut site);
     running.kill();
-    site.until("all processes have ended", |site| !pids.iter().any(is_alive) && groups_of(site.node()).is_empty());
+    site.until("all processes have ended", |site| {
+        !pids.iter().any(is_alive) && groups_of(site.node()).is_empty()
+    });
 }
 
 #[test]
@@ -93,14 +123,24 @@ fn processes_left_by_a_killed_worker_and_its_slots_are_killed_at_the_next_start(
     let pids = start_a_daemon(&mut site);
     let slots = children(running.child.id());
     // Stopped slot processes cannot clean up when the worker dies.
-    Command::new("kill").arg("-STOP").args(slots.split_whitespace()).status().expect("kill exists");
+    Command::new("kill")
+        .arg("-STOP")
+        .args(slots.split_whitespace())
+        .status()
+        .expect("kill exists");
     running.kill();
     kill(&slots);
-    assert!(pids.iter().all(is_alive), "no process was left to kill them");
+    assert!(
+        pids.iter().all(is_alive),
+        "no process was left to kill them"
+    );
     assert!(!groups_of(site.node()).is_empty());
     let mut running = site.start_in_cluster();
     site.until("all processes have ended", |_| !pids.iter().any(is_alive));
-    assert_eq!(site.shell("true", with_memory(64 * MIB)).0.cause, Cause::None);
+    assert_eq!(
+        site.shell("true", with_memory(64 * MIB)).0.cause,
+        Cause::None
+    );
     assert_eq!(running.terminate(), Some(0));
     assert!(groups_of(site.node()).is_empty());
 }
@@ -116,7 +156,11 @@ fn start_a_daemon(site: &mut Site) -> Vec<String> {
     site.assign(wire::JobId::now(), 0, 1, b"", &[], &spec);
     let mut pids = Vec::new();
     site.until("both run", |_| {
-        pids = fs::read_to_string(Path::new(&path)).unwrap_or_default().lines().map(str::to_owned).collect();
+        pids = fs::read_to_string(Path::new(&path))
+            .unwrap_or_default()
+            .lines()
+            .map(str::to_owned)
+            .collect();
         pids.len() == 2
     });
     pids
@@ -127,7 +171,10 @@ fn a_program_that_repeatedly_kills_its_slot_process_does_not_stop_the_worker() {
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     for _ in 0..8 {
-        let spec = JobSpec { array: wire::ArraySpec::parse("0-3").expect("an array"), ..JobSpec::default() };
+        let spec = JobSpec {
+            array: wire::ArraySpec::parse("0-3").expect("an array"),
+            ..JobSpec::default()
+        };
         let (result, _) = site.shell("kill -9 $PPID", spec);
         assert_eq!(result.cause, Cause::Signal);
     }
@@ -145,7 +192,9 @@ fn a_worker_whose_slot_processes_cannot_start_exits_without_failing_a_chunk() {
     fs::create_dir(site.path("lib")).expect("created");
     fs::write(site.path("lib/libzmq.so.5"), "half of a library").expect("written");
     kill(&children(running.child.id()));
-    site.until("the slot processes are gone", |_| children(running.child.id()).is_empty());
+    site.until("the slot processes are gone", |_| {
+        children(running.child.id()).is_empty()
+    });
     let job = wire::JobId::now();
     site.assign(job, 0, 1, b"", &[], &JobSpec::of_command(["true"]));
     assert_eq!(ended(&mut site, &mut running).code(), Some(1));

@@ -16,22 +16,42 @@ use wire::{Cause, JobId};
 
 /// Starts a shell command in a process that does not belong to the worker.
 fn reader(command: &str) -> Child {
-    Command::new("sh").args(["-c", command]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started")
+    Command::new("sh")
+        .args(["-c", command])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("started")
 }
 
 #[test]
 fn inputs_of_any_name_and_size_are_read_through_the_mount() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let running = mounted.site.start_in_cluster();
     let sizes = [0, 1, MIB - 1, MIB, MIB + 1, 9 * MIB + 7];
-    let names: [&[u8]; 6] = [b"empty", b"a b/one", b"line\nfeed", b"it's \"quoted\"", b"\xff\xfe", "ä/ö".as_bytes()];
+    let names: [&[u8]; 6] = [
+        b"empty",
+        b"a b/one",
+        b"line\nfeed",
+        b"it's \"quoted\"",
+        b"\xff\xfe",
+        "ä/ö".as_bytes(),
+    ];
     let mut inputs = Vec::new();
     let mut expected = String::new();
     for (size, name) in sizes.into_iter().zip(names) {
         inputs.push(mounted.input(&bytes(size), name));
         expected += &format!("{} {size}\n", content::hash_bytes(&bytes(size)));
     }
-    inputs.push((inputs[4].0, Input { path: b"again".to_vec(), ..inputs[4].1.clone() }));
+    inputs.push((
+        inputs[4].0,
+        Input {
+            path: b"again".to_vec(),
+            ..inputs[4].1.clone()
+        },
+    ));
     expected += &format!("{} {}\n", content::hash_bytes(&bytes(MIB + 1)), MIB + 1);
     let by_id = inputs[5].0;
     let read = mounted.site.path("read");
@@ -43,14 +63,28 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
         read.display()
     );
     let (cause, stdout, stderr) = mounted.run(&inputs, &script);
-    assert_eq!((cause, &*stdout), (Cause::None, "7\n644 315619200 1048577\n0\n"), "{stderr}");
+    assert_eq!(
+        (cause, &*stdout),
+        (Cause::None, "7\n644 315619200 1048577\n0\n"),
+        "{stderr}"
+    );
     let unpacked = mounted.site.path("unpacked");
     fs::create_dir(&unpacked).expect("created");
-    assert!(Command::new("tar").arg("-xf").arg(read).arg("-C").arg(&unpacked).status().expect("it runs").success());
+    assert!(
+        Command::new("tar")
+            .arg("-xf")
+            .arg(read)
+            .arg("-C")
+            .arg(&unpacked)
+            .status()
+            .expect("it runs")
+            .success()
+    );
     let mut found = String::new();
     for (_, input) in &inputs {
         use std::os::unix::ffi::OsStrExt;
-        let read = fs::read(unpacked.join(std::ffi::OsStr::from_bytes(&input.path))).expect("it was read");
+        let read =
+            fs::read(unpacked.join(std::ffi::OsStr::from_bytes(&input.path))).expect("it was read");
         found += &format!("{} {}\n", content::hash_bytes(&read), read.len());
     }
     assert_eq!(found, expected);
@@ -59,17 +93,27 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
 
 #[test]
 fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
-    let job = mounted.begin(&inputs, "cd \"$ZG_INPUT_DIR\"; exec 3<f; echo begun; exec sleep 1000", "said");
+    let job = mounted.begin(
+        &inputs,
+        "cd \"$ZG_INPUT_DIR\"; exec 3<f; echo begun; exec sleep 1000",
+        "said",
+    );
     assert_eq!(mounted.listed().len(), 1);
     // A process that the worker did not start.
-    let mut stranger =
-        reader(&format!("cd {}/fs/job/{job}/zg/work; exec 3<f; echo in; exec sleep 1000", mounted.dir().display()));
-    wait_until("the other process has the file open", Duration::from_secs(10), || {
-        fs::read_link(format!("/proc/{}/fd/3", stranger.id())).is_ok()
-    });
+    let mut stranger = reader(&format!(
+        "cd {}/fs/job/{job}/zg/work; exec 3<f; echo in; exec sleep 1000",
+        mounted.dir().display()
+    ));
+    wait_until(
+        "the other process has the file open",
+        Duration::from_secs(10),
+        || fs::read_link(format!("/proc/{}/fd/3", stranger.id())).is_ok(),
+    );
     assert_eq!(running.terminate(), Some(0));
     assert_eq!(mounted.listed(), [""; 0]);
     assert!(!mounted.dir().exists());
@@ -79,7 +123,9 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
 
 #[test]
 fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
     let mut running = mounted.site.start_in_cluster();
     let read = "cat \"$ZG_INPUT_DIR/f\" >/dev/null; echo begun; exec sleep 1000";
@@ -90,18 +136,26 @@ fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
     wait_until("the file is open", Duration::from_secs(10), || {
         fs::read_link(format!("/proc/{}/fd/3", passing.id())).is_ok()
     });
-    let mut readers: Vec<Child> =
-        (0..8).map(|_| reader(&format!("while cat {path} >/dev/null 2>&1; do :; done"))).collect();
+    let mut readers: Vec<Child> = (0..8)
+        .map(|_| reader(&format!("while cat {path} >/dev/null 2>&1; do :; done")))
+        .collect();
     running.kill();
-    wait_until("the mount is gone", Duration::from_secs(5), || mounted.listed().is_empty());
-    wait_until("its directories are gone", Duration::from_secs(5), || !mounted.dir().exists());
+    wait_until("the mount is gone", Duration::from_secs(5), || {
+        mounted.listed().is_empty()
+    });
+    wait_until("its directories are gone", Duration::from_secs(5), || {
+        !mounted.dir().exists()
+    });
     // A reader that was still blocked on the dead file system would never exit.
     for reader in &mut readers {
-        wait_until("the reader fails", Duration::from_secs(15), || reader.try_wait().expect("we own it").is_some());
+        wait_until("the reader fails", Duration::from_secs(15), || {
+            reader.try_wait().expect("we own it").is_some()
+        });
     }
     let read = passing.wait_with_output_of();
-    let expected =
-        Command::new("cksum").stdin(fs::File::open(stored(&mounted, &inputs[0])).expect("it exists")).output();
+    let expected = Command::new("cksum")
+        .stdin(fs::File::open(stored(&mounted, &inputs[0])).expect("it exists"))
+        .output();
     assert_eq!(read, expected.expect("it runs").stdout);
 }
 
@@ -113,15 +167,24 @@ trait OutputOf {
 impl OutputOf for Child {
     fn wait_with_output_of(&mut self) -> Vec<u8> {
         let mut outcome = Vec::new();
-        std::io::Read::read_to_end(self.stdout.as_mut().expect("piped"), &mut outcome).expect("it prints a line");
+        std::io::Read::read_to_end(self.stdout.as_mut().expect("piped"), &mut outcome)
+            .expect("it prints a line");
         self.wait().expect("it exits");
-        outcome.split_off(outcome.iter().position(|byte| *byte == b'\n').expect("a line") + 1)
+        outcome.split_off(
+            outcome
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .expect("a line")
+                + 1,
+        )
     }
 }
 
 #[test]
 fn the_next_start_removes_a_leftover_mount() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     // Kill the watchdog and then the worker, so that neither can unmount.
     for process in watchdogs(&running) {
@@ -141,9 +204,16 @@ fn the_next_start_removes_a_leftover_mount() {
 /// Returns the process ids of a worker's watchdogs.
 fn watchdogs(running: &Running) -> Vec<u32> {
     let mut tasks: Vec<u32> = Vec::new();
-    for task in fs::read_dir(format!("/proc/{}/task", running.child.id())).expect("it runs").flatten() {
+    for task in fs::read_dir(format!("/proc/{}/task", running.child.id()))
+        .expect("it runs")
+        .flatten()
+    {
         let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
-        tasks.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
+        tasks.extend(
+            children
+                .split_whitespace()
+                .filter_map(|child| child.parse::<u32>().ok()),
+        );
     }
     let is_one = |process: &u32| {
         fs::read(format!("/proc/{process}/cmdline"))
@@ -154,29 +224,55 @@ fn watchdogs(running: &Running) -> Vec<u32> {
 
 #[test]
 fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continues() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     mounted.begin(&inputs, "echo begun; exec sleep 1000", "said");
     signal(running.child.id(), Signal::STOP);
     // The kernel has not cached this name and must ask the worker.
-    let mut waiting = reader(&format!("ls -l {}/fs/job/{}", mounted.dir().display(), JobId::now()));
-    wait_until("the reader is released", Duration::from_secs(15), || waiting.try_wait().expect("we own it").is_some());
+    let mut waiting = reader(&format!(
+        "ls -l {}/fs/job/{}",
+        mounted.dir().display(),
+        JobId::now()
+    ));
+    wait_until("the reader is released", Duration::from_secs(15), || {
+        waiting.try_wait().expect("we own it").is_some()
+    });
     assert_eq!(mounted.listed(), [""; 0]);
     signal(running.child.id(), Signal::CONT);
-    wait_until("the worker mounts again", Duration::from_secs(10), || mounted.listed().len() == 1);
+    wait_until("the worker mounts again", Duration::from_secs(10), || {
+        mounted.listed().len() == 1
+    });
     let (cause, stdout, stderr) = mounted.run(&inputs, "cksum <\"$ZG_INPUT_DIR/f\" | wc -l");
     assert_eq!((cause, &*stdout), (Cause::None, "1\n"), "{stderr}");
 }
 
 #[test]
 fn without_a_mount_programs_find_the_same_input_directory() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut inputs: Vec<_> = [(&b"a"[..], 5), (b"d/b c", MIB + 1), (b"d/e/f", 0)]
         .map(|(name, size)| mounted.input(&bytes(size), name))
         .into();
-    inputs.push((inputs[1].0, Input { path: b"piece".to_vec(), piece: Some((10, 2000)), ..inputs[1].1.clone() }));
-    inputs.push((inputs[0].0, Input { path: b"tool".to_vec(), executable: true, ..inputs[0].1.clone() }));
+    inputs.push((
+        inputs[1].0,
+        Input {
+            path: b"piece".to_vec(),
+            piece: Some((10, 2000)),
+            ..inputs[1].1.clone()
+        },
+    ));
+    inputs.push((
+        inputs[0].0,
+        Input {
+            path: b"tool".to_vec(),
+            executable: true,
+            ..inputs[0].1.clone()
+        },
+    ));
     let script = "cd \"$ZG_INPUT_DIR\"; find . -type f -printf '%p %m %s %T@\\n' | sort; find . -type d | sort
         find . -type f -print0 | sort -z | xargs -0 cksum; case $PWD in /run/*) exit 1;; esac";
     let mut running = mounted.site.start_in_cluster();
@@ -193,7 +289,9 @@ fn without_a_mount_programs_find_the_same_input_directory() {
 
 #[test]
 fn a_cached_input_that_was_changed_is_never_shown() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let sum = "cksum <\"$ZG_INPUT_DIR/f\"";
@@ -218,33 +316,53 @@ fn a_cached_input_that_was_changed_is_never_shown() {
             assert_eq!(outcome.1, right, "round {round}");
             outcome = mounted.run(&inputs, sum);
         }
-        assert_eq!(outcome, (Cause::None, right.clone(), String::new()), "round {round}");
+        assert_eq!(
+            outcome,
+            (Cause::None, right.clone(), String::new()),
+            "round {round}"
+        );
     }
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
 fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let go = mounted.site.path("go");
     for (number, end) in ["", "; true"].into_iter().enumerate() {
         // Too large to be fetched before it is read.
         let inputs = [mounted.input(&bytes(9 * MIB + number), b"f")];
-        let wait = format!("echo begun; until [ -e '{}' ]; do sleep 0.01; done; cat \"$ZG_INPUT_DIR/f\"", go.display());
+        let wait = format!(
+            "echo begun; until [ -e '{}' ]; do sleep 0.01; done; cat \"$ZG_INPUT_DIR/f\"",
+            go.display()
+        );
         let job = mounted.begin(&inputs, &(wait + end), "said");
         mounted.site.store.evict(inputs[0].0).expect("it exists");
         fs::write(&go, "").expect("written");
-        mounted.site.until("the result", |site| site.results.contains_key(&(job, 0)));
-        assert_eq!(mounted.site.results[&(job, 0)].cause, Cause::InputMissing, "{end}");
-        let _ = (fs::remove_file(&go), fs::remove_file(mounted.site.path("said")));
+        mounted
+            .site
+            .until("the result", |site| site.results.contains_key(&(job, 0)));
+        assert_eq!(
+            mounted.site.results[&(job, 0)].cause,
+            Cause::InputMissing,
+            "{end}"
+        );
+        let _ = (
+            fs::remove_file(&go),
+            fs::remove_file(mounted.site.path("said")),
+        );
     }
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
 fn unread_blocks_are_not_fetched() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let content = bytes(200 * MIB);
     // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a running worker would
     // consider them dead.
@@ -254,11 +372,20 @@ fn unread_blocks_are_not_fetched() {
     let script = "for at in 150 3 77 120 41 9 190 60 100 30; do
         dd if=\"$ZG_INPUT_DIR/f\" bs=1M skip=$at count=1 2>/dev/null; done | cksum";
     let (cause, sum, stderr) = mounted.run(&inputs, script);
-    let ten = [150, 3, 77, 120, 41, 9, 190, 60, 100, 30].map(|at| &content[at * MIB..(at + 1) * MIB]).concat();
+    let ten = [150, 3, 77, 120, 41, 9, 190, 60, 100, 30]
+        .map(|at| &content[at * MIB..(at + 1) * MIB])
+        .concat();
     let piece = mounted.site.path("piece");
     fs::write(&piece, ten).expect("written");
-    let expected = Command::new("cksum").stdin(fs::File::open(&piece).expect("it exists")).output().expect("it runs");
-    assert_eq!((cause, sum.as_bytes()), (Cause::None, &*expected.stdout), "{stderr}");
+    let expected = Command::new("cksum")
+        .stdin(fs::File::open(&piece).expect("it exists"))
+        .output()
+        .expect("it runs");
+    assert_eq!(
+        (cause, sum.as_bytes()),
+        (Cause::None, &*expected.stdout),
+        "{stderr}"
+    );
     let moved = mounted.site.bytes_asked - before;
     assert!(moved <= 20 * MIB as u64, "{moved}");
     // Cached blocks are not fetched again, even after a restart. So reading the whole file fetches only the rest.
@@ -266,7 +393,10 @@ fn unread_blocks_are_not_fetched() {
     let mut running = mounted.site.start_in_cluster();
     let (cause, whole, _) = mounted.run(&inputs, "cksum <\"$ZG_INPUT_DIR/f\"");
     fs::write(&piece, content).expect("written");
-    let expected = Command::new("cksum").stdin(fs::File::open(&piece).expect("it exists")).output().expect("it runs");
+    let expected = Command::new("cksum")
+        .stdin(fs::File::open(&piece).expect("it exists"))
+        .output()
+        .expect("it runs");
     assert_eq!((cause, whole.as_bytes()), (Cause::None, &*expected.stdout));
     let moved = mounted.site.bytes_asked - before;
     assert!(moved <= 220 * MIB as u64, "{moved}");
@@ -275,9 +405,14 @@ fn unread_blocks_are_not_fetched() {
 
 #[test]
 fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster_with("read_timeout_ms = 2000");
-    let inputs = [mounted.input(&bytes(9 * MIB), b"f"), mounted.input(&bytes(10 * MIB), b"g")];
+    let inputs = [
+        mounted.input(&bytes(9 * MIB), b"f"),
+        mounted.input(&bytes(10 * MIB), b"g"),
+    ];
     let go = mounted.site.path("go");
     let script = format!(
         "echo begun; until [ -e '{}' ]; do sleep 0.01; done; cd \"$ZG_INPUT_DIR\"
@@ -289,22 +424,32 @@ fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
     let clock = Clock::new();
     let begun = clock.now();
     fs::write(&go, "").expect("written");
-    mounted.site.until("the result", |site| site.results.contains_key(&(job, 0)));
+    mounted
+        .site
+        .until("the result", |site| site.results.contains_key(&(job, 0)));
     let took = clock.now().since(begun);
     assert!(took < Duration::from_secs(9), "{took:?}");
-    assert_eq!(fs::read_to_string(mounted.site.path("said")).expect("it said"), "begun\n5\n");
+    assert_eq!(
+        fs::read_to_string(mounted.site.path("said")).expect("it said"),
+        "begun\n5\n"
+    );
     mounted.site.is_storage_silent = false;
     // The failure is not specific to the job: for a while, new requests fail immediately.
     let begun = clock.now();
     while mounted.run(&inputs, "cat \"$ZG_INPUT_DIR\"/* | wc -c").0 != Cause::None {
-        assert!(clock.now().since(begun) < Duration::from_secs(15), "storage answers again");
+        assert!(
+            clock.now().since(begun) < Duration::from_secs(15),
+            "storage answers again"
+        );
     }
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
 fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let (pack, large) = (b"onetwo#!/bin/sh\necho ran".to_vec(), bytes(3 * MIB));
     let mut to = wire::tree::TreeWriter::new(1000);
@@ -323,12 +468,22 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
     to.set_content(two, content::hash_bytes(b"two"), Some((packed, 3)));
     to.set_content(big, content::hash_bytes(&large), Some((whole, 0)));
     let (file, input) = mounted.input(&to.finish(), b"tree");
-    let inputs = [(file, Input { is_tree: true, ..input })];
-    let script = "cd \"$ZG_INPUT_DIR/tree\"; find . -mindepth 1 -printf '%p %y %m %s %T@ %l\n' | sort
+    let inputs = [(
+        file,
+        Input {
+            is_tree: true,
+            ..input
+        },
+    )];
+    let script =
+        "cd \"$ZG_INPUT_DIR/tree\"; find . -mindepth 1 -printf '%p %y %m %s %T@ %l\n' | sort
         cat d/link; ./tool; wc -c <d/large; cksum <d/large";
     let (cause, with, stderr) = mounted.run(&inputs, script);
     assert_eq!((cause, &*stderr), (Cause::None, ""));
-    assert!(with.contains("./two f 644 3 -5.0000000000 \n") && with.contains("\ntworan\n3145728\n"), "{with}");
+    assert!(
+        with.contains("./two f 644 3 -5.0000000000 \n") && with.contains("\ntworan\n3145728\n"),
+        "{with}"
+    );
     assert_eq!(running.terminate(), Some(0));
     let _running = mounted.site.start_in_cluster_with("fuse = false");
     let (cause, without, stderr) = mounted.run(&inputs, script);
@@ -345,21 +500,33 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
 
 /// Checks that readers blocked on missing data are released after the worker receives this signal.
 fn waiting_readers_are_released_after(killing: Signal) {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
-    let running = mounted.site.start_in_cluster_with("read_timeout_ms = 60000");
+    let running = mounted
+        .site
+        .start_in_cluster_with("read_timeout_ms = 60000");
     let job = mounted.begin(&inputs, "echo begun; exec sleep 1000", "said");
     mounted.site.is_storage_silent = true;
     let path = format!("{}/fs/job/{job}/zg/work/f", mounted.dir().display());
     let mut readers: Vec<Child> = (0..8)
         .map(|number| match number % 2 {
-            0 => reader(&format!("exec dd if={path} bs=4k skip={} count=1 status=none", number * 1000)),
+            0 => reader(&format!(
+                "exec dd if={path} bs=4k skip={} count=1 status=none",
+                number * 1000
+            )),
             _ => reader(&format!("exec grep -c x {path}")),
         })
         .collect();
     // Give the readers time to block.
     std::thread::sleep(Duration::from_secs(1));
-    assert!(readers.iter_mut().all(|reader| reader.try_wait().expect("we own it").is_none()), "all readers wait");
+    assert!(
+        readers
+            .iter_mut()
+            .all(|reader| reader.try_wait().expect("we own it").is_none()),
+        "all readers wait"
+    );
     signal(running.child.id(), killing);
     for reader in &mut readers {
         wait_until("the reader is released", Duration::from_secs(15), || {
@@ -367,7 +534,9 @@ fn waiting_readers_are_released_after(killing: Signal) {
         });
         assert!(!reader.wait().expect("it has exited").success());
     }
-    wait_until("the mount is gone", Duration::from_secs(2), || mounted.listed().is_empty());
+    wait_until("the mount is gone", Duration::from_secs(2), || {
+        mounted.listed().is_empty()
+    });
     if killing == Signal::STOP {
         signal(running.child.id(), Signal::CONT);
     }
@@ -385,7 +554,9 @@ fn waiting_readers_of_a_stopped_worker_are_released() {
 
 #[test]
 fn a_flipped_bit_in_the_cache_is_repaired_and_one_in_storage_fails_the_read() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let Some(mut mounted) = Mounted::new() else {
+        return;
+    };
     let mut running = mounted.site.start_in_cluster();
     let content = bytes(24 * MIB);
     let inputs = [mounted.input(&content, b"f")];
@@ -393,28 +564,54 @@ fn a_flipped_bit_in_the_cache_is_repaired_and_one_in_storage_fails_the_read() {
     let (cause, right, _) = mounted.run(&inputs, some);
     assert_eq!(cause, Cause::None);
     assert_eq!(running.terminate(), Some(0));
-    let part = mounted.site.path("data/cache/partial").join(format!("{}.part", inputs[0].0));
+    let part = mounted
+        .site
+        .path("data/cache/partial")
+        .join(format!("{}.part", inputs[0].0));
     {
         use std::os::unix::fs::FileExt;
-        let part = fs::File::options().read(true).write(true).open(&part).expect("it is here in part");
+        let part = fs::File::options()
+            .read(true)
+            .write(true)
+            .open(&part)
+            .expect("it is here in part");
         let mut byte = [0];
-        part.read_exact_at(&mut byte, 10 * MIB as u64 + 5).expect("it exists");
-        part.write_all_at(&[byte[0] ^ 1], 10 * MIB as u64 + 5).expect("we own it");
+        part.read_exact_at(&mut byte, 10 * MIB as u64 + 5)
+            .expect("it exists");
+        part.write_all_at(&[byte[0] ^ 1], 10 * MIB as u64 + 5)
+            .expect("we own it");
     }
     let running = mounted.site.start_in_cluster_with("read_timeout_ms = 3000");
-    assert_eq!(mounted.run(&inputs, some), (Cause::None, right, String::new()));
+    assert_eq!(
+        mounted.run(&inputs, some),
+        (Cause::None, right, String::new())
+    );
     // Storage has wrong content under this id, which must never be shown.
     let file = inputs[0].0;
     let id = file.to_string();
-    let stored = mounted.site.path("store/files").join(&id[..2]).join(&id[2..4]).join(format!("{id}.dat"));
+    let stored = mounted
+        .site
+        .path("store/files")
+        .join(&id[..2])
+        .join(&id[2..4])
+        .join(format!("{id}.dat"));
     {
         use std::os::unix::fs::FileExt;
-        let stored = fs::File::options().write(true).open(&stored).expect("it exists");
-        stored.write_all_at(&[content[20 * MIB + 5] ^ 1], 20 * MIB as u64 + 5).expect("we own it");
+        let stored = fs::File::options()
+            .write(true)
+            .open(&stored)
+            .expect("it exists");
+        stored
+            .write_all_at(&[content[20 * MIB + 5] ^ 1], 20 * MIB as u64 + 5)
+            .expect("we own it");
     }
     let other = "dd if=\"$ZG_INPUT_DIR/f\" bs=1M skip=20 count=1 status=none | cksum;                  dd if=\"$ZG_INPUT_DIR/f\" of=/dev/null bs=1M skip=20 count=1";
     let (cause, stdout, stderr) = mounted.run(&inputs, other);
-    assert_eq!((cause, &*stdout), (Cause::InputMissing, "4294967295 0\n"), "{stderr}");
+    assert_eq!(
+        (cause, &*stdout),
+        (Cause::InputMissing, "4294967295 0\n"),
+        "{stderr}"
+    );
     assert!(stderr.contains("Input/output error"), "{stderr}");
     drop(running);
 }

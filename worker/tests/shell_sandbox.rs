@@ -32,7 +32,17 @@ impl Sandboxed {
 
     fn new(level: SandboxLevel) -> Self {
         let dir = SlotDir::new();
-        for name in ["zg/work", "zg/out", "zg/tmp", "zg/in", "zg/bin", "overlay", "spool", "job/work/sub", "keys"] {
+        for name in [
+            "zg/work",
+            "zg/out",
+            "zg/tmp",
+            "zg/in",
+            "zg/bin",
+            "overlay",
+            "spool",
+            "job/work/sub",
+            "keys",
+        ] {
             fs::create_dir_all(dir.path(name)).expect("created");
         }
         dir.file("job/work/a.txt", "a\n", 0o644);
@@ -43,7 +53,10 @@ impl Sandboxed {
             let copy = dir.path("zg-worker");
             fs::copy(EXECUTABLE, &copy).expect("copied");
             let own = format!("--reuid {USER} --regid {USER} --clear-groups");
-            let text = format!("#!/bin/sh\nexec setpriv {own} '{}' \"$@\"\n", copy.display());
+            let text = format!(
+                "#!/bin/sh\nexec setpriv {own} '{}' \"$@\"\n",
+                copy.display()
+            );
             executable = dir.file("run", &text, 0o755);
             give(dir.directory.path());
         }
@@ -56,7 +69,8 @@ impl Sandboxed {
             hidden: vec![path(&dir.path("keys"))],
             group: Vec::new(),
         };
-        let mut slot = SlotLink::spawn(&executable, settings).expect("the worker's executable is there");
+        let mut slot =
+            SlotLink::spawn(&executable, settings).expect("the worker's executable is there");
         assert!(
             slot.wait_until_ready().expect("the link is readable"),
             "this machine allows no sandbox of level {level}"
@@ -65,14 +79,23 @@ impl Sandboxed {
     }
 
     fn script(&mut self, script: &str) -> StartProgram {
-        StartProgram { directory: string("/zg/work"), ..self.dir.script(script) }
+        StartProgram {
+            directory: string("/zg/work"),
+            ..self.dir.script(script)
+        }
     }
 
     /// Runs a script that must succeed, and returns its output.
     fn run(&mut self, start: StartProgram) -> String {
         let ended = run(&mut self.slot, start);
         let read = |name: &str| fs::read_to_string(self.dir.path(name)).unwrap_or_default();
-        assert_eq!(ended.end, RunEnd::Code(0), "{}{}", read("stdout"), read("stderr"));
+        assert_eq!(
+            ended.end,
+            RunEnd::Code(0),
+            "{}{}",
+            read("stdout"),
+            read("stderr")
+        );
         read("stdout")
     }
 }
@@ -81,14 +104,19 @@ impl Sandboxed {
 fn give(path: &Path) {
     chown(path, Some(USER), Some(USER)).expect("we are root");
     if path.is_dir() {
-        fs::read_dir(path).expect("readable").for_each(|entry| give(&entry.expect("readable").path()));
+        fs::read_dir(path)
+            .expect("readable")
+            .for_each(|entry| give(&entry.expect("readable").path()));
     }
 }
 
 #[test]
 fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots() {
     for mut sandboxed in Sandboxed::all() {
-        let (dir, keys) = (sandboxed.dir.directory.path().to_owned(), sandboxed.dir.path("keys/secret"));
+        let (dir, keys) = (
+            sandboxed.dir.directory.path().to_owned(),
+            sandboxed.dir.path("keys/secret"),
+        );
         let script = format!(
             "cat '{}' 2>/dev/null; ls '{}' 2>/dev/null; ls -A /.host 2>/dev/null; ls /proc/1/root /proc/1/cwd/ 2>/dev/null
             umount /.host 2>/dev/null; unshare -Urm umount /.host 2>/dev/null
@@ -105,21 +133,32 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots() {
 #[test]
 fn no_path_leads_out_through_the_open_files_of_the_slot() {
     for mut sandboxed in Sandboxed::all() {
-        std::os::unix::fs::symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link")).expect("created");
+        std::os::unix::fs::symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link"))
+            .expect("created");
         for from in ["/proc/self/fd", "/proc/1/fd", "/dev/fd", "/zg/out/link"] {
             for number in 3..20 {
                 let start = sandboxed.script("true");
-                let outside = StartProgram { directory: string(format!("{from}/{number}")), ..start };
+                let outside = StartProgram {
+                    directory: string(format!("{from}/{number}")),
+                    ..start
+                };
                 failure(&mut sandboxed.slot, outside);
                 let start = sandboxed.script("true");
-                let outside = StartProgram { program: string(format!("{from}/{number}/bin/true")), ..start };
+                let outside = StartProgram {
+                    program: string(format!("{from}/{number}/bin/true")),
+                    ..start
+                };
                 failure(&mut sandboxed.slot, outside);
             }
         }
         let look = "for fd in /proc/1/fd/*; do ls $fd/ 2>/dev/null; done; ls /dev/pts
             for at in /dev/*; do test -b $at && echo $at; done; true";
         let start = sandboxed.script(look);
-        assert_eq!(sandboxed.run(start), "ptmx\n", "no foreign terminal and no disk is visible");
+        assert_eq!(
+            sandboxed.run(start),
+            "ptmx\n",
+            "no foreign terminal and no disk is visible"
+        );
     }
 }
 
@@ -129,10 +168,23 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
         let inputs = string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes());
         let change = "cat a.txt sub/b.txt; echo more >>a.txt; rm sub/b.txt; touch sub/new; mv a.txt /tmp/x
             mv /tmp/x ../out/a.txt; ls -R; cat /zg/in/a.txt; echo x 2>/dev/null >/zg/in/a.txt || echo read-only";
-        let start = StartProgram { inputs: Some(inputs.clone()), changes: 1, ..sandboxed.script(change) };
-        assert_eq!(sandboxed.run(start), "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n");
-        assert_eq!(fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"), "a\nmore\n");
-        assert_eq!(fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"), "a\n");
+        let start = StartProgram {
+            inputs: Some(inputs.clone()),
+            changes: 1,
+            ..sandboxed.script(change)
+        };
+        assert_eq!(
+            sandboxed.run(start),
+            "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n"
+        );
+        assert_eq!(
+            fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"),
+            "a\nmore\n"
+        );
+        assert_eq!(
+            fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"),
+            "a\n"
+        );
         // Clean the slot as the worker would.
         for name in ["zg/work", "zg/out"] {
             fs::remove_dir_all(sandboxed.dir.path(name)).expect("removed");
@@ -140,37 +192,56 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
             chown(sandboxed.dir.path(name), Some(USER), Some(USER)).unwrap_or_default();
         }
         for changes in [2, 2, 3] {
-            let start = StartProgram { inputs: Some(inputs.clone()), changes, ..sandboxed.script("cat a.txt sub/*") };
+            let start = StartProgram {
+                inputs: Some(inputs.clone()),
+                changes,
+                ..sandboxed.script("cat a.txt sub/*")
+            };
             assert_eq!(sandboxed.run(start), "a\nb\n");
         }
         let start = sandboxed.script("ls -A . /zg/in");
-        assert_eq!(sandboxed.run(start), ".:\n\n/zg/in:\n", "a run without inputs");
+        assert_eq!(
+            sandboxed.run(start),
+            ".:\n\n/zg/in:\n",
+            "a run without inputs"
+        );
     }
 }
 
 #[test]
 fn a_run_leaves_no_shared_memory_and_no_daemon() {
     for mut sandboxed in Sandboxed::all() {
-        let script =
-            "echo x >/dev/shm/x; ipcmk -M 4096 >/dev/null; setsid sh -c 'trap \"\" TERM; sleep 1000' & exec true";
+        let script = "echo x >/dev/shm/x; ipcmk -M 4096 >/dev/null; setsid sh -c 'trap \"\" TERM; sleep 1000' & exec true";
         let start = sandboxed.script(script);
         sandboxed.run(start);
-        let start = sandboxed.script("ls -A /dev/shm; ipcs -m | grep -c 4096; set -- /proc/[0-9]*; echo $#");
-        assert_eq!(sandboxed.run(start), "0\n2\n", "the slot process and the shell");
+        let start = sandboxed
+            .script("ls -A /dev/shm; ipcs -m | grep -c 4096; set -- /proc/[0-9]*; echo $#");
+        assert_eq!(
+            sandboxed.run(start),
+            "0\n2\n",
+            "the slot process and the shell"
+        );
     }
 }
 
 #[test]
 fn a_run_that_ignores_signals_ends_with_a_kill() {
     for mut sandboxed in Sandboxed::all() {
-        let start = sandboxed.script("trap '' TERM; echo begun; setsid sleep 1000 & while :; do sleep 1; done");
+        let start = sandboxed
+            .script("trap '' TERM; echo begun; setsid sleep 1000 & while :; do sleep 1; done");
         let run = start.run;
         started(&mut sandboxed.slot, start);
         sandboxed.slot.terminate(run, String::new());
         sandboxed.slot.kill(run);
-        assert_eq!(end(&mut sandboxed.slot, run).end, RunEnd::Signal(libc::SIGKILL as u8));
+        assert_eq!(
+            end(&mut sandboxed.slot, run).end,
+            RunEnd::Signal(libc::SIGKILL as u8)
+        );
         let inside = children(sandboxed.slot.pid());
-        assert_eq!(children(inside.trim().parse().expect("process 1 of the sandbox")), "");
+        assert_eq!(
+            children(inside.trim().parse().expect("process 1 of the sandbox")),
+            ""
+        );
     }
 }
 
@@ -179,15 +250,32 @@ fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there() {
     for mut sandboxed in Sandboxed::all() {
         let path = sandboxed.dir.path("job/work");
         let directory = string(path.as_os_str().as_encoded_bytes());
-        let start = StartProgram { directory: directory.clone(), ..sandboxed.script("cat a.txt; ls -A /tmp | wc -l") };
+        let start = StartProgram {
+            directory: directory.clone(),
+            ..sandboxed.script("cat a.txt; ls -A /tmp | wc -l")
+        };
         assert_eq!(sandboxed.run(start), "a\n1\n");
         let script = "cat a.txt; ls ../..; ls ../../keys | wc -l";
-        let start = StartProgram { host_tmp: true, directory, ..sandboxed.script(script) };
+        let start = StartProgram {
+            host_tmp: true,
+            directory,
+            ..sandboxed.script(script)
+        };
         let output = sandboxed.run(start);
-        assert!(output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"), "{output}");
-        let start = StartProgram { directory: string("/tmp/none"), ..sandboxed.script("true") };
+        assert!(
+            output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"),
+            "{output}"
+        );
+        let start = StartProgram {
+            directory: string("/tmp/none"),
+            ..sandboxed.script("true")
+        };
         let (exit_code, message) = failure(&mut sandboxed.slot, start);
-        assert_eq!((exit_code, message.contains("/tmp/none")), (126, true), "{message}");
+        assert_eq!(
+            (exit_code, message.contains("/tmp/none")),
+            (126, true),
+            "{message}"
+        );
     }
 }
 
@@ -197,33 +285,67 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
     let mut running = site.start_in_cluster_with("sandbox = true");
     let text = b"int main() { return 0; }\n";
     let (file, hash) = site.store(text);
-    let input = Input { hash, file_length: text.len() as u64, path: b"main.c".to_vec(), ..Input::default() };
+    let input = Input {
+        hash,
+        file_length: text.len() as u64,
+        path: b"main.c".to_vec(),
+        ..Input::default()
+    };
     let script = "pwd; env | grep /; realpath main.c; ls; echo 1 >>main.c; cat main.c; echo >/dev/shm/x; ls -l /proc/self/cwd | tail -c 9";
     let spec = JobSpec {
         array: ArraySpec::parse("1-8").expect("an array"),
-        inputs: JobInputs { files: vec![input], ..JobInputs::default() },
-        outputs: JobOutputs { patterns: words(&["*.c"]), ..JobOutputs::default() },
+        inputs: JobInputs {
+            files: vec![input],
+            ..JobInputs::default()
+        },
+        outputs: JobOutputs {
+            patterns: words(&["*.c"]),
+            ..JobOutputs::default()
+        },
         ..JobSpec::of_command(words(&["sh", "-c", script]))
     };
     let job = site.run(b"", &[file], &spec);
-    let streams: Vec<_> = (0..8).map(|chunk| site.streams(site.results[&(job, chunk)].bundle)).collect();
-    assert!(streams[0].stdout().starts_with("/zg/work\n"), "{:?}", streams[0]);
-    assert_eq!(streams[0].outputs["main.c"], b"int main() { return 0; }\n1\n");
-    assert!(streams.iter().all(|other| *other == streams[0]), "{streams:?}");
-    assert_eq!(site.results[&(job, 0)].sandbox, site.results[&(job, 7)].sandbox);
+    let streams: Vec<_> = (0..8)
+        .map(|chunk| site.streams(site.results[&(job, chunk)].bundle))
+        .collect();
+    assert!(
+        streams[0].stdout().starts_with("/zg/work\n"),
+        "{:?}",
+        streams[0]
+    );
+    assert_eq!(
+        streams[0].outputs["main.c"],
+        b"int main() { return 0; }\n1\n"
+    );
+    assert!(
+        streams.iter().all(|other| *other == streams[0]),
+        "{streams:?}"
+    );
+    assert_eq!(
+        site.results[&(job, 0)].sandbox,
+        site.results[&(job, 7)].sandbox
+    );
 
     // An unchanged input does not count as an output, and a program sent with the job has the same path in every slot.
     let declared = JobSpec {
         array: ArraySpec::plain(1),
-        command: Invocation { arguments: words(&["./tool"]), ..spec.command },
+        command: Invocation {
+            arguments: words(&["./tool"]),
+            ..spec.command
+        },
         ..spec
     };
     let job = site.run(b"#!/bin/sh\necho $0\n", &[file], &declared);
     let result = site.results[&(job, 0)];
-    assert_eq!((result.cause, site.streams(result.bundle).stdout()), (Cause::Policy, "/zg/bin/tool\n"));
+    assert_eq!(
+        (result.cause, site.streams(result.bundle).stdout()),
+        (Cause::Policy, "/zg/bin/tool\n")
+    );
     fs::set_permissions(site.path("data"), fs::Permissions::from_mode(0o755)).expect("ours");
-    let (result, streams) =
-        site.shell("find / -name 'worker.key*' 2>/dev/null; ls /run/ziggurat 2>/dev/null", JobSpec::default());
+    let (result, streams) = site.shell(
+        "find / -name 'worker.key*' 2>/dev/null; ls /run/ziggurat 2>/dev/null",
+        JobSpec::default(),
+    );
     assert_eq!((result.cause, streams.stdout()), (Cause::None, ""));
     assert_eq!(running.terminate(), Some(0));
 }
@@ -238,7 +360,12 @@ fn a_root_worker_runs_programs_as_other_users() {
         chown(sandboxed.dir.path(name), Some(70_001), Some(70_002)).expect("we are root");
     }
     let as_user = |start| StartProgram {
-        user: Some(worker::slot::Credentials { user: 70_001, group: 70_002, groups: Vec::new(), is_of_cluster: true }),
+        user: Some(worker::slot::Credentials {
+            user: 70_001,
+            group: 70_002,
+            groups: Vec::new(),
+            is_of_cluster: true,
+        }),
         ..start
     };
     let script = "id -u; id -g; id -G; grep -E 'CapEff|NoNewPrivs' /proc/self/status; echo reopened > /dev/stdout
@@ -252,7 +379,9 @@ fn a_root_worker_runs_programs_as_other_users() {
     assert_eq!(output, expected);
     // The next program runs as root again, and the slot process can still mount.
     let start = StartProgram {
-        inputs: Some(string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes())),
+        inputs: Some(string(
+            sandboxed.dir.path("job").as_os_str().as_encoded_bytes(),
+        )),
         ..sandboxed.script("id -u; id -g; cat a.txt")
     };
     assert_eq!(sandboxed.run(start), "0\n0\na\n");

@@ -25,14 +25,28 @@ fn a_damaged_input_fails_immediately_until_it_is_repaired(settings: &str) {
     let path = site.store.path(file).expect("it is stored");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("we own it");
     flip(&path, MIB as u64);
-    let input = Input { hash, file_length: content.len() as u64, path: b"f".to_vec(), ..Input::default() };
+    let input = Input {
+        hash,
+        file_length: content.len() as u64,
+        path: b"f".to_vec(),
+        ..Input::default()
+    };
     let mut running = site.start_in_cluster_with(settings);
     let (clock, script) = (Clock::new(), "wc -c <\"$ZG_INPUT_DIR/f\"");
     let started = clock.now();
-    assert_eq!(run(&mut site, &(file, input.clone()), script), (Cause::InputMissing, String::new()));
-    assert!(clock.now().since(started) < Duration::from_secs(10), "it waited for a damaged file");
+    assert_eq!(
+        run(&mut site, &(file, input.clone()), script),
+        (Cause::InputMissing, String::new())
+    );
+    assert!(
+        clock.now().since(started) < Duration::from_secs(10),
+        "it waited for a damaged file"
+    );
     flip(&path, MIB as u64);
-    assert_eq!(run(&mut site, &(file, input), script), (Cause::None, "2097152\n".to_owned()));
+    assert_eq!(
+        run(&mut site, &(file, input), script),
+        (Cause::None, "2097152\n".to_owned())
+    );
     assert_eq!(running.terminate(), Some(0));
 }
 

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use content::{
-    Ask, AskRange, Expected, FetchError, Fetching, HolderAddress, NeededData, Store, SupplySettings, Wanted, hash_bytes,
+    Ask, AskRange, Expected, FetchError, Fetching, HolderAddress, NeededData, Store,
+    SupplySettings, Wanted, hash_bytes,
 };
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -41,14 +42,19 @@ impl Storage {
     fn start(dir: &Path, name: &str) -> Self {
         let store = Arc::new(Store::open(&dir.join(name), NodeId::random()).expect("a store"));
         let endpoint = format!("ipc://{}", dir.join(format!("{name}.ipc")).display());
-        let bind = Bind { address: endpoint.clone(), class: PeerClass::Bulk };
+        let bind = Bind {
+            address: endpoint.clone(),
+            class: PeerClass::Bulk,
+        };
         let mut socket = Endpoint::open(EndpointConfig {
             binds: vec![bind],
             ..EndpointConfig::new(NodeId::random(), BootNonce::new(1, 1), Certificate::new())
         })
         .expect("a socket");
-        let (behavior, blocks_asked) = (Arc::new(AtomicU8::new(HONEST)), Arc::new(AtomicU64::new(0)));
-        let (its_behavior, its_store, count) = (behavior.clone(), store.clone(), blocks_asked.clone());
+        let (behavior, blocks_asked) =
+            (Arc::new(AtomicU8::new(HONEST)), Arc::new(AtomicU64::new(0)));
+        let (its_behavior, its_store, count) =
+            (behavior.clone(), store.clone(), blocks_asked.clone());
         let thread = thread::spawn(move || {
             let clock = Clock::new();
             while its_behavior.load(Ordering::Relaxed) != END {
@@ -56,7 +62,9 @@ impl Storage {
                 let mut came = Vec::new();
                 socket.drain(64, &mut |from, _, frames| came.push((from, frames)));
                 for (from, frames) in came {
-                    let Ok(Message::FileRequest(request, _)) = Message::decode(&frames[0]) else { continue };
+                    let Ok(Message::FileRequest(request, _)) = Message::decode(&frames[0]) else {
+                        continue;
+                    };
                     if request.length > 0 && request.part == 0 {
                         count.fetch_add(1, Ordering::Relaxed);
                     }
@@ -79,16 +87,31 @@ impl Storage {
                 }
             }
         });
-        let address =
-            HolderAddress { endpoint, key: None, role: Role::Storage, class: PeerClass::Bulk, is_drained: false };
-        Self { address, behavior, blocks_asked, thread: Some(thread), store }
+        let address = HolderAddress {
+            endpoint,
+            key: None,
+            role: Role::Storage,
+            class: PeerClass::Bulk,
+            is_drained: false,
+        };
+        Self {
+            address,
+            behavior,
+            blocks_asked,
+            thread: Some(thread),
+            store,
+        }
     }
 
     fn put(&self, bytes: &[u8]) {
         let upload = u64::from_le_bytes(*hash_bytes(bytes).0.first_chunk().expect("32 bytes"));
-        self.store.begin(upload, Some(bytes.len() as u64)).expect("disk space");
+        self.store
+            .begin(upload, Some(bytes.len() as u64))
+            .expect("disk space");
         self.store.write(upload, 0, bytes).expect("disk space");
-        self.store.commit(upload, Expected::Anything, bytes.len() as u64).expect("valid content");
+        self.store
+            .commit(upload, Expected::Anything, bytes.len() as u64)
+            .expect("valid content");
     }
 
     fn set_behavior(&self, behavior: u8) {
@@ -158,14 +181,19 @@ struct Site {
 
 fn a_site(storages: usize) -> Site {
     let dir = tempfile::tempdir().expect("a directory");
-    let storages: Vec<Storage> = (0..storages).map(|at| Storage::start(dir.path(), &format!("s{at}"))).collect();
+    let storages: Vec<Storage> = (0..storages)
+        .map(|at| Storage::start(dir.path(), &format!("s{at}")))
+        .collect();
     let cache = a_cache(dir.path());
     site_of(storages, cache, dir)
 }
 
 fn a_cache(dir: &Path) -> Arc<Cache> {
     let store = Store::open(&dir.join("cache"), NodeId([1; 16])).expect("a store");
-    Arc::new(Cache { store, idle: Mutex::default() })
+    Arc::new(Cache {
+        store,
+        idle: Mutex::default(),
+    })
 }
 
 /// An in-memory file system, unmounted when dropped.
@@ -176,7 +204,13 @@ impl SmallDisk {
     fn mount(path: &Path, mebibytes: u32) -> Option<Self> {
         fs::create_dir(path).expect("created");
         let size = CString::new(format!("size={mebibytes}m")).expect("no NUL");
-        let mounted = rustix::mount::mount(c"tmpfs", path, c"tmpfs", MountFlags::empty(), size.as_c_str());
+        let mounted = rustix::mount::mount(
+            c"tmpfs",
+            path,
+            c"tmpfs",
+            MountFlags::empty(),
+            size.as_c_str(),
+        );
         if let Err(error) = mounted {
             eprintln!("skipped: cannot mount here: {error}");
         }
@@ -193,29 +227,63 @@ impl Drop for SmallDisk {
 
 fn site_of(storages: Vec<Storage>, cache: Arc<Cache>, dir: tempfile::TempDir) -> Site {
     let (node, boot) = (NodeId([1; 16]), BootNonce::new(1, 1));
-    let supplier = Supplier::start(node, boot, Certificate::new(), cache.clone(), SupplySettings::default());
+    let supplier = Supplier::start(
+        node,
+        boot,
+        Certificate::new(),
+        cache.clone(),
+        SupplySettings::default(),
+    );
     let supplier = supplier.expect("started");
-    supplier.set_holders(storages.iter().map(|storage| storage.address.clone()).collect());
-    Site { storages, cache, supplier, dir }
+    supplier.set_holders(
+        storages
+            .iter()
+            .map(|storage| storage.address.clone())
+            .collect(),
+    );
+    Site {
+        storages,
+        cache,
+        supplier,
+        dir,
+    }
 }
 
 fn bytes(length: usize, seed: u64) -> Vec<u8> {
-    (0..length as u64).map(|at| ((at + seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect()
+    (0..length as u64)
+        .map(|at| ((at + seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
+        .collect()
 }
 
 impl Site {
     /// Creates a file of this length on every storage node.
     fn file(&self, length: usize) -> (Vec<u8>, Wanted) {
         let content = bytes(length, length as u64);
-        self.storages.iter().for_each(|storage| storage.put(&content));
+        self.storages
+            .iter()
+            .for_each(|storage| storage.put(&content));
         let hash = hash_bytes(&content);
-        (content, Wanted { file: FileId::of(hash), hash: Some(hash), length: Some(length as u64) })
+        (
+            content,
+            Wanted {
+                file: FileId::of(hash),
+                hash: Some(hash),
+                length: Some(length as u64),
+            },
+        )
     }
 
     fn read(&self, wanted: Wanted, offset: u64, length: usize) -> Result<Vec<u8>, FetchError> {
-        let need = NeededData::Range { offset, length: length as u64 };
+        let need = NeededData::Range {
+            offset,
+            length: length as u64,
+        };
         let file_length = self.supplier.fetch(wanted, need, TIMEOUT)?;
-        let cached = self.cache.store.cached(wanted.file, wanted.hash, file_length).expect("it exists");
+        let cached = self
+            .cache
+            .store
+            .cached(wanted.file, wanted.hash, file_length)
+            .expect("it exists");
         let mut bytes = vec![0; length];
         cached.read_at(&mut bytes, offset).expect("it is held");
         Ok(bytes)
@@ -227,10 +295,24 @@ fn files_of_any_size_are_fetched_completely_and_sealed() {
     let site = a_site(1);
     for length in [0, 1, MIB - 1, MIB, MIB + 1, 5 * MIB + 7] {
         let (content, wanted) = site.file(length);
-        for wanted in [Wanted { hash: None, length: None, ..wanted }, wanted] {
-            assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(length as u64));
+        for wanted in [
+            Wanted {
+                hash: None,
+                length: None,
+                ..wanted
+            },
+            wanted,
+        ] {
+            assert_eq!(
+                site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT),
+                Ok(length as u64)
+            );
         }
-        let path = site.cache.store.path(wanted.file).expect("it is in the store");
+        let path = site
+            .cache
+            .store
+            .path(wanted.file)
+            .expect("it is in the store");
         assert!(fs::read(path).expect("it exists") == content, "{length}");
     }
 }
@@ -241,14 +323,29 @@ fn files_of_any_size_are_fetched_from_a_peer_that_knows_only_the_original_protoc
     site.storages[0].set_behavior(BARE);
     for length in [0, 1, MIB, MIB + 1, 40 * MIB + 7] {
         let (content, wanted) = site.file(length);
-        let by_id = Wanted { hash: None, length: None, ..wanted };
-        assert_eq!(site.supplier.fetch(by_id, NeededData::Whole, TIMEOUT), Ok(length as u64));
-        let path = site.cache.store.path(wanted.file).expect("it is in the store");
+        let by_id = Wanted {
+            hash: None,
+            length: None,
+            ..wanted
+        };
+        assert_eq!(
+            site.supplier.fetch(by_id, NeededData::Whole, TIMEOUT),
+            Ok(length as u64)
+        );
+        let path = site
+            .cache
+            .store
+            .path(wanted.file)
+            .expect("it is in the store");
         assert!(fs::read(path).expect("it exists") == content, "{length}");
     }
     let (content, wanted) = site.file(9 * MIB);
     assert!(site.read(wanted, 7 * MIB as u64, 9).expect("fetched") == content[7 * MIB..][..9]);
-    assert_eq!(site.storages[0].blocks_asked(), 0, "the first response has all blocks");
+    assert_eq!(
+        site.storages[0].blocks_asked(),
+        0,
+        "the first response has all blocks"
+    );
 }
 
 #[test]
@@ -258,9 +355,15 @@ fn no_block_of_a_bare_response_is_used_if_any_is_wrong() {
         site.storages[0].set_behavior(BARE_AND_LYING);
         let (_, wanted) = site.file(length);
         let failed = site.read(wanted, length as u64 - 1, 1);
-        assert!(matches!(failed, Err(FetchError::Wrong { .. })), "{failed:?}");
+        assert!(
+            matches!(failed, Err(FetchError::Wrong { .. })),
+            "{failed:?}"
+        );
         site.storages[0].set_behavior(BARE);
-        assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(length as u64));
+        assert_eq!(
+            site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT),
+            Ok(length as u64)
+        );
     }
 }
 
@@ -271,17 +374,36 @@ fn a_read_fetches_only_its_block_and_keeps_it_in_memory() {
     for block in [30, 3, 17] {
         let (tx, rx) = mpsc::channel();
         let offset = (block * MIB + 77) as u64;
-        site.supplier.request(wanted, NeededData::Range { offset, length: 5 }, TIMEOUT, move |answer| {
-            let block = answer.expect("storage has it").recent_block.expect("it was just fetched");
-            tx.send(block.covers(offset, 5).expect("it has the range").to_vec()).expect("the test waits");
-        });
+        site.supplier.request(
+            wanted,
+            NeededData::Range { offset, length: 5 },
+            TIMEOUT,
+            move |answer| {
+                let block = answer
+                    .expect("storage has it")
+                    .recent_block
+                    .expect("it was just fetched");
+                tx.send(block.covers(offset, 5).expect("it has the range").to_vec())
+                    .expect("the test waits");
+            },
+        );
         let got = rx.recv_timeout(TIMEOUT).expect("answered");
         assert_eq!(got, content[offset as usize..offset as usize + 5]);
         // Later reads find the block in memory too, until a reader frees it.
-        let block = site.supplier.recent_block(wanted.file, offset + 5).expect("it is recent");
-        assert_eq!(block.covers(offset + 5, 5), Some(&content[offset as usize + 5..offset as usize + 10]));
+        let block = site
+            .supplier
+            .recent_block(wanted.file, offset + 5)
+            .expect("it is recent");
+        assert_eq!(
+            block.covers(offset + 5, 5),
+            Some(&content[offset as usize + 5..offset as usize + 10])
+        );
         site.supplier.free_block(&block);
-        assert!(site.supplier.recent_block(wanted.file, offset + 5).is_none());
+        assert!(
+            site.supplier
+                .recent_block(wanted.file, offset + 5)
+                .is_none()
+        );
     }
     assert_eq!(site.storages[0].blocks_asked(), 3);
     assert_eq!(site.supplier.bytes_fetched(), 3 * MIB as u64);
@@ -292,12 +414,23 @@ fn wrong_data_and_unresponsive_nodes_are_skipped() {
     let site = a_site(2);
     let (content, wanted) = site.file(3 * MIB + 1);
     site.storages[0].set_behavior(LYING);
-    assert!(site.read(wanted, MIB as u64, MIB).expect("the other node has it") == content[MIB..2 * MIB]);
+    assert!(
+        site.read(wanted, MIB as u64, MIB)
+            .expect("the other node has it")
+            == content[MIB..2 * MIB]
+    );
     let (content, wanted) = site.file(2 * MIB + 1);
     site.storages[0].set_behavior(HONEST);
     site.storages[1].set_behavior(SILENT);
-    site.supplier.set_holders(vec![site.storages[1].address.clone(), site.storages[0].address.clone()]);
-    assert!(site.read(wanted, 2 * MIB as u64, 1).expect("the other node has it") == content[2 * MIB..]);
+    site.supplier.set_holders(vec![
+        site.storages[1].address.clone(),
+        site.storages[0].address.clone(),
+    ]);
+    assert!(
+        site.read(wanted, 2 * MIB as u64, 1)
+            .expect("the other node has it")
+            == content[2 * MIB..]
+    );
 }
 
 #[test]
@@ -305,15 +438,30 @@ fn a_read_fails_if_all_nodes_send_wrong_data_or_none_has_the_file() {
     let site = a_site(1);
     let (_, wanted) = site.file(2 * MIB);
     site.storages[0].set_behavior(LYING);
-    let need = NeededData::Range { offset: 0, length: 9 };
-    let failed = site.supplier.fetch(wanted, need, TIMEOUT).expect_err("every byte of it is wrong");
-    let FetchError::Wrong { holders, .. } = &failed else { panic!("{failed:?}") };
+    let need = NeededData::Range {
+        offset: 0,
+        length: 9,
+    };
+    let failed = site
+        .supplier
+        .fetch(wanted, need, TIMEOUT)
+        .expect_err("every byte of it is wrong");
+    let FetchError::Wrong { holders, .. } = &failed else {
+        panic!("{failed:?}")
+    };
     assert_eq!(holders, &[site.storages[0].address.endpoint.clone()]);
     let hash = hash_bytes(b"nobody has it");
-    let unknown = Wanted { file: FileId::of(hash), hash: Some(hash), length: None };
+    let unknown = Wanted {
+        file: FileId::of(hash),
+        hash: Some(hash),
+        length: None,
+    };
     let other = a_site(1);
     let failed = other.supplier.fetch(unknown, NeededData::Length, TIMEOUT);
-    assert!(matches!(failed, Err(FetchError::FileUnknown(_))), "{failed:?}");
+    assert!(
+        matches!(failed, Err(FetchError::FileUnknown(_))),
+        "{failed:?}"
+    );
 }
 
 #[test]
@@ -321,10 +469,16 @@ fn a_damaged_file_fails_immediately_until_it_is_repaired_and_delays_no_others() 
     let site = a_site(1);
     let clock = Clock::new();
     let (content, rotten) = site.file(3 * MIB);
-    let path = site.storages[0].store.path(rotten.file).expect("it is stored");
+    let path = site.storages[0]
+        .store
+        .path(rotten.file)
+        .expect("it is stored");
     let write = |byte| {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("we own it");
-        let file = fs::OpenOptions::new().write(true).open(&path).expect("it exists");
+        let file = fs::OpenOptions::new()
+            .write(true)
+            .open(&path)
+            .expect("it exists");
         file.write_all_at(&[byte], MIB as u64).expect("written");
     };
     write(content[MIB] ^ 1);
@@ -332,15 +486,30 @@ fn a_damaged_file_fails_immediately_until_it_is_repaired_and_delays_no_others() 
     site.supplier.want(rotten, Fetching::Whole);
     let started = clock.now();
     let failed = site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT);
-    assert!(matches!(failed, Err(FetchError::Wrong { .. })), "{failed:?}");
+    assert!(
+        matches!(failed, Err(FetchError::Wrong { .. })),
+        "{failed:?}"
+    );
     for wanted in good {
-        assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(wanted.length.expect("it is told")));
+        assert_eq!(
+            site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT),
+            Ok(wanted.length.expect("it is told"))
+        );
     }
-    assert!(clock.now().since(started) < Duration::from_secs(10), "a request waited for the damaged file");
+    assert!(
+        clock.now().since(started) < Duration::from_secs(10),
+        "a request waited for the damaged file"
+    );
     assert!(site.read(rotten, 0, MIB).expect("that block is right") == content[..MIB]);
-    assert!(site.storages[0].blocks_asked() <= 99 + 4, "correct blocks are not fetched again");
+    assert!(
+        site.storages[0].blocks_asked() <= 99 + 4,
+        "correct blocks are not fetched again"
+    );
     write(content[MIB]);
-    assert_eq!(site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT), Ok(3 * MIB as u64));
+    assert_eq!(
+        site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT),
+        Ok(3 * MIB as u64)
+    );
 }
 
 #[test]
@@ -350,23 +519,42 @@ fn blocks_fetched_before_a_restart_are_verified_and_not_fetched_again() {
     for block in [4, 0, 2] {
         site.read(wanted, (block * MIB) as u64, 1).expect("fetched");
     }
-    let Site { storages, cache, supplier, dir } = site;
+    let Site {
+        storages,
+        cache,
+        supplier,
+        dir,
+    } = site;
     drop(supplier);
     // The threads release the cache when they end.
     while Arc::strong_count(&cache) > 1 {
         thread::yield_now();
     }
     drop(cache);
-    let part = dir.path().join(format!("cache/partial/{}.part", wanted.file));
+    let part = dir
+        .path()
+        .join(format!("cache/partial/{}.part", wanted.file));
     // One bit is flipped meanwhile.
-    let file = fs::OpenOptions::new().write(true).open(part).expect("it exists");
-    file.write_all_at(&[content[2 * MIB] ^ 1], 2 * MIB as u64).expect("written");
+    let file = fs::OpenOptions::new()
+        .write(true)
+        .open(part)
+        .expect("it exists");
+    file.write_all_at(&[content[2 * MIB] ^ 1], 2 * MIB as u64)
+        .expect("written");
     let cache = a_cache(dir.path());
     let site = site_of(storages, cache, dir);
     let before = site.storages[0].blocks_asked();
     for (block, asked) in [(0, 0), (4, 0), (2, 1)] {
-        assert!(site.read(wanted, (block * MIB) as u64, MIB).expect("fetched") == content[block * MIB..][..MIB]);
-        assert_eq!(site.storages[0].blocks_asked() - before, asked, "block {block}");
+        assert!(
+            site.read(wanted, (block * MIB) as u64, MIB)
+                .expect("fetched")
+                == content[block * MIB..][..MIB]
+        );
+        assert_eq!(
+            site.storages[0].blocks_asked() - before,
+            asked,
+            "block {block}"
+        );
     }
 }
 
@@ -383,20 +571,38 @@ fn a_file_removed_while_it_is_read_is_fetched_again() {
 #[test]
 fn a_full_disk_evicts_files_once_and_then_reports_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
-    let Some(_disk) = SmallDisk::mount(&dir.path().join("disk"), 8) else { return };
+    let Some(_disk) = SmallDisk::mount(&dir.path().join("disk"), 8) else {
+        return;
+    };
     let storages = vec![Storage::start(dir.path(), "s0")];
     let cache = a_cache(&dir.path().join("disk"));
     let site = site_of(storages, cache, dir);
     let (_, idle) = site.file(4 * MIB);
     let (content, wanted) = site.file(6 * MIB);
     let (_, too_large) = site.file(9 * MIB);
-    assert_eq!(site.supplier.fetch(idle, NeededData::Whole, TIMEOUT), Ok(4 * MIB as u64));
-    site.cache.idle.lock().expect("not poisoned").push(idle.file);
-    assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(6 * MIB as u64));
+    assert_eq!(
+        site.supplier.fetch(idle, NeededData::Whole, TIMEOUT),
+        Ok(4 * MIB as u64)
+    );
+    site.cache
+        .idle
+        .lock()
+        .expect("not poisoned")
+        .push(idle.file);
+    assert_eq!(
+        site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT),
+        Ok(6 * MIB as u64)
+    );
     assert!(site.read(wanted, 0, 6 * MIB).expect("it is cached") == content);
     assert!(!site.cache.store.have(idle.file));
-    let failed = site.supplier.fetch(too_large, NeededData::Whole, TIMEOUT).expect_err("there is no room");
-    assert!(failed.to_string().ends_with("no room on the disk"), "{failed}");
+    let failed = site
+        .supplier
+        .fetch(too_large, NeededData::Whole, TIMEOUT)
+        .expect_err("there is no room");
+    assert!(
+        failed.to_string().ends_with("no room on the disk"),
+        "{failed}"
+    );
     assert!(site.read(wanted, 0, 6 * MIB).expect("it is here still") == content);
 }
 
@@ -405,7 +611,10 @@ fn files_are_fetched_in_the_background() {
     let site = a_site(1);
     let (_, wanted) = site.file(20 * MIB);
     site.supplier.want(wanted, Fetching::Whole);
-    assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(20 * MIB as u64));
+    assert_eq!(
+        site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT),
+        Ok(20 * MIB as u64)
+    );
     assert_eq!(site.storages[0].blocks_asked(), 20);
 }
 
@@ -416,16 +625,19 @@ fn a_stuck_thread_leaves_heartbeats_unanswered() {
     assert_eq!(site.supplier.send_heartbeat(), 0);
     let (free, waits) = mpsc::channel::<()>();
     let (stuck, is_stuck) = mpsc::channel();
-    site.supplier.request(wanted, NeededData::Length, TIMEOUT, move |_| {
-        stuck.send(()).expect("the test waits");
-        // An error means that the test has failed already.
-        let _ = waits.recv();
-    });
+    site.supplier
+        .request(wanted, NeededData::Length, TIMEOUT, move |_| {
+            stuck.send(()).expect("the test waits");
+            // An error means that the test has failed already.
+            let _ = waits.recv();
+        });
     is_stuck.recv_timeout(TIMEOUT).expect("answered");
     site.supplier.send_heartbeat();
     let missed = site.supplier.send_heartbeat();
     assert_eq!(site.supplier.send_heartbeat(), missed + 1);
     free.send(()).expect("the thread waits");
-    site.supplier.fetch(wanted, NeededData::Length, TIMEOUT).expect("the thread continues");
+    site.supplier
+        .fetch(wanted, NeededData::Length, TIMEOUT)
+        .expect("the thread continues");
     assert_eq!(site.supplier.send_heartbeat(), 0);
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::site::{Site, TIMEOUT, is_alive, wait_until, words};
 use wire::job::{
-    ChunkLimits, FactorRows, HostAccess, Input, Invocation, JobInputs, JobOutputs, JobSpec, JobTable, TableFactor,
+    ChunkLimits, FactorRows, HostAccess, Input, Invocation, JobInputs, JobOutputs, JobSpec,
+    JobTable, TableFactor,
 };
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, FixedPart, JobId, PeerId, WorkerRequest};
@@ -23,9 +24,14 @@ fn ended(result: &ChunkResult) -> (Option<u8>, Option<u8>, Cause) {
 /// Sends a plain 57-byte worker_request with a program, and returns the first 42 bytes of every status that answers
 /// it, up to the last one.
 fn run_as_a_seed_peer(site: &mut Site, worker: PeerId, job: JobId, program: &[u8]) -> Vec<Vec<u8>> {
-    let request = WorkerRequest { job_uuid: job, program_length: program.len() as u64, ..WorkerRequest::DEFAULT };
+    let request = WorkerRequest {
+        job_uuid: job,
+        program_length: program.len() as u64,
+        ..WorkerRequest::DEFAULT
+    };
     let node = site.load_balancer.node;
-    site.load_balancer.send(worker, request.seed_frame(node, program));
+    site.load_balancer
+        .send(worker, request.seed_frame(node, program));
     let job_bytes = { [job.halves().0.to_le_bytes(), job.halves().1.to_le_bytes()].concat() };
     let mut statuses = Vec::new();
     wait_until("the job has ended", TIMEOUT, || {
@@ -59,14 +65,23 @@ fn a_peer_that_implements_only_the_original_protocol_can_run_a_program() {
     let mut running = site.start_alone();
     let worker = first_status(&mut site);
     let proof = site.path("proof");
-    let program = format!("#!/bin/sh\necho $ZG_CHUNK $ZG_CHUNK_COUNT $ZG_ATTEMPT >'{}'\n", proof.display());
+    let program = format!(
+        "#!/bin/sh\necho $ZG_CHUNK $ZG_CHUNK_COUNT $ZG_ATTEMPT >'{}'\n",
+        proof.display()
+    );
     let job = JobId::now();
     let statuses = run_as_a_seed_peer(&mut site, worker, job, program.as_bytes());
-    assert_eq!(fs::read_to_string(&proof).expect("the program wrote it"), "0 1 1\n");
+    assert_eq!(
+        fs::read_to_string(&proof).expect("the program wrote it"),
+        "0 1 1\n"
+    );
     let states: Vec<u8> = statuses.iter().map(|status| status[41]).collect();
     assert_eq!(states, [1, 3, 5], "accepted, running, succeeded");
     for status in &statuses {
-        let node: wire::NodeId = fs::read_to_string(site.path("node")).expect("written").parse().expect("a uuid");
+        let node: wire::NodeId = fs::read_to_string(site.path("node"))
+            .expect("written")
+            .parse()
+            .expect("a uuid");
         assert_eq!(status[1..9], node.halves().0.to_le_bytes());
         assert_eq!(status[9..17], node.halves().1.to_le_bytes());
         assert!(u64::from_le_bytes(status[17..25].try_into().expect("eight bytes")) >= 42);
@@ -99,9 +114,13 @@ fn a_killed_worker_leaves_no_orphan() {
     let spec = JobSpec::of_command(words(&["sh", "-c", &script]));
     site.assign(JobId::now(), 0, 1, b"", &[], &spec);
     let lines = || fs::read_to_string(&pids).unwrap_or_default();
-    wait_until("both processes run", TIMEOUT, || lines().lines().count() == 2);
+    wait_until("both processes run", TIMEOUT, || {
+        lines().lines().count() == 2
+    });
     running.kill();
-    wait_until("all processes have ended", TIMEOUT, || !lines().lines().any(is_alive));
+    wait_until("all processes have ended", TIMEOUT, || {
+        !lines().lines().any(is_alive)
+    });
 }
 
 #[test]
@@ -122,19 +141,35 @@ fn sigterm_stops_programs_and_the_worker() {
 fn outputs_are_stored_before_their_chunks_are_reported() {
     let mut site = Site::new();
     let _running = site.start_in_cluster();
-    let quiet = JobSpec { array: array("0-199"), ..JobSpec::of_command(words(&["true"])) };
+    let quiet = JobSpec {
+        array: array("0-199"),
+        ..JobSpec::of_command(words(&["true"]))
+    };
     let job = site.run(b"", &[], &quiet);
-    assert!(site.results.values().all(|result| result.bundle.is_none() && result.cause == Cause::None));
+    assert!(
+        site.results
+            .values()
+            .all(|result| result.bundle.is_none() && result.cause == Cause::None)
+    );
     assert_eq!(site.results.range((job, 0)..).count(), 200);
 
     let script = "echo chunk $ZG_CHUNK; echo oops >&2; [ $ZG_CHUNK != 3 ]";
-    let loud = JobSpec { array: array("1-40"), ..JobSpec::of_command(words(&["sh", "-c", script])) };
+    let loud = JobSpec {
+        array: array("1-40"),
+        ..JobSpec::of_command(words(&["sh", "-c", script]))
+    };
     let job = site.run(b"", &[], &loud);
     for chunk in 0..40 {
         let result = site.results[&(job, chunk)];
         let streams = site.streams(result.bundle);
-        assert_eq!((streams.stdout(), streams.stderr()), (&*format!("chunk {}\n", chunk + 1), "oops\n"));
-        assert_eq!(result.cause, if chunk == 2 { Cause::Exit } else { Cause::None });
+        assert_eq!(
+            (streams.stdout(), streams.stderr()),
+            (&*format!("chunk {}\n", chunk + 1), "oops\n")
+        );
+        assert_eq!(
+            result.cause,
+            if chunk == 2 { Cause::Exit } else { Cause::None }
+        );
         assert!(result.started_at.is_some() && result.max_rss_kib > 0);
     }
     assert_eq!(site.repeated, 0);
@@ -149,7 +184,10 @@ fn an_output_that_keeps_changing_does_not_affect_others() {
     let stop = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let file = std::fs::OpenOptions::new().write(true).open(&live).expect("opened");
+            let file = std::fs::OpenOptions::new()
+                .write(true)
+                .open(&live)
+                .expect("opened");
             let clock = node::Clock::new();
             let until = clock.now() + Duration::from_secs(60);
             let mut round = 0u64;
@@ -158,14 +196,28 @@ fn an_output_that_keeps_changing_does_not_affect_others() {
                 file.write_all_at(&round.to_le_bytes(), 0).expect("written");
             }
         });
-        let link =
-            format!("[ $ZG_CHUNK != 2 ] || ln {} $ZG_OUTPUT_DIR/live; echo x > $ZG_OUTPUT_DIR/own", live.display());
-        let spec = JobSpec { array: array("1-6"), ..JobSpec::of_command(words(&["sh", "-c", &link])) };
+        let link = format!(
+            "[ $ZG_CHUNK != 2 ] || ln {} $ZG_OUTPUT_DIR/live; echo x > $ZG_OUTPUT_DIR/own",
+            live.display()
+        );
+        let spec = JobSpec {
+            array: array("1-6"),
+            ..JobSpec::of_command(words(&["sh", "-c", &link]))
+        };
         let job = site.run(b"", &[], &spec);
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
-        let still: Vec<u32> = (0..6).filter(|chunk| site.results[&(job, *chunk)].cause == Cause::None).collect();
-        assert!([0, 2, 3, 4, 5].iter().all(|chunk| still.contains(chunk)), "{still:?}");
-        assert!(still.iter().all(|chunk| site.results[&(job, *chunk)].bundle.is_some()));
+        let still: Vec<u32> = (0..6)
+            .filter(|chunk| site.results[&(job, *chunk)].cause == Cause::None)
+            .collect();
+        assert!(
+            [0, 2, 3, 4, 5].iter().all(|chunk| still.contains(chunk)),
+            "{still:?}"
+        );
+        assert!(
+            still
+                .iter()
+                .all(|chunk| site.results[&(job, *chunk)].bundle.is_some())
+        );
     });
 }
 
@@ -177,14 +229,21 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
     let (second, second_hash) = site.store(b"#!/bin/sh\necho ran \"$1\"\n");
     let input = |hash, file_length, path: &str| {
         let path = path.as_bytes().to_vec();
-        Input { hash, file_length, path, ..Input::default() }
+        Input {
+            hash,
+            file_length,
+            path,
+            ..Input::default()
+        }
     };
     let spec = JobSpec {
         array: array("1-3:2"),
         table: JobTable {
             factors: vec![TableFactor {
                 columns: vec!["line".into()],
-                rows: FactorRows::Listed { cells: words(&["line one", "", "line two"]) },
+                rows: FactorRows::Listed {
+                    cells: words(&["line one", "", "line two"]),
+                },
             }],
         },
         command: Invocation {
@@ -195,8 +254,14 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         inputs: JobInputs {
             files: vec![
                 input(first_hash, 10, "in put/whole"),
-                Input { piece: Some((3, 4)), ..input(first_hash, 10, "piece") },
-                Input { executable: true, ..input(second_hash, 24, "tool") },
+                Input {
+                    piece: Some((3, 4)),
+                    ..input(first_hash, 10, "piece")
+                },
+                Input {
+                    executable: true,
+                    ..input(second_hash, 24, "tool")
+                },
             ],
             stdin: Some(0),
             ..JobInputs::default()
@@ -212,11 +277,27 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         let result = site.results[&(job, chunk)];
         let streams = site.streams(result.bundle);
         assert_eq!(ended(&result), (Some(0), None, Cause::None), "{streams:?}");
-        let expected = format!("01234567893456ran a b=c\n{line} {number} 4\nhere\nin put\npiece\ntool\n");
+        let expected =
+            format!("01234567893456ran a b=c\n{line} {number} 4\nhere\nin put\npiece\ntool\n");
         assert_eq!(streams.stdout(), expected);
-        assert!(streams.stderr().ends_with("/my prog|{}|%{ATTEMPT}|ä\n"), "{streams:?}");
-        let outputs: Vec<_> = streams.outputs.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])).collect();
-        assert_eq!(outputs, [("d", &b""[..]), ("d/x y", b"two\n"), ("litter", b""), ("r", b"result\n")]);
+        assert!(
+            streams.stderr().ends_with("/my prog|{}|%{ATTEMPT}|ä\n"),
+            "{streams:?}"
+        );
+        let outputs: Vec<_> = streams
+            .outputs
+            .iter()
+            .map(|(name, bytes)| (name.as_str(), &bytes[..]))
+            .collect();
+        assert_eq!(
+            outputs,
+            [
+                ("d", &b""[..]),
+                ("d/x y", b"two\n"),
+                ("litter", b""),
+                ("r", b"result\n")
+            ]
+        );
     }
     let script = "stat -c %a \"$ZG_INPUT_DIR/piece\"";
     let arguments = words(&["sh", "-c", script]);
@@ -224,12 +305,21 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         b"",
         &[first],
         &JobSpec {
-            command: Invocation { arguments, ..spec.command },
-            inputs: JobInputs { files: vec![spec.inputs.files[1].clone()], ..spec.inputs },
+            command: Invocation {
+                arguments,
+                ..spec.command
+            },
+            inputs: JobInputs {
+                files: vec![spec.inputs.files[1].clone()],
+                ..spec.inputs
+            },
             ..spec
         },
     );
-    assert_eq!(site.streams(site.results[&(job, 0)].bundle).stdout(), "644\n");
+    assert_eq!(
+        site.streams(site.results[&(job, 0)].bundle).stdout(),
+        "644\n"
+    );
 }
 
 #[test]
@@ -238,11 +328,19 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
     // Inputs in the mount cannot be changed.
     let mut running = site.start_in_cluster_with("fuse = false");
     let (file, hash) = site.store(b"original");
-    let input = Input { hash, file_length: 8, path: b"f".to_vec(), ..Input::default() };
+    let input = Input {
+        hash,
+        file_length: 8,
+        path: b"f".to_vec(),
+        ..Input::default()
+    };
     let run = |site: &mut Site, script: &str| {
         let arguments = words(&["sh", "-c", script]);
         let spec = JobSpec {
-            inputs: JobInputs { files: vec![input.clone()], ..JobInputs::default() },
+            inputs: JobInputs {
+                files: vec![input.clone()],
+                ..JobInputs::default()
+            },
             ..JobSpec::of_command(arguments)
         };
         let job = site.run(b"", &[file], &spec);
@@ -253,8 +351,11 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
     // pause covers one tick of the change time on older kernels.
     let forge = "sleep 0.02; cd \"$ZG_INPUT_DIR\"; touch -r f \"$ZG_SCRATCH_DIR/old\"; chmod u+w f
         printf FORGED!! >f; chmod a-w f; touch -r \"$ZG_SCRATCH_DIR/old\" f; cat f";
-    for change in [forge, "cd \"$ZG_INPUT_DIR\"; chmod u+w f; printf '!' >>f; cat f", "printf '' >\"$ZG_INPUT_DIR/f\""]
-    {
+    for change in [
+        forge,
+        "cd \"$ZG_INPUT_DIR\"; chmod u+w f; printf '!' >>f; cat f",
+        "printf '' >\"$ZG_INPUT_DIR/f\"",
+    ] {
         assert_ne!(run(&mut site, change).stdout(), "original", "{change}");
         assert_eq!(run(&mut site, read).stdout(), "original", "{change}");
     }
@@ -269,8 +370,14 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
 fn each_failure_has_a_cause_and_a_message() {
     let mut site = Site::new();
     let _running = site.start_in_cluster();
-    let (result, streams) = site.shell("echo why >&2; echo more >\"$ZG_ERROR_FILE\"; exit 9", JobSpec::default());
-    assert_eq!((ended(&result), streams.stderr()), ((Some(9), None, Cause::Exit), "why\nmore\n"));
+    let (result, streams) = site.shell(
+        "echo why >&2; echo more >\"$ZG_ERROR_FILE\"; exit 9",
+        JobSpec::default(),
+    );
+    assert_eq!(
+        (ended(&result), streams.stderr()),
+        ((Some(9), None, Cause::Exit), "why\nmore\n")
+    );
     let (result, _) = site.shell("kill -11 $$", JobSpec::default());
     assert_eq!(ended(&result), (None, Some(11), Cause::Signal));
 
@@ -279,28 +386,54 @@ fn each_failure_has_a_cause_and_a_message() {
     let result = site.results[&(job, 0)];
     assert_eq!(ended(&result), (Some(127), None, Cause::Exit));
     let output = site.streams(result.bundle);
-    assert!(output.stderr().starts_with("zg: ") && output.stderr().contains("no-such-program"), "{output:?}");
+    assert!(
+        output.stderr().starts_with("zg: ") && output.stderr().contains("no-such-program"),
+        "{output:?}"
+    );
     let directory = JobSpec::of_command(words(&["/tmp"]));
     let job = site.run(b"", &[], &directory);
     assert_eq!(site.results[&(job, 0)].exit_code, Some(126));
 
-    let limited =
-        JobSpec { limits: ChunkLimits { time_limit_ms: Some(200), ..ChunkLimits::default() }, ..JobSpec::default() };
+    let limited = JobSpec {
+        limits: ChunkLimits {
+            time_limit_ms: Some(200),
+            ..ChunkLimits::default()
+        },
+        ..JobSpec::default()
+    };
     let (result, streams) = site.shell("trap '' TERM; echo begun; sleep 100; sleep 100", limited);
-    assert_eq!((result.cause, streams.stdout()), (Cause::Timeout, "begun\n"));
+    assert_eq!(
+        (result.cause, streams.stdout()),
+        (Cause::Timeout, "begun\n")
+    );
 
-    let declared =
-        JobSpec { outputs: JobOutputs { patterns: words(&["*.txt"]), ..JobOutputs::default() }, ..JobSpec::default() };
+    let declared = JobSpec {
+        outputs: JobOutputs {
+            patterns: words(&["*.txt"]),
+            ..JobOutputs::default()
+        },
+        ..JobSpec::default()
+    };
     let (result, streams) = site.shell("echo text >a.txt; echo other >b.log", declared.clone());
     let names: Vec<&str> = streams.outputs.keys().map(String::as_str).collect();
     assert_eq!((result.cause, names), (Cause::None, vec!["a.txt"]));
     let (result, streams) = site.shell("echo done", declared);
     assert_eq!(ended(&result), (Some(0), None, Cause::Policy));
-    assert_eq!((streams.stdout(), streams.stderr()), ("done\n", "zg: no output matches '*.txt'\n"));
+    assert_eq!(
+        (streams.stdout(), streams.stderr()),
+        ("done\n", "zg: no output matches '*.txt'\n")
+    );
 
-    let missing = Input { file_length: 1, path: b"x".to_vec(), ..Input::default() };
+    let missing = Input {
+        file_length: 1,
+        path: b"x".to_vec(),
+        ..Input::default()
+    };
     let spec = JobSpec {
-        inputs: JobInputs { files: vec![missing], ..JobInputs::default() },
+        inputs: JobInputs {
+            files: vec![missing],
+            ..JobInputs::default()
+        },
         ..JobSpec::of_command(words(&["true"]))
     };
     let job = site.run(b"", &[wire::FileId([1; 16])], &spec);
@@ -315,7 +448,10 @@ fn a_large_standard_output_arrives_whole() {
     assert_eq!(result.bundle.expect("it wrote").stdout_length, 104_857_604);
     assert!(streams.stdout.ends_with(b"\0end\n"));
     wait_until("nothing is left of it", TIMEOUT, || {
-        fs::read_dir(site.path("data/outbox")).expect("it exists").next().is_none()
+        fs::read_dir(site.path("data/outbox"))
+            .expect("it exists")
+            .next()
+            .is_none()
     });
 }
 
@@ -333,7 +469,15 @@ fn a_run_leaves_no_files_to_the_next() {
         for _ in 0..2 {
             let (result, _) = site.shell(script, JobSpec::default());
             // What the program put in place of its output directory is not kept.
-            assert_eq!(result.cause, if script.contains("/etc") { Cause::Policy } else { Cause::None }, "{script}");
+            assert_eq!(
+                result.cause,
+                if script.contains("/etc") {
+                    Cause::Policy
+                } else {
+                    Cause::None
+                },
+                "{script}"
+            );
             let look = "ls -A . \"$ZG_OUTPUT_DIR\"/ | grep -v : ; [ -L \"$ZG_OUTPUT_DIR\" ] && echo link; true";
             let (_, streams) = site.shell(look, JobSpec::default());
             assert_eq!(streams.stdout().trim(), "", "after {script}");
@@ -345,12 +489,20 @@ fn a_run_leaves_no_files_to_the_next() {
 fn a_restarted_worker_is_a_new_boot_without_old_files() {
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
-    site.shell("echo x >\"$ZG_OUTPUT_DIR/x\"; echo y >y", JobSpec::default());
+    site.shell(
+        "echo x >\"$ZG_OUTPUT_DIR/x\"; echo y >y",
+        JobSpec::default(),
+    );
     let boot = site.boot;
     running.kill();
     let _running = site.start_in_cluster();
     assert!(site.boot > boot);
-    assert_eq!(fs::read_dir(site.path("data/jobs")).expect("it exists").count(), 0);
+    assert_eq!(
+        fs::read_dir(site.path("data/jobs"))
+            .expect("it exists")
+            .count(),
+        0
+    );
     let (result, streams) = site.shell("echo again", JobSpec::default());
     assert_eq!((result.cause, streams.stdout()), (Cause::None, "again\n"));
 }
@@ -361,21 +513,46 @@ fn a_stored_program_runs_in_any_directory() {
     let _running = site.start_in_cluster();
     let text = b"#!/bin/sh\necho \"$PWD $1\"; echo kept >kept-$ZG_CHUNK.txt\n";
     let (file, hash) = site.store(text);
-    let tool = Input { hash, file_length: text.len() as u64, path: b"bin/tool".to_vec(), ..Input::default() };
+    let tool = Input {
+        hash,
+        file_length: text.len() as u64,
+        path: b"bin/tool".to_vec(),
+        ..Input::default()
+    };
     let elsewhere = site.path("elsewhere");
     fs::create_dir(&elsewhere).expect("created");
     let spec = JobSpec {
         array: array("3"),
-        command: Invocation { arguments: words(&["tool", "_"]), replace: Some(b"_".to_vec()), ..Invocation::default() },
-        inputs: JobInputs { files: vec![tool], program: Some(0), ..JobInputs::default() },
-        host: HostAccess { cwd: Some(elsewhere.as_os_str().as_encoded_bytes().to_vec()), ..HostAccess::default() },
-        outputs: JobOutputs { patterns: words(&["kept-3.*"]), ..JobOutputs::default() },
+        command: Invocation {
+            arguments: words(&["tool", "_"]),
+            replace: Some(b"_".to_vec()),
+            ..Invocation::default()
+        },
+        inputs: JobInputs {
+            files: vec![tool],
+            program: Some(0),
+            ..JobInputs::default()
+        },
+        host: HostAccess {
+            cwd: Some(elsewhere.as_os_str().as_encoded_bytes().to_vec()),
+            ..HostAccess::default()
+        },
+        outputs: JobOutputs {
+            patterns: words(&["kept-3.*"]),
+            ..JobOutputs::default()
+        },
         ..JobSpec::default()
     };
     let job = site.run(b"", &[file], &spec);
     let result = site.results[&(job, 0)];
     let streams = site.streams(result.bundle);
-    assert_eq!((result.cause, streams.stdout()), (Cause::None, &*format!("{} 3\n", elsewhere.display())));
+    assert_eq!(
+        (result.cause, streams.stdout()),
+        (Cause::None, &*format!("{} 3\n", elsewhere.display()))
+    );
     assert_eq!(streams.outputs["kept-3.txt"], b"kept\n");
-    assert!(elsewhere.join("kept-3.txt").exists(), "an output in the user's own directory stays there");
+    assert!(
+        elsewhere.join("kept-3.txt").exists(),
+        "an output in the user's own directory stays there"
+    );
 }

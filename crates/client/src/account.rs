@@ -16,8 +16,8 @@ use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
 use wire::secret::NewSecret;
 use wire::{
-    AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, Record, Role, Scope,
-    ShareJob,
+    AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress,
+    Record, Role, Scope, ShareJob,
 };
 
 use crate::{ClientError, Cluster, Connection};
@@ -31,7 +31,8 @@ pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientErro
         return Err(ClientError::local(dir.display(), why));
     }
     let own = ProcessDir(dir.to_owned()).certificate(Role::Client, &invitation.account);
-    own.and_then(|own| invitation.register(&own, false)).map_err(|error| ClientError::local("cannot log in", error))?;
+    own.and_then(|own| invitation.register(&own, false))
+        .map_err(|error| ClientError::local("cannot log in", error))?;
     write_new(&settings, &masters_line(&invitation.masters))?;
     Cluster::load(dir)
 }
@@ -43,12 +44,18 @@ pub fn save(invitation: &InvitationFile, path: &Path) -> Result<(), ClientError>
 
 fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
     let write = || {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()
     };
     write().map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => ClientError::local(path.display(), "already exists; move or delete it first"),
+        ErrorKind::AlreadyExists => {
+            ClientError::local(path.display(), "already exists; move or delete it first")
+        }
         _ => {
             // A partly written file is useless.
             let _ = fs::remove_file(path);
@@ -67,7 +74,10 @@ impl Connection {
         uses: u32,
         valid: Duration,
     ) -> Result<Invitation, ClientError> {
-        self.add_invitation(|key| NewInvitation { uses, ..NewInvitation::new(account, key, role, valid.as_secs()) })
+        self.add_invitation(|key| NewInvitation {
+            uses,
+            ..NewInvitation::new(account, key, role, valid.as_secs())
+        })
     }
 
     /// Invites the guest worker of one allocation.
@@ -85,15 +95,24 @@ impl Connection {
     }
 
     /// `describe` gets the public key of the new invitation.
-    fn add_invitation(&mut self, describe: impl FnOnce(ClientKey) -> NewInvitation) -> Result<Invitation, ClientError> {
+    fn add_invitation(
+        &mut self,
+        describe: impl FnOnce(ClientKey) -> NewInvitation,
+    ) -> Result<Invitation, ClientError> {
         let certificate = Certificate::new();
         let new = describe(certificate.public);
         self.change_access(&AccessChange::Invite(new.clone()))?;
         let nodes = self.nodes()?;
         let masters = nodes.iter().filter_map(MasterAddress::of);
-        let masters = masters.map(|MasterAddress { endpoint, key }| Server { endpoint, key }).collect();
-        let mut invitation =
-            Invitation::new(new.role, new.account.name().unwrap_or_default().into(), &certificate, masters);
+        let masters = masters
+            .map(|MasterAddress { endpoint, key }| Server { endpoint, key })
+            .collect();
+        let mut invitation = Invitation::new(
+            new.role,
+            new.account.name().unwrap_or_default().into(),
+            &certificate,
+            masters,
+        );
         invitation.allocation = new.allocation;
         Ok(invitation)
     }
@@ -108,14 +127,21 @@ impl Connection {
     ) -> Result<String, ClientError> {
         let certificate = Certificate::new();
         let seconds = valid.map(|valid| valid.as_secs().max(1));
-        let token = NewToken { account, key: certificate.public, scope, seconds, note: note.into() };
+        let token = NewToken {
+            account,
+            key: certificate.public,
+            scope,
+            seconds,
+            note: note.into(),
+        };
         self.change_access(&AccessChange::AddToken(token))?;
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
     /// Records the address at which a gateway serves the REST API. Restricted to gateways and operators.
     pub fn add_gateway(&mut self, url: &str) -> Result<(), ClientError> {
-        self.change_access(&AccessChange::AddGateway { url: url.into() }).map(drop)
+        self.change_access(&AccessChange::AddGateway { url: url.into() })
+            .map(drop)
     }
 
     /// Returns the account that owns a token, with only this token among its keys, or `None` if the token is unknown.
@@ -126,7 +152,11 @@ impl Connection {
 
     /// Sets the Unix user that runs an account's programs on workers that run as root. `None` restores the account's
     /// own user ID.
-    pub fn set_unix_user(&mut self, account: AccountId, user: Option<NamedUser>) -> Result<bool, ClientError> {
+    pub fn set_unix_user(
+        &mut self,
+        account: AccountId,
+        user: Option<NamedUser>,
+    ) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::SetUnixUser { account, user })
     }
 
@@ -136,10 +166,22 @@ impl Connection {
     }
 
     /// Grants or revokes read access to a job's command, logs and files.
-    pub fn share_job(&mut self, job: JobId, with: Audience, is_shared: bool) -> Result<bool, ClientError> {
+    pub fn share_job(
+        &mut self,
+        job: JobId,
+        with: Audience,
+        is_shared: bool,
+    ) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let body = Sharing { with, is_shared }.to_record();
-        Ok(self.commit(|request| ShareJob { request, job_uuid: job, ..ShareJob::DEFAULT }.frame(sender, &body))? > 0)
+        Ok(self.commit(|request| {
+            ShareJob {
+                request,
+                job_uuid: job,
+                ..ShareJob::DEFAULT
+            }
+            .frame(sender, &body)
+        })? > 0)
     }
 
     /// Returns administrative changes and refused requests, newest first. Users see only the events of their own
@@ -150,7 +192,11 @@ impl Connection {
 
     /// Removes an account, revokes its keys and cancels its jobs. `heir` gets its files. Returns false if it was
     /// already removed.
-    pub fn remove_account(&mut self, account: AccountId, heir: Option<AccountId>) -> Result<bool, ClientError> {
+    pub fn remove_account(
+        &mut self,
+        account: AccountId,
+        heir: Option<AccountId>,
+    ) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::Remove { account, heir })
     }
 
@@ -162,7 +208,8 @@ impl Connection {
     /// Sets a secret of this account.
     pub fn set_secret(&mut self, secret: NewSecret) -> Result<(), ClientError> {
         secret.check().map_err(ClientError::Request)?;
-        self.change_access(&AccessChange::SetSecret(secret)).map(drop)
+        self.change_access(&AccessChange::SetSecret(secret))
+            .map(drop)
     }
 
     /// Returns false if this account has no such secret.
@@ -173,7 +220,13 @@ impl Connection {
     pub(crate) fn change_access(&mut self, change: &AccessChange) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let body = change.to_record();
-        Ok(self.commit(|request| ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &body))? > 0)
+        Ok(self.commit(|request| {
+            ChangeAccess {
+                request,
+                ..ChangeAccess::DEFAULT
+            }
+            .frame(sender, &body)
+        })? > 0)
     }
 
     /// The accounts that this client may see: all for an operator, otherwise its own.
@@ -196,12 +249,29 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ann.invitation");
-        let masters = vec![Server { endpoint: "tcp://10.0.0.1:7001".into(), key: Certificate::new().public }];
-        let invitation =
-            InvitationFile::Single(Invitation::new(Role::Client, "ann".into(), &Certificate::new(), masters));
+        let masters = vec![Server {
+            endpoint: "tcp://10.0.0.1:7001".into(),
+            key: Certificate::new().public,
+        }];
+        let invitation = InvitationFile::Single(Invitation::new(
+            Role::Client,
+            "ann".into(),
+            &Certificate::new(),
+            masters,
+        ));
         save(&invitation, &path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(InvitationFile::load(Some(&path)).unwrap().for_role(Role::Client).unwrap().account, "ann");
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        assert_eq!(
+            InvitationFile::load(Some(&path))
+                .unwrap()
+                .for_role(Role::Client)
+                .unwrap()
+                .account,
+            "ann"
+        );
         assert!(save(&invitation, &path).is_err(), "it is not replaced");
     }
 }

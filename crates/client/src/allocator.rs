@@ -10,20 +10,27 @@ use crate::{ClientError, Connection};
 impl Connection {
     /// Records or renews the plan of an allocator. The masters keep it for `PLAN_LIFETIME`.
     pub fn set_allocator(&mut self, plan: &AllocatorPlan) -> Result<(), ClientError> {
-        self.change_access(&AccessChange::SetAllocator(plan.clone())).map(drop)
+        self.change_access(&AccessChange::SetAllocator(plan.clone()))
+            .map(drop)
     }
 
     pub fn remove_allocator(&mut self, name: &str) -> Result<(), ClientError> {
-        self.change_access(&AccessChange::RemoveAllocator { name: name.into() }).map(drop)
+        self.change_access(&AccessChange::RemoveAllocator { name: name.into() })
+            .map(drop)
     }
 
     /// What the waiting jobs need from one of this account's allocators.
     pub fn worker_demand(&mut self, allocator: &str) -> Result<WorkerDemand, ClientError> {
-        self.ask(&GetDemand { allocator: allocator.into() })
+        self.ask(&GetDemand {
+            allocator: allocator.into(),
+        })
     }
 
     /// The allocators whose workers could run `job`, or else any job of this account.
     pub fn allocators(&mut self, job: Option<JobId>) -> Result<Vec<AllocatorRecord>, ClientError> {
-        self.list(ListAllocators { job, ..ListAllocators::default() })
+        self.list(ListAllocators {
+            job,
+            ..ListAllocators::default()
+        })
     }
 }

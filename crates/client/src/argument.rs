@@ -17,16 +17,22 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "contributor" => "Account to pay",
         "cpus" => "Number of CPUs to admit; no more are used or paid for [default: all]",
         "customer" => "Account that pays",
-        "customer_signature" => "The customer's signature of the canonical JSON, if another account signs the command",
+        "customer_signature" => {
+            "The customer's signature of the canonical JSON, if another account signs the command"
+        }
         "customer_tid" => "Number of the customer's account, if another account signs the command",
         "data_json" => "Additional data as a JSON object",
-        "datadir" => "URL of the data, or id of a stored directory; the protocol's jobs find it at `datadir`",
+        "datadir" => {
+            "URL of the data, or id of a stored directory; the protocol's jobs find it at `datadir`"
+        }
         "description" => "Description of the account",
         "digest" => "Hash, 64 hex digits",
         "disk" => "Room for the volumes of reservations, in GiB [default: 0]",
         "disk_price" => "Price of reserved volumes, e.g. '0.001 ZIG/gib-hour' [default: free]",
         "dispatcher" => "Account of the dispatcher",
-        "dispatcher_pay" => "Additional pay for the cluster, which assigns the work, e.g. '0.1 ZIG/cpu-hour'",
+        "dispatcher_pay" => {
+            "Additional pay for the cluster, which assigns the work, e.g. '0.1 ZIG/cpu-hour'"
+        }
         "dtport" => "Port for data",
         "email" => "Email address",
         "endpoint" => "Endpoint of this worker, e.g. tcp://10.0.0.5:7021",
@@ -38,7 +44,9 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "fund" => "Amount to set aside for payments; it is locked immediately, e.g. '500.0000 ZIG'",
         "fundaccount" => "Account that provides the fund. The unspent amount is returned to it",
         "funder" => "Account that pays: the protocol's fund account",
-        "global_workload_id" | "workload" | "workload_id" => "The workload, as RESERVATION-NUMBER, e.g. 7-1",
+        "global_workload_id" | "workload" | "workload_id" => {
+            "The workload, as RESERVATION-NUMBER, e.g. 7-1"
+        }
         "host" => "Host name of the account's machine",
         "idempotency_key" => "Key that makes repeating the command safe: it takes effect only once",
         "idle" => "List only workers without an agreement",
@@ -64,7 +72,9 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "pay" => "Payment for each hour that a CPU is held, e.g. '1 ZIG/cpu-hour'",
         "pay_by_hand" => "Pay only when payout is called, instead of every minute",
         "port" => "Port of the endpoint",
-        "price" if *of != Type::Money => "The least that is accepted for a CPU, e.g. '1 ZIG/cpu-hour' [default: free]",
+        "price" if *of != Type::Money => {
+            "The least that is accepted for a CPU, e.g. '1 ZIG/cpu-hour' [default: free]"
+        }
         "price" => "Price per block (about a second), e.g. '0.001 ZIG'",
         "pubkey" => "Public key of the account, 64 hex digits",
         "quantity" => "Amount, e.g. '12.3456 ZIG'",
@@ -77,13 +87,17 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "scope" => "Permissions of the token",
         "seconds" => "Time to add, in seconds",
         "shard" => "Number of the shard",
-        "sign_orders" => "Wait for your signature on each order, instead of accepting all at these prices",
+        "sign_orders" => {
+            "Wait for your signature on each order, instead of accepting all at these prices"
+        }
         "signature" => "Signature made elsewhere [default: made with the signing account's key]",
         "size" => "Size of the image in bytes",
         "state" | "status" => "State",
         "symbol" => "Symbol of the currency token, e.g. ZIG",
         "task_id" => "Number of the task",
-        "tester" if *of == Type::Flag => "Also act as a tester, which runs short checks beside bought workers",
+        "tester" if *of == Type::Flag => {
+            "Also act as a tester, which runs short checks beside bought workers"
+        }
         "tester" => "Account of a tester",
         "tid" => "Number of the account that made the signature [default: the signing account's]",
         "time" => "Duration in microseconds",

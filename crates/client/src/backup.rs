@@ -10,7 +10,10 @@ impl Connection {
     pub fn read_backup(&mut self) -> Result<Vec<u8>, ClientError> {
         let (number, mut bytes) = (self.next_request(), Vec::new());
         loop {
-            let part = self.ask(&ReadBackup { number, position: bytes.len() as u64 })?;
+            let part = self.ask(&ReadBackup {
+                number,
+                position: bytes.len() as u64,
+            })?;
             bytes.extend(&part.bytes);
             if bytes.len() as u64 >= part.length || part.bytes.is_empty() {
                 return Ok(bytes);

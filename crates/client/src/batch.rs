@@ -79,12 +79,18 @@ impl Connection {
     fn recorded(&mut self, files: &[Staged]) -> Result<Vec<Recorded>, ClientError> {
         let ids: Vec<_> = files.iter().map(|staged| staged.file).collect();
         let records = self.each_file(&ids)?;
-        let recorded = |(staged, record): (&Staged, Option<wire::record::FileRecord>)| match record {
-            Some(record) if record.hash == staged.hash && record.needed_by > 0 => Ok(Recorded::Needed),
+        let recorded = |(staged, record): (&Staged, Option<wire::record::FileRecord>)| match record
+        {
+            Some(record) if record.hash == staged.hash && record.needed_by > 0 => {
+                Ok(Recorded::Needed)
+            }
             Some(record) if record.hash == staged.hash => Ok(Recorded::Idle),
             Some(_) => {
                 let detail = format!("another file is already stored as {}", staged.file);
-                Err(ClientError::Refused { code: ErrorCode::ExistsDifferent, detail })
+                Err(ClientError::Refused {
+                    code: ErrorCode::ExistsDifferent,
+                    detail,
+                })
             }
             None => Ok(Recorded::No),
         };
@@ -111,8 +117,11 @@ impl Connection {
             is_new.extend(recorded.iter().map(|recorded| *recorded == Recorded::No));
             // A file that nothing refers to is uploaded again. That transfers no content, but keeps the file from being
             // deleted.
-            let is_kept = |at: &usize| recorded[at - begin] == Recorded::Needed && trust == Trust::Known && !is_long;
-            let (known, mut missing): (Vec<usize>, Vec<usize>) = (begin..is_new.len()).partition(is_kept);
+            let is_kept = |at: &usize| {
+                recorded[at - begin] == Recorded::Needed && trust == Trust::Known && !is_long
+            };
+            let (known, mut missing): (Vec<usize>, Vec<usize>) =
+                (begin..is_new.len()).partition(is_kept);
             let ids: Vec<FileId> = known.iter().map(|at| files[*at].file).collect();
             for (at, is_there) in known.into_iter().zip(self.have_each(&ids)?) {
                 if is_there {
@@ -122,7 +131,10 @@ impl Connection {
                 }
             }
             let stored = self.put_each(files, &missing, trust, &mut source)?;
-            for parts in parts.chunks(PARTS_PER_MESSAGE).chain(parts.is_empty().then_some(parts)) {
+            for parts in parts
+                .chunks(PARTS_PER_MESSAGE)
+                .chain(parts.is_empty().then_some(parts))
+            {
                 self.record_each(&stored, parts)?;
             }
         }
@@ -131,11 +143,15 @@ impl Connection {
 
     /// Asks storage which of `files` it has.
     fn have_each(&mut self, files: &[FileId]) -> Result<Vec<bool>, ClientError> {
-        let Some(first) = files.first() else { return Ok(Vec::new()) };
+        let Some(first) = files.first() else {
+            return Ok(Vec::new());
+        };
         let deadline = self.clock.now() + self.timeout;
         let mut storage = self.storage()?;
         while self.clock.now() < deadline {
-            if let Some(are_there) = self.have(storage, files, false, STORAGE_SILENCE_MAX.min(self.timeout))? {
+            if let Some(are_there) =
+                self.have(storage, files, false, STORAGE_SILENCE_MAX.min(self.timeout))?
+            {
                 return Ok(are_there);
             }
             storage = self.next_storage(&BTreeSet::new())?.unwrap_or(storage);
@@ -175,9 +191,16 @@ impl Connection {
                     is_checked: trust == Trust::Nothing,
                     is_copy: false,
                 };
-                open.push(OpenPut { at, source, content, put: self.new_put(content) });
+                open.push(OpenPut {
+                    at,
+                    source,
+                    content,
+                    put: self.new_put(content),
+                });
             }
-            let Some(first) = open.first() else { return Ok(stored) };
+            let Some(first) = open.first() else {
+                return Ok(stored);
+            };
             let now = self.clock.now();
             let mut deadline = received_at + self.timeout;
             if now >= deadline {
@@ -186,37 +209,55 @@ impl Connection {
             if now.since(silent_since) >= STORAGE_SILENCE_MAX {
                 storage = self.next_storage(&BTreeSet::new())?.unwrap_or(storage);
                 silent_since = self.clock.now();
-                open.iter_mut().for_each(|upload| upload.put = self.new_put(upload.content));
+                open.iter_mut()
+                    .for_each(|upload| upload.put = self.new_put(upload.content));
             }
             deadline = deadline.min(silent_since + STORAGE_SILENCE_MAX);
             for upload in &mut open {
                 for action in upload.put.actions(now) {
                     let frames = match action {
                         PutAction::Send { frame } => Frames::from(frame),
-                        PutAction::SendBlock { frame, offset, length } => {
-                            [frame, upload.source.read(offset, length).map_err(put_failed)?].into()
-                        }
+                        PutAction::SendBlock {
+                            frame,
+                            offset,
+                            length,
+                        } => [
+                            frame,
+                            upload.source.read(offset, length).map_err(put_failed)?,
+                        ]
+                        .into(),
                     };
                     // If the queue is full, the frame is lost and sent again later.
                     let _ = self.endpoint.send(storage, frames);
                 }
-                deadline = upload.put.next_deadline().map_or(deadline, |at| at.min(deadline));
+                deadline = upload
+                    .put
+                    .next_deadline()
+                    .map_or(deadline, |at| at.min(deadline));
             }
             self.endpoint.wait(Some(deadline));
             if self.endpoint.moving().contains(&storage) {
                 received_at = self.clock.now();
                 silent_since = received_at;
-                open.iter_mut().for_each(|upload| upload.put.on_moving(received_at));
+                open.iter_mut()
+                    .for_each(|upload| upload.put.on_moving(received_at));
             }
             let mut no_room = None;
             for frames in self.messages_from(storage) {
                 received_at = self.clock.now();
                 silent_since = received_at;
-                let Ok(message) = ToClient::decode(&frames[0]) else { continue };
+                let Ok(message) = ToClient::decode(&frames[0]) else {
+                    continue;
+                };
                 // Each upload ignores the messages for others.
                 for upload in &mut open {
                     match upload.put.receive(&message, received_at) {
-                        Err(error @ PutError::Refused { code: ErrorCode::DiskFull, .. }) => no_room = Some(error),
+                        Err(
+                            error @ PutError::Refused {
+                                code: ErrorCode::DiskFull,
+                                ..
+                            },
+                        ) => no_room = Some(error),
                         received => received.map_err(put_failed)?,
                     }
                 }
@@ -224,16 +265,27 @@ impl Connection {
             if let Some(error) = no_room {
                 full.extend(self.storage_node);
                 storage = self.next_storage(&full)?.ok_or_else(|| put_failed(error))?;
-                open.iter_mut().for_each(|upload| upload.put = self.new_put(upload.content));
+                open.iter_mut()
+                    .for_each(|upload| upload.put = self.new_put(upload.content));
                 continue;
             }
             let held = open.iter().map(|upload| upload.put.held()).sum();
-            self.report_progress(held, Some(open.iter().map(|upload| upload.content.length).sum()));
+            self.report_progress(
+                held,
+                Some(open.iter().map(|upload| upload.content.length).sum()),
+            );
             for upload in open.extract_if(.., |upload| upload.put.receipts().is_some()) {
                 let staged = &files[upload.at];
                 let receipts = upload.put.receipts().unwrap_or_default().to_vec();
-                let (file, hash, length, class) = (staged.file, staged.hash, staged.length, class_of(staged));
-                stored.push(StoredFile { file, hash, length, class, receipts });
+                let (file, hash, length, class) =
+                    (staged.file, staged.hash, staged.length, class_of(staged));
+                stored.push(StoredFile {
+                    file,
+                    hash,
+                    length,
+                    class,
+                    receipts,
+                });
                 self.add_transferred(length);
             }
         }
@@ -259,13 +311,23 @@ impl Connection {
             })
             .collect();
         let sender = self.cluster.node;
-        let build = |at: usize, request| RecordFile { request, ..RecordFile::DEFAULT }.frame(sender, &bodies[at].bytes);
+        let build = |at: usize, request| {
+            RecordFile {
+                request,
+                ..RecordFile::DEFAULT
+            }
+            .frame(sender, &bodies[at].bytes)
+        };
         self.commit_each(stored.len(), build).map(drop)
     }
 }
 
 fn class_of(staged: &Staged) -> FileClass {
-    if staged.is_tree { FileClass::Tree } else { FileClass::Input }
+    if staged.is_tree {
+        FileClass::Tree
+    } else {
+        FileClass::Input
+    }
 }
 
 /// Returns the number of files in the next batch. Batches are limited because storage deletes uploads that stay
@@ -276,13 +338,21 @@ fn batch_length(files: &[Staged]) -> usize {
         bytes += staged.length;
         bytes <= BATCH_BYTES_MAX
     };
-    files.iter().take(FILES_PER_BATCH_MAX).take_while(is_within).count().max(1)
+    files
+        .iter()
+        .take(FILES_PER_BATCH_MAX)
+        .take_while(is_within)
+        .count()
+        .max(1)
 }
 
 /// True if the upload of the file at `at` can start now. Files with equal contents have the same upload number, so they
 /// are uploaded one after the other.
 fn has_room(open: &[OpenPut], files: &[Staged], at: usize) -> bool {
     let bytes: u64 = open.iter().map(|upload| upload.content.length).sum();
-    let is_open = open.iter().any(|upload| files[upload.at].file == files[at].file);
-    open.is_empty() || (open.len() < PUTS_MAX && bytes + files[at].length <= OPEN_BYTES_MAX && !is_open)
+    let is_open = open
+        .iter()
+        .any(|upload| files[upload.at].file == files[at].file);
+    open.is_empty()
+        || (open.len() < PUTS_MAX && bytes + files[at].length <= OPEN_BYTES_MAX && !is_open)
 }

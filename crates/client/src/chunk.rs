@@ -16,9 +16,20 @@ const ATTEMPTS_MAX: u32 = 1_000;
 
 impl Connection {
     /// Returns at most `limit` chunks of a job, in order and without gaps, starting at index `first`.
-    pub fn chunks_from(&mut self, job: JobId, first: u32, limit: u32) -> Result<Vec<ChunkRecord>, ClientError> {
-        let question = ListChunks { job, page: Paging::new(first.into(), limit.max(1)) };
-        let Page { items: mut chunks, next } = self.ask(&question)?;
+    pub fn chunks_from(
+        &mut self,
+        job: JobId,
+        first: u32,
+        limit: u32,
+    ) -> Result<Vec<ChunkRecord>, ClientError> {
+        let question = ListChunks {
+            job,
+            page: Paging::new(first.into(), limit.max(1)),
+        };
+        let Page {
+            items: mut chunks,
+            next,
+        } = self.ask(&question)?;
         let answered = answered_range(ChunkRange::new(first, limit.min(u32::MAX - first)), next);
         chunks.retain(|chunk| answered.contains(chunk.chunk));
         self.add_segments(job, answered, chunks)
@@ -26,15 +37,32 @@ impl Connection {
 
     /// Returns all chunks of a job.
     pub fn chunks(&mut self, job: JobId) -> Result<Vec<ChunkRecord>, ClientError> {
-        let chunks = self.list(ListChunks { job, page: Paging::default() })?;
+        let chunks = self.list(ListChunks {
+            job,
+            page: Paging::default(),
+        })?;
         self.add_segments(job, ChunkRange::new(0, u32::MAX), chunks)
     }
 
     /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and canceled runs. Starts at
     /// chunk index `first`, and returns at most `limit` runs, ordered by chunk and attempt.
-    pub fn remains_from(&mut self, job: JobId, first: u32, limit: u32) -> Result<Vec<ChunkRecord>, ClientError> {
-        let page = Paging { start: None, limit: Some(limit) };
-        Ok(self.ask(&ListRemains { job, first_chunk: first, page })?.items)
+    pub fn remains_from(
+        &mut self,
+        job: JobId,
+        first: u32,
+        limit: u32,
+    ) -> Result<Vec<ChunkRecord>, ClientError> {
+        let page = Paging {
+            start: None,
+            limit: Some(limit),
+        };
+        Ok(self
+            .ask(&ListRemains {
+                job,
+                first_chunk: first,
+                page,
+            })?
+            .items)
     }
 
     /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns the chunk's result, or
@@ -69,23 +97,40 @@ impl Connection {
         if chunks.len() as u64 == u64::from(range.count) {
             return Ok(chunks);
         }
-        let question = ListSegments { job, wants_all: false, page: Paging::starting_at(range.first.into()) };
+        let question = ListSegments {
+            job,
+            wants_all: false,
+            page: Paging::starting_at(range.first.into()),
+        };
         for segment in self.list_below(question, range.end())? {
             if let Some(wanted) = missing_range(segment.range, range, &chunks) {
                 let read = self.segment(job, segment)?;
-                merge(&mut chunks, read.records.iter().filter(|chunk| wanted.contains(chunk.chunk)).cloned());
+                merge(
+                    &mut chunks,
+                    read.records
+                        .iter()
+                        .filter(|chunk| wanted.contains(chunk.chunk))
+                        .cloned(),
+                );
             }
         }
         Ok(chunks)
     }
 
     fn segment(&mut self, job: JobId, wanted: SegmentRecord) -> Result<&Segment, ClientError> {
-        if self.last_segment.as_ref().is_none_or(|(last, segment)| *last != wanted || segment.job != job) {
+        if self
+            .last_segment
+            .as_ref()
+            .is_none_or(|(last, segment)| *last != wanted || segment.job != job)
+        {
             let mut bytes = Vec::new();
             self.read_whole(wanted.hash, wanted.length, &mut bytes)?;
             let segment = Segment::decode(&bytes)?;
             if segment.job != job || segment.range() != wanted.range {
-                let what = format!("file {} is not the segment {:?} of job {job}", wanted.file, wanted.range);
+                let what = format!(
+                    "file {} is not the segment {:?} of job {job}",
+                    wanted.file, wanted.range
+                );
                 return Err(ClientError::Protocol(what));
             }
             self.last_segment = Some((wanted, segment));
@@ -102,9 +147,16 @@ fn answered_range(asked: ChunkRange, next: Option<u64>) -> ChunkRange {
 }
 
 /// The part of `range` to read from a segment. `None` if `known` contains all its chunks.
-fn missing_range(segment: ChunkRange, range: ChunkRange, known: &[ChunkRecord]) -> Option<ChunkRange> {
+fn missing_range(
+    segment: ChunkRange,
+    range: ChunkRange,
+    known: &[ChunkRecord],
+) -> Option<ChunkRange> {
     let wanted = segment.within(range)?;
-    let known = known.iter().filter(|chunk| wanted.contains(chunk.chunk)).count();
+    let known = known
+        .iter()
+        .filter(|chunk| wanted.contains(chunk.chunk))
+        .count();
     (known < wanted.count as usize).then_some(wanted)
 }
 
@@ -148,8 +200,15 @@ mod tests {
     fn a_segment_is_read_only_for_missing_chunks() {
         let (asked, segment) = (ChunkRange::new(10, 20), ChunkRange::new(0, 16));
         let known = chunks(ChunkRange::new(16, 14));
-        assert_eq!(missing_range(segment, asked, &known), Some(ChunkRange::new(10, 6)));
-        assert_eq!(missing_range(ChunkRange::new(16, 16), asked, &known), None, "it moved after the answer");
+        assert_eq!(
+            missing_range(segment, asked, &known),
+            Some(ChunkRange::new(10, 6))
+        );
+        assert_eq!(
+            missing_range(ChunkRange::new(16, 16), asked, &known),
+            None,
+            "it moved after the answer"
+        );
         assert_eq!(missing_range(ChunkRange::new(32, 16), asked, &known), None);
     }
 

@@ -46,20 +46,28 @@ struct ClusterFile {
 impl Cluster {
     /// Reads the cluster directory at `dir`.
     pub fn load(dir: &Path) -> Result<Self, ClientError> {
-        let broken = |why: String| ClientError::Cluster { path: dir.to_owned(), why };
+        let broken = |why: String| ClientError::Cluster {
+            path: dir.to_owned(),
+            why,
+        };
         match fs::metadata(dir) {
             Ok(found) if !found.is_dir() => return Err(broken("not a directory".into())),
             Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(broken("does not exist".into())),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(broken("does not exist".into()));
+            }
             Err(error) => return Err(broken(format!("cannot read it: {error}"))),
         }
         let path = dir.join("cluster.toml");
         match fs::File::open(&path) {
             Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(broken("contains no cluster.toml".into())),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(broken("contains no cluster.toml".into()));
+            }
             Err(error) => return Err(broken(format!("cannot read cluster.toml: {error}"))),
         }
-        let file: ClusterFile = node::settings::load(&path).map_err(|error| broken(error.to_string()))?;
+        let file: ClusterFile =
+            node::settings::load(&path).map_err(|error| broken(error.to_string()))?;
         if file.masters.is_empty() {
             return Err(broken("cluster.toml lists no masters".into()));
         }
@@ -69,10 +77,20 @@ impl Cluster {
             return Err(broken(format!("{} has no secret key", path.display())));
         }
         if !matches!(certificate.role(), Some(Role::Client | Role::Gateway)) {
-            return Err(broken(format!("{} is not the certificate of a client", path.display())));
+            return Err(broken(format!(
+                "{} is not the certificate of a client",
+                path.display()
+            )));
         }
-        let node = certificate.node().ok_or_else(|| broken(format!("{} has no node ID", path.display())))?;
-        Ok(Self { dir: dir.to_owned(), masters: file.masters, certificate, node })
+        let node = certificate
+            .node()
+            .ok_or_else(|| broken(format!("{} has no node ID", path.display())))?;
+        Ok(Self {
+            dir: dir.to_owned(),
+            masters: file.masters,
+            certificate,
+            node,
+        })
     }
 
     /// Returns a copy of this cluster whose connections act for the owner of an access token. The token is a secret
@@ -80,22 +98,39 @@ impl Cluster {
     pub fn with_token(&self, secret: Secret) -> Self {
         let certificate = Certificate::from_secret(secret);
         // All connections with the same key are the same node.
-        let node = NodeId(*content::hash_bytes(&certificate.public.0).0.first_chunk().expect("a hash is longer"));
-        Self { certificate, node, ..self.clone() }
+        let node = NodeId(
+            *content::hash_bytes(&certificate.public.0)
+                .0
+                .first_chunk()
+                .expect("a hash is longer"),
+        );
+        Self {
+            certificate,
+            node,
+            ..self.clone()
+        }
     }
 
     /// Adds a master to cluster.toml, or changes its endpoint there. Open connections are not affected. Comments in the
     /// file are lost.
     pub fn add_master(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
-        self.change_masters(|masters| match masters.iter_mut().find(|master| master.key == key) {
-            Some(master) => endpoint.clone_into(&mut master.endpoint),
-            None => masters.push(Server { endpoint: endpoint.to_owned(), key }),
-        })
+        self.change_masters(
+            |masters| match masters.iter_mut().find(|master| master.key == key) {
+                Some(master) => endpoint.clone_into(&mut master.endpoint),
+                None => masters.push(Server {
+                    endpoint: endpoint.to_owned(),
+                    key,
+                }),
+            },
+        )
     }
 
     /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work from elsewhere.
     pub fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
-        let first = Server { endpoint: endpoint.to_owned(), key };
+        let first = Server {
+            endpoint: endpoint.to_owned(),
+            key,
+        };
         self.change_masters(|masters| {
             masters.retain(|master| *master != first);
             masters.insert(0, first);
@@ -113,9 +148,13 @@ impl Cluster {
     }
 
     fn change_masters(&self, change: impl FnOnce(&mut Vec<Server>)) -> Result<(), ClientError> {
-        let broken = |why: String| ClientError::Cluster { path: self.dir.clone(), why };
+        let broken = |why: String| ClientError::Cluster {
+            path: self.dir.clone(),
+            why,
+        };
         let path = self.dir.join("cluster.toml");
-        let read = |path: &Path| node::settings::load(path).map_err(|error| broken(error.to_string()));
+        let read =
+            |path: &Path| node::settings::load(path).map_err(|error| broken(error.to_string()));
         let ClusterFile { masters: before } = read(&path)?;
         let mut masters = before.clone();
         change(&mut masters);
@@ -123,16 +162,23 @@ impl Cluster {
             return Ok(());
         }
         if masters.is_empty() {
-            return Err(broken("cannot remove the last master from cluster.toml".into()));
+            return Err(broken(
+                "cannot remove the last master from cluster.toml".into(),
+            ));
         }
         let text = masters_line(&masters);
-        let fresh = self.dir.join(format!("cluster.toml.{}.new", NodeId::random()));
-        let written = write_like(&path, &fresh, &text).map_err(|error| broken(format!("cluster.toml: {error}")));
+        let fresh = self
+            .dir
+            .join(format!("cluster.toml.{}.new", NodeId::random()));
+        let written = write_like(&path, &fresh, &text)
+            .map_err(|error| broken(format!("cluster.toml: {error}")));
         // The endpoint may contain characters that break the file.
         let is_valid = || read(&fresh).is_ok_and(|file: ClusterFile| file.masters == masters);
         let replaced = written.and_then(|()| {
             if !is_valid() {
-                return Err(broken("the new endpoint is not valid in cluster.toml".into()));
+                return Err(broken(
+                    "the new endpoint is not valid in cluster.toml".into(),
+                ));
             }
             fs::rename(&fresh, &path).map_err(|error| broken(format!("cluster.toml: {error}")))
         });
@@ -147,20 +193,34 @@ impl Cluster {
     /// A cluster that the person has chosen wins over one that happens to run. The first two may be names.
     pub fn find(given: Option<&Path>) -> Result<PathBuf, ClientError> {
         let known = KnownClusters::of_user();
-        let variable = std::env::var_os(CLUSTER_VARIABLE).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let variable = std::env::var_os(CLUSTER_VARIABLE)
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from);
         if let Some(dir) = given.map(Path::to_owned).or(variable) {
-            let named = || known.as_ref()?.find(dir.to_str()?).filter(|_| !dir.join("cluster.toml").exists());
+            let named = || {
+                known
+                    .as_ref()?
+                    .find(dir.to_str()?)
+                    .filter(|_| !dir.join("cluster.toml").exists())
+            };
             return Ok(named().unwrap_or(dir));
         }
-        known.and_then(|known| known.chosen()).or_else(running_dev).ok_or(ClientError::NoCluster)
+        known
+            .and_then(|known| known.chosen())
+            .or_else(running_dev)
+            .ok_or(ClientError::NoCluster)
     }
 }
 
 /// Writes the new file `fresh` with the permissions of the file `like`.
 fn write_like(like: &Path, fresh: &Path, text: &str) -> std::io::Result<()> {
     let permissions = fs::metadata(like)?.permissions();
-    let mut file =
-        fs::File::options().write(true).create(true).truncate(true).mode(permissions.mode() & 0o777).open(fresh)?;
+    let mut file = fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(permissions.mode() & 0o777)
+        .open(fresh)?;
     file.set_permissions(permissions)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
@@ -180,12 +240,18 @@ pub fn notes_dir() -> PathBuf {
 pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(notes) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            return Err(std::io::Error::new(error.kind(), format!("{}: {error}", notes.display())));
+            return Err(std::io::Error::new(
+                error.kind(),
+                format!("{}: {error}", notes.display()),
+            ));
         }
         _ => {}
     }
     if !is_ours(notes) {
-        return Err(std::io::Error::other(format!("{} belongs to another user", notes.display())));
+        return Err(std::io::Error::other(format!(
+            "{} belongs to another user",
+            notes.display()
+        )));
     }
     // Remove the notes that killed processes have left behind.
     for (pid, note) in noted(notes) {
@@ -201,7 +267,8 @@ pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
 /// Removes the note of `pid`.
 pub fn forget_running(notes: &Path, pid: u32) -> std::io::Result<()> {
     let is_gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
-    fs::remove_file(notes.join(pid.to_string())).or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })?;
+    fs::remove_file(notes.join(pid.to_string()))
+        .or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })?;
     match fs::remove_dir(notes) {
         // There may be notes of other clusters.
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty || is_gone(&error) => Ok(()),
@@ -220,21 +287,33 @@ fn running_dir(notes: &Path) -> Option<PathBuf> {
     if !is_ours(notes) {
         return None;
     }
-    let mut running: Vec<PathBuf> =
-        noted(notes).into_iter().filter(|(pid, _)| runs(*pid)).map(|(_, note)| note).collect();
+    let mut running: Vec<PathBuf> = noted(notes)
+        .into_iter()
+        .filter(|(pid, _)| runs(*pid))
+        .map(|(_, note)| note)
+        .collect();
     running.sort_by_key(|note| fs::metadata(note).and_then(|note| note.modified()).ok());
-    let dirs = running.iter().rev().filter_map(|note| fs::read_to_string(note).ok()).map(PathBuf::from);
-    dirs.into_iter().find(|dir| dir.join("cluster.toml").exists())
+    let dirs = running
+        .iter()
+        .rev()
+        .filter_map(|note| fs::read_to_string(note).ok())
+        .map(PathBuf::from);
+    dirs.into_iter()
+        .find(|dir| dir.join("cluster.toml").exists())
 }
 
 /// The process ID and path of each note.
 fn noted(notes: &Path) -> Vec<(u32, PathBuf)> {
     let entries = fs::read_dir(notes).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path()))).collect()
+    entries
+        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
+        .collect()
 }
 
 fn runs(pid: u32) -> bool {
-    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(pid)
+        .ok()
+        .and_then(rustix::process::Pid::from_raw);
     pid.is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok())
 }
 
@@ -255,9 +334,13 @@ mod tests {
         );
         fs::write(dir.join("cluster.toml"), text).unwrap();
         fs::create_dir(dir.join("keys")).unwrap();
-        let certificate =
-            Certificate::new().with("role", "client").with("node", NodeId([7; 16])).with("name", "client");
-        certificate.save_secret(dir.join("keys/client.key_secret")).unwrap();
+        let certificate = Certificate::new()
+            .with("role", "client")
+            .with("node", NodeId([7; 16]))
+            .with("name", "client");
+        certificate
+            .save_secret(dir.join("keys/client.key_secret"))
+            .unwrap();
         master
     }
 
@@ -266,7 +349,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let master = a_cluster(dir.path());
         let cluster = Cluster::load(dir.path()).unwrap();
-        assert_eq!(cluster.masters, [Server { endpoint: "tcp://127.0.0.1:1".into(), key: master.public }]);
+        assert_eq!(
+            cluster.masters,
+            [Server {
+                endpoint: "tcp://127.0.0.1:1".into(),
+                key: master.public
+            }]
+        );
         assert_eq!(cluster.node, NodeId([7; 16]));
     }
 
@@ -279,28 +368,59 @@ mod tests {
         let cluster = Cluster::load(dir.path()).unwrap();
         let endpoints = || -> Vec<(String, ClientKey)> {
             let masters = Cluster::load(dir.path()).unwrap().masters;
-            masters.into_iter().map(|master| (master.endpoint, master.key)).collect()
+            masters
+                .into_iter()
+                .map(|master| (master.endpoint, master.key))
+                .collect()
         };
         let second = Certificate::new().public;
         cluster.add_master("tcp://127.0.0.1:2", second).unwrap();
-        assert_eq!(endpoints(), [("tcp://127.0.0.1:1".into(), first), ("tcp://127.0.0.1:2".into(), second)]);
+        assert_eq!(
+            endpoints(),
+            [
+                ("tcp://127.0.0.1:1".into(), first),
+                ("tcp://127.0.0.1:2".into(), second)
+            ]
+        );
         cluster.add_master("tcp://127.0.0.1:3", first).unwrap();
-        assert_eq!(endpoints(), [("tcp://127.0.0.1:3".into(), first), ("tcp://127.0.0.1:2".into(), second)]);
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
+        assert_eq!(
+            endpoints(),
+            [
+                ("tcp://127.0.0.1:3".into(), first),
+                ("tcp://127.0.0.1:2".into(), second)
+            ]
+        );
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o640
+        );
         let before = fs::metadata(&path).unwrap().ino();
         cluster.add_master("tcp://127.0.0.1:2", second).unwrap();
         cluster.remove_master(Certificate::new().public).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().ino(), before, "an unchanged file is not rewritten");
+        assert_eq!(
+            fs::metadata(&path).unwrap().ino(),
+            before,
+            "an unchanged file is not rewritten"
+        );
         cluster.remove_master(first).unwrap();
         assert_eq!(endpoints(), [("tcp://127.0.0.1:2".into(), second)]);
 
-        let refused = [cluster.remove_master(second), cluster.add_master("tcp://\"x", first)];
-        for (refused, why) in refused.into_iter().zip(["the last master", "not valid in cluster.toml"]) {
+        let refused = [
+            cluster.remove_master(second),
+            cluster.add_master("tcp://\"x", first),
+        ];
+        for (refused, why) in refused
+            .into_iter()
+            .zip(["the last master", "not valid in cluster.toml"])
+        {
             let message = refused.unwrap_err().to_string();
             assert!(message.contains(why), "{message}");
         }
         assert_eq!(endpoints(), [("tcp://127.0.0.1:2".into(), second)]);
-        let names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let names: Vec<_> = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         assert_eq!(names.len(), 2, "{names:?}");
     }
 
@@ -319,7 +439,10 @@ mod tests {
         ended.wait().unwrap();
         assert_eq!(running_dir(&notes), None);
         note_running(&notes, one, &older).unwrap();
-        let note = fs::File::options().write(true).open(notes.join(one.to_string())).unwrap();
+        let note = fs::File::options()
+            .write(true)
+            .open(notes.join(one.to_string()))
+            .unwrap();
         note.set_modified(std::time::UNIX_EPOCH).unwrap();
         note_running(&notes, other, &newer).unwrap();
         assert_eq!(running_dir(&notes), Some(newer.clone()));
@@ -327,9 +450,16 @@ mod tests {
         assert_eq!(running_dir(&notes), Some(older.clone()));
 
         note_running(&notes, ended.id(), &newer).unwrap();
-        assert_eq!(running_dir(&notes), Some(older), "the cluster of an ended process is not found");
+        assert_eq!(
+            running_dir(&notes),
+            Some(older),
+            "the cluster of an ended process is not found"
+        );
         note_running(&notes, one, &newer).unwrap();
-        assert!(!notes.join(ended.id().to_string()).exists(), "the note of an ended process is removed");
+        assert!(
+            !notes.join(ended.id().to_string()).exists(),
+            "the note of an ended process is removed"
+        );
         forget_running(&notes, one).unwrap();
         assert!(!notes.exists());
         forget_running(&notes, one).unwrap();
@@ -346,11 +476,19 @@ mod tests {
         assert!(error(&file).contains("file: not a directory"));
         // Use a symlink loop, because file permissions would not stop root.
         std::os::unix::fs::symlink(&looped, &looped).unwrap();
-        assert!(error(&looped).contains("looped: cannot read it: "), "{}", error(&looped));
+        assert!(
+            error(&looped).contains("looped: cannot read it: "),
+            "{}",
+            error(&looped)
+        );
         a_cluster(dir.path());
         fs::write(dir.path().join("cluster.toml"), "masters = []").unwrap();
         assert!(error(dir.path()).contains("lists no masters"));
-        fs::write(dir.path().join("cluster.toml"), "masters = [{ endpoint = 'x', key = 'short' }]").unwrap();
+        fs::write(
+            dir.path().join("cluster.toml"),
+            "masters = [{ endpoint = 'x', key = 'short' }]",
+        )
+        .unwrap();
         assert!(error(dir.path()).contains("'short'"));
     }
 }

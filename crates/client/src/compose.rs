@@ -4,7 +4,9 @@
 use std::thread;
 use std::time::Duration as StdDuration;
 
-use content::{ComposeTree, PlacedResult, Source, SourcePart, compose_tree, hash_bytes, temporary_file};
+use content::{
+    ComposeTree, PlacedResult, Source, SourcePart, compose_tree, hash_bytes, temporary_file,
+};
 use wire::array_results::ArrayResults;
 use wire::query::{ListSegments, Paging};
 use wire::record::JobRecord;
@@ -29,29 +31,52 @@ impl Connection {
         let executable = result.entry.mode & 0o111 != 0;
         let Some(place) = result.place.filter(|_| result.entry.holes.is_empty()) else {
             // The file is empty, or has holes. An input cannot refer to such a result, so store a plain copy.
-            return Ok(Staged { executable, ..self.join_results(std::slice::from_ref(result))? });
+            return Ok(Staged {
+                executable,
+                ..self.join_results(std::slice::from_ref(result))?
+            });
         };
-        let record = self.file(place.file)?.ok_or_else(|| file_unknown(place.file))?;
+        let record = self
+            .file(place.file)?
+            .ok_or_else(|| file_unknown(place.file))?;
         if record.copies == 0 {
             // The stored file has no intact copy, but the part with this result may be undamaged. Store that part
             // again.
-            return Ok(Staged { executable, ..self.join_results(std::slice::from_ref(result))? });
+            return Ok(Staged {
+                executable,
+                ..self.join_results(std::slice::from_ref(result))?
+            });
         }
-        Ok(Staged { piece: place.piece, executable, file: place.file, ..whole(record.hash, record.length) })
+        Ok(Staged {
+            piece: place.piece,
+            executable,
+            file: place.file,
+            ..whole(record.hash, record.length)
+        })
     }
 
     /// Stores one file with the contents of these results, in order.
     pub fn join_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let mut file = temporary_file().map_err(put_failed)?;
-        for result in results.iter().filter(|result| result.entry.kind == EntryKind::File) {
-            self.read_result(result, &mut file).map_err(|error| match error {
-                ReadError::Client(ClientError::Refused { code, detail }) => {
-                    ClientError::Refused { code, detail: format!("{}: {detail}", bytes_text(&result.path)) }
-                }
-                error => error.into(),
-            })?;
+        for result in results
+            .iter()
+            .filter(|result| result.entry.kind == EntryKind::File)
+        {
+            self.read_result(result, &mut file)
+                .map_err(|error| match error {
+                    ReadError::Client(ClientError::Refused { code, detail }) => {
+                        ClientError::Refused {
+                            code,
+                            detail: format!("{}: {detail}", bytes_text(&result.path)),
+                        }
+                    }
+                    error => error.into(),
+                })?;
         }
-        let length = file.metadata().map_err(|error| ClientError::local("a temporary file", error))?.len();
+        let length = file
+            .metadata()
+            .map_err(|error| ClientError::local("a temporary file", error))?
+            .len();
         let mut content = Source::new(vec![SourcePart::Open { file, length }]);
         let staged = whole(content.hash().map_err(put_failed)?, length);
         self.store(content, &staged)?;
@@ -60,17 +85,30 @@ impl Connection {
 
     /// Stores a tree that refers to these results, without copying their contents.
     pub fn compose_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
-        let placed = results.iter().map(|it| PlacedResult { path: &it.path, entry: &it.entry, place: it.place });
+        let placed = results.iter().map(|it| PlacedResult {
+            path: &it.path,
+            entry: &it.entry,
+            place: it.place,
+        });
         let placed: Vec<PlacedResult<'_>> = placed.collect();
-        let (bytes, listed) = compose_tree(&placed, &mut ClientComposer { connection: self, results })?;
+        let (bytes, listed) = compose_tree(
+            &placed,
+            &mut ClientComposer {
+                connection: self,
+                results,
+            },
+        )?;
         // Validate the tree, because its file names come from workers.
-        let tree = Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
+        let tree =
+            Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
         let staged = Staged {
             is_tree: true,
             parts_length: Some(tree.parts_length()),
             ..whole(hash_bytes(&bytes), bytes.len() as u64)
         };
-        self.store_each(&[staged], &listed, Trust::Known, |_| Ok(Source::of_bytes(bytes.clone())))?;
+        self.store_each(&[staged], &listed, Trust::Known, |_| {
+            Ok(Source::of_bytes(bytes.clone()))
+        })?;
         Ok(staged)
     }
 
@@ -82,14 +120,29 @@ impl Connection {
             let results = ArrayResults {
                 job: job.job,
                 array: job.array.clone(),
-                segments: self.list(ListSegments { job: job.job, wants_all: true, page: Paging::default() })?,
+                segments: self.list(ListSegments {
+                    job: job.job,
+                    wants_all: true,
+                    page: Paging::default(),
+                })?,
             };
             let bytes = results.encode();
             if matches!(ArrayResults::decode(&bytes), Some(Ok(_))) {
-                let parts_length = Some(results.segments.iter().map(|segment| segment.length).sum());
-                let staged = Staged { is_tree: true, parts_length, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
-                let listed: Vec<FileId> = results.segments.iter().map(|segment| segment.file).collect();
-                self.store_each(&[staged], &listed, Trust::Known, |_| Ok(Source::of_bytes(bytes.clone())))?;
+                let parts_length =
+                    Some(results.segments.iter().map(|segment| segment.length).sum());
+                let staged = Staged {
+                    is_tree: true,
+                    parts_length,
+                    ..whole(hash_bytes(&bytes), bytes.len() as u64)
+                };
+                let listed: Vec<FileId> = results
+                    .segments
+                    .iter()
+                    .map(|segment| segment.file)
+                    .collect();
+                self.store_each(&[staged], &listed, Trust::Known, |_| {
+                    Ok(Source::of_bytes(bytes.clone()))
+                })?;
                 return Ok(Some(staged));
             }
             if self.clock.now() >= deadline {
@@ -109,7 +162,10 @@ impl ComposeTree for ClientComposer<'_> {
     type Error = ClientError;
 
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, ClientError> {
-        let record = self.connection.file(file)?.ok_or_else(|| file_unknown(file))?;
+        let record = self
+            .connection
+            .file(file)?
+            .ok_or_else(|| file_unknown(file))?;
         Ok((record.copies > 0).then_some((record.hash, record.length)))
     }
 

@@ -16,7 +16,9 @@ use node::signal::Stop;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use wire::query::{GetStatus, Question};
 use wire::segment::{Segment, SegmentRecord};
-use wire::{BootNonce, Duration, ErrorCode, Instant, MasterAddress, Masters, NodeId, PeerId, Role, ToClient};
+use wire::{
+    BootNonce, Duration, ErrorCode, Instant, MasterAddress, Masters, NodeId, PeerId, Role, ToClient,
+};
 
 use crate::{ClientError, Cluster};
 
@@ -110,21 +112,37 @@ struct Resend {
 impl Connection {
     /// Starts to connect to the first master of `cluster`. Succeeds even if the cluster is down.
     pub fn open(cluster: Cluster) -> Result<Self, ClientError> {
-        let failed =
-            |error: node::EndpointError| ClientError::Cluster { path: cluster.dir.clone(), why: error.to_string() };
+        let failed = |error: node::EndpointError| ClientError::Cluster {
+            path: cluster.dir.clone(),
+            why: error.to_string(),
+        };
         // Several clients may use one certificate at the same time. Random numbers distinguish them.
         let (upper, lower) = NodeId::random().halves();
         let boot = BootNonce::new(1, upper as u32);
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
         let mut endpoint = Endpoint::open(config).map_err(failed)?;
         let mut connections = Vec::new();
-        for Server { endpoint: address, key } in cluster.masters.iter().cloned() {
-            let peer = endpoint.connect_on_demand(&address, Some(key), Role::Master, PeerClass::Control);
-            connections.push((peer.map_err(failed)?, MasterAddress { endpoint: address, key }));
+        for Server {
+            endpoint: address,
+            key,
+        } in cluster.masters.iter().cloned()
+        {
+            let peer =
+                endpoint.connect_on_demand(&address, Some(key), Role::Master, PeerClass::Control);
+            connections.push((
+                peer.map_err(failed)?,
+                MasterAddress {
+                    endpoint: address,
+                    key,
+                },
+            ));
         }
         let masters = Masters::new(connections);
         let Some(first) = masters.target() else {
-            return Err(ClientError::Cluster { path: cluster.dir, why: "no masters".into() });
+            return Err(ClientError::Cluster {
+                path: cluster.dir,
+                why: "no masters".into(),
+            });
         };
         endpoint.need(first).map_err(failed)?;
         Ok(Self {
@@ -161,7 +179,9 @@ impl Connection {
 
     /// True if a master does not know the key of this client, and has therefore refused the connection.
     pub fn is_key_refused(&self) -> bool {
-        self.masters.peers().any(|peer| self.endpoint.is_refused(peer))
+        self.masters
+            .peers()
+            .any(|peer| self.endpoint.is_refused(peer))
     }
 
     /// The log position of the newest answer.
@@ -189,7 +209,10 @@ impl Connection {
 
     /// Sends a request until it is answered, and returns the answer. An `error` message becomes a `ClientError`.
     /// `build` makes the request's frame from its number.
-    pub(crate) fn request(&mut self, build: impl FnOnce(u64) -> Vec<u8>) -> Result<Frame, ClientError> {
+    pub(crate) fn request(
+        &mut self,
+        build: impl FnOnce(u64) -> Vec<u8>,
+    ) -> Result<Frame, ClientError> {
         self.request_within(self.timeout, build)
     }
 
@@ -225,7 +248,11 @@ impl Connection {
             interval,
             sent_at: start,
             // Callers pass a long interval for requests that masters answer late on purpose, such as watches.
-            silence_max: if interval > RESEND_INTERVAL { interval } else { SILENCE_MAX },
+            silence_max: if interval > RESEND_INTERVAL {
+                interval
+            } else {
+                SILENCE_MAX
+            },
             is_answered: true,
             probe: self.next_request(),
             probe_count: 0,
@@ -238,8 +265,13 @@ impl Connection {
                 return Ok(None);
             }
             if now >= deadline {
-                let (endpoints, waited, dir) = (self.endpoints(), now.since(start), self.cluster.dir.clone());
-                return Err(refused.unwrap_or(ClientError::NoMaster { endpoints, waited, dir }));
+                let (endpoints, waited, dir) =
+                    (self.endpoints(), now.since(start), self.cluster.dir.clone());
+                return Err(refused.unwrap_or(ClientError::NoMaster {
+                    endpoints,
+                    waited,
+                    dir,
+                }));
             }
             if now >= resend.at {
                 if !resend.is_answered {
@@ -257,9 +289,16 @@ impl Connection {
                     Some(refusal) => format!("waiting for the cluster: {refusal}"),
                     None => format!("waiting for a master at {}", self.endpoints()),
                 };
-                self.on_waiting.iter_mut().for_each(|on_waiting| on_waiting(&why));
+                self.on_waiting
+                    .iter_mut()
+                    .for_each(|on_waiting| on_waiting(&why));
             }
-            self.endpoint.wait([Some(deadline), Some(resend.at), report_at, probe_at, end].into_iter().flatten().min());
+            self.endpoint.wait(
+                [Some(deadline), Some(resend.at), report_at, probe_at, end]
+                    .into_iter()
+                    .flatten()
+                    .min(),
+            );
             for (from, frame) in self.answers_to(request, resend.probe) {
                 let answer = ToClient::decode(&frame)?;
                 if answer.request() == resend.probe {
@@ -276,12 +315,19 @@ impl Connection {
                         resend.interval = interval;
                         resend.at = self.clock.now();
                         refusals += 1;
-                        let is_short = matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotReady));
+                        let is_short =
+                            matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotReady));
                         // After a redirect, ask the next master at once. Pause only after as many refusals as there are
                         // masters.
-                        if code != Some(ErrorCode::NotLeader) || refusals % self.masters.peers().count() == 0 {
+                        if code != Some(ErrorCode::NotLeader)
+                            || refusals % self.masters.peers().count() == 0
+                        {
                             resend.at = resend.at + pause;
-                            pause = (pause * 2).min(if is_short { ELECTION_PAUSE_MAX } else { RESEND_INTERVAL });
+                            pause = (pause * 2).min(if is_short {
+                                ELECTION_PAUSE_MAX
+                            } else {
+                                RESEND_INTERVAL
+                            });
                         }
                     }
                     answer => {
@@ -296,7 +342,11 @@ impl Connection {
 
     /// Makes the next process begin with the master that has answered.
     fn note_leader(&mut self, leader: PeerId) {
-        if let Some((_, address)) = self.masters.addresses().find(|(peer, _)| *peer == leader && leader != self.first) {
+        if let Some((_, address)) = self
+            .masters
+            .addresses()
+            .find(|(peer, _)| *peer == leader && leader != self.first)
+        {
             self.first = leader;
             // Ignore errors: the file may belong to another user, whose own client will update it.
             let _ = self.cluster.put_first(&address.endpoint, address.key);
@@ -334,7 +384,11 @@ impl Connection {
 
     /// Sends `count` requests at the same time. Returns `None` for a request that was not answered soon: the caller has
     /// to repeat it with `request`. `build` makes a frame from the request's index and number.
-    pub(crate) fn request_each(&mut self, count: usize, build: impl Fn(usize, u64) -> Vec<u8>) -> Vec<Option<Frame>> {
+    pub(crate) fn request_each(
+        &mut self,
+        count: usize,
+        build: impl Fn(usize, u64) -> Vec<u8>,
+    ) -> Vec<Option<Frame>> {
         let mut answers: Vec<Option<Frame>> = (0..count).map(|_| None).collect();
         for begin in (0..count).step_by(REQUESTS_IN_FLIGHT_MAX) {
             let end = count.min(begin + REQUESTS_IN_FLIGHT_MAX);
@@ -348,14 +402,17 @@ impl Connection {
             let mut deadline = self.clock.now() + RESEND_INTERVAL;
             while !waiting.is_empty() && self.clock.now() < deadline {
                 self.endpoint.wait(Some(deadline));
-                self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |_, _, frames| {
-                    let Some(frame) = frames.into_iter().next() else { return };
-                    let request = ToClient::decode(&frame).ok().map(|answer| answer.request());
-                    if let Some(at) = request.and_then(|request| waiting.remove(&request)) {
-                        answers[at] = Some(frame);
-                        deadline = self.clock.now() + RESEND_INTERVAL;
-                    }
-                });
+                self.endpoint
+                    .drain(MESSAGES_PER_TURN_MAX, &mut |_, _, frames| {
+                        let Some(frame) = frames.into_iter().next() else {
+                            return;
+                        };
+                        let request = ToClient::decode(&frame).ok().map(|answer| answer.request());
+                        if let Some(at) = request.and_then(|request| waiting.remove(&request)) {
+                            answers[at] = Some(frame);
+                            deadline = self.clock.now() + RESEND_INTERVAL;
+                        }
+                    });
             }
             if waiting.len() == end - begin {
                 // The master is silent. `request` finds another one.
@@ -372,7 +429,11 @@ impl Connection {
         if resend.is_answered || others.is_empty() || resend.probe_count == PROBES_MAX {
             return None;
         }
-        let silence_max = if self.endpoint.is_connected(self.target()) { resend.silence_max } else { CONNECT_TIMEOUT };
+        let silence_max = if self.endpoint.is_connected(self.target()) {
+            resend.silence_max
+        } else {
+            CONNECT_TIMEOUT
+        };
         let due = resend.probe_at.max(resend.sent_at + silence_max);
         if now < due {
             return Some(due);
@@ -396,13 +457,17 @@ impl Connection {
     /// target, the target is slow or the election is not over.
     fn on_probe_answer(&mut self, from: PeerId, answer: &ToClient<'_>, resend: &mut Resend) {
         let leader = match answer {
-            ToClient::Error(error, detail) if ErrorCode::from_number(error.code) == Some(ErrorCode::NotLeader) => {
+            ToClient::Error(error, detail)
+                if ErrorCode::from_number(error.code) == Some(ErrorCode::NotLeader) =>
+            {
                 MasterAddress::parse(detail).and_then(|named| self.connect_named(named))
             }
             ToClient::Answer(..) => Some(from).filter(|from| self.masters.contains(*from)),
             _ => None,
         };
-        if let Some(leader) = leader.filter(|leader| *leader != self.target() && !resend.is_answered) {
+        if let Some(leader) =
+            leader.filter(|leader| *leader != self.target() && !resend.is_answered)
+        {
             self.masters.turn_to(leader);
             (resend.at, resend.is_answered) = (self.clock.now(), true);
         }
@@ -411,21 +476,32 @@ impl Connection {
     /// Returns the connection to the leader that a redirect names, and opens it if necessary.
     fn connect_named(&mut self, named: MasterAddress) -> Option<PeerId> {
         // A master may also be connected under another endpoint.
-        let has_key =
-            |(peer, known): &(PeerId, &MasterAddress)| known.key == named.key && self.endpoint.is_connected(*peer);
+        let has_key = |(peer, known): &(PeerId, &MasterAddress)| {
+            known.key == named.key && self.endpoint.is_connected(*peer)
+        };
         let by_key = || self.masters.addresses().find(has_key).map(|(peer, _)| peer);
         let known = self.masters.at(&named).or_else(by_key);
         if known.is_some() || !self.masters.is_new(&named) {
             return known;
         }
-        let peer = self.endpoint.connect(&named.endpoint, Some(named.key), Role::Master, PeerClass::Control).ok()?;
+        let peer = self
+            .endpoint
+            .connect(
+                &named.endpoint,
+                Some(named.key),
+                Role::Master,
+                PeerClass::Control,
+            )
+            .ok()?;
         self.masters.insert(peer, named);
         Some(peer)
     }
 
     /// The master that receives requests: the presumed leader.
     fn target(&self) -> PeerId {
-        self.masters.target().expect("`open` refuses a cluster without masters")
+        self.masters
+            .target()
+            .expect("`open` refuses a cluster without masters")
     }
 
     /// Schedules the next resend after the interval plus up to 25% jitter. The interval then grows by half.
@@ -433,7 +509,8 @@ impl Connection {
         self.jitter ^= self.jitter << 13;
         self.jitter ^= self.jitter >> 7;
         self.jitter ^= self.jitter << 17;
-        resend.at = now + resend.interval + resend.interval / 4 * (self.jitter % 1024) as u32 / 1024;
+        resend.at =
+            now + resend.interval + resend.interval / 4 * (self.jitter % 1024) as u32 / 1024;
         resend.interval = (resend.interval * 3 / 2).min(RESEND_INTERVAL_MAX);
     }
 
@@ -447,24 +524,38 @@ impl Connection {
     /// Returns the received answers to `request` and to `probe`. Other messages are dropped.
     fn answers_to(&mut self, request: u64, probe: u64) -> Vec<(PeerId, Frame)> {
         let mut answers = Vec::new();
-        self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
-            let Some(frame) = frames.into_iter().next() else { return };
-            let answered = ToClient::decode(&frame).ok().map(|answer| answer.request());
-            if answered.is_some_and(|answered| answered == request || answered == probe) {
-                answers.push((from, frame));
-            }
-        });
+        self.endpoint
+            .drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
+                let Some(frame) = frames.into_iter().next() else {
+                    return;
+                };
+                let answered = ToClient::decode(&frame).ok().map(|answer| answer.request());
+                if answered.is_some_and(|answered| answered == request || answered == probe) {
+                    answers.push((from, frame));
+                }
+            });
         answers
     }
 
     /// Fails if repeating the request is useless. Otherwise returns the error to report at the deadline.
-    fn on_refusal(&mut self, code: Option<ErrorCode>, detail: String) -> Result<ClientError, ClientError> {
-        let Some(code) = code else { return Err(ClientError::Protocol(format!("unknown error code: {detail}"))) };
+    fn on_refusal(
+        &mut self,
+        code: Option<ErrorCode>,
+        detail: String,
+    ) -> Result<ClientError, ClientError> {
+        let Some(code) = code else {
+            return Err(ClientError::Protocol(format!(
+                "unknown error code: {detail}"
+            )));
+        };
         match code {
             ErrorCode::NotLeader => {
                 let named = MasterAddress::parse(detail.as_bytes());
-                let leader = named.as_ref().map(|named| format!("the leader is {}", named.endpoint));
-                let detail = leader.unwrap_or_else(|| "the masters have not elected a leader yet".into());
+                let leader = named
+                    .as_ref()
+                    .map(|named| format!("the leader is {}", named.endpoint));
+                let detail =
+                    leader.unwrap_or_else(|| "the masters have not elected a leader yet".into());
                 match named.and_then(|named| self.connect_named(named)) {
                     Some(leader) => self.masters.turn_to(leader),
                     None => self.masters.try_next(),
@@ -478,7 +569,11 @@ impl Connection {
     }
 
     fn endpoints(&self) -> String {
-        self.masters.addresses().map(|(_, master)| master.endpoint.as_str()).collect::<Vec<_>>().join(", ")
+        self.masters
+            .addresses()
+            .map(|(_, master)| master.endpoint.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -502,11 +597,18 @@ mod tests {
     #[test]
     fn the_error_for_a_silent_cluster_names_its_endpoint() {
         // The listener is closed at once, so connections to its port are refused.
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let endpoint = format!("tcp://127.0.0.1:{port}");
         let cluster = Cluster {
             dir: "/nowhere".into(),
-            masters: vec![Server { endpoint: endpoint.clone(), key: Certificate::new().public }],
+            masters: vec![Server {
+                endpoint: endpoint.clone(),
+                key: Certificate::new().public,
+            }],
             certificate: Certificate::new(),
             node: NodeId([7; 16]),
         };

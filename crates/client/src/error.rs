@@ -17,7 +17,11 @@ pub enum ClientError {
     Cluster { path: PathBuf, why: String },
     /// No master answered. The request may have been executed; it is safe to send the same request again.
     #[error("no master answered within {} s at {endpoints}", waited.as_secs())]
-    NoMaster { endpoints: String, waited: Duration, dir: PathBuf },
+    NoMaster {
+        endpoints: String,
+        waited: Duration,
+        dir: PathBuf,
+    },
     /// No storage node answered.
     #[error("{what}")]
     NoStorage { what: String },
@@ -49,7 +53,10 @@ pub enum ClientError {
     NotStorable { path: PathBuf, why: String },
     /// The secret key of an account does not exist on this machine.
     #[error("no secret key for account '{account}': {} does not exist", path.display())]
-    KeyUnknown { account: ledger::Name, path: PathBuf },
+    KeyUnknown {
+        account: ledger::Name,
+        path: PathBuf,
+    },
     /// The file of a secret key has unsafe permissions.
     #[error("other users can read the secret key {}", path.display())]
     KeyOpen { path: PathBuf },
@@ -78,7 +85,9 @@ impl ClientError {
             Self::UnknownField { .. } => ErrorCode::FieldUnknown,
             Self::NotFound(_) => ErrorCode::NotFound,
             Self::Refused { code, .. } => *code,
-            Self::Local { .. } | Self::NotStorable { .. } | Self::KeyOpen { .. } => ErrorCode::LocalFile,
+            Self::Local { .. } | Self::NotStorable { .. } | Self::KeyOpen { .. } => {
+                ErrorCode::LocalFile
+            }
             Self::KeyUnknown { .. } => ErrorCode::KeyUnknown,
             Self::TimedOut { .. } => ErrorCode::TimedOut,
             Self::Interrupted => ErrorCode::Interrupted,
@@ -88,7 +97,8 @@ impl ClientError {
 
     /// The word of the code.
     pub fn word(&self) -> &str {
-        self.code().map_or_else(|rejection| &*rejection.code, |code| code.word())
+        self.code()
+            .map_or_else(|rejection| &*rejection.code, |code| code.word())
     }
 
     /// True if the same request for another file would fail too.
@@ -97,19 +107,30 @@ impl ClientError {
     }
 
     pub fn field(field: &str, why: impl std::fmt::Display) -> Self {
-        Self::Field { field: field.into(), why: why.to_string() }
+        Self::Field {
+            field: field.into(),
+            why: why.to_string(),
+        }
     }
 
     /// A field has a value that `zg` would have replaced.
     pub(crate) fn local_form(field: &str, what: impl std::fmt::Display, instead: &str) -> Self {
-        Self::field(field, format!("{what} is known only to zg on your own machine; {instead}"))
+        Self::field(
+            field,
+            format!("{what} is known only to zg on your own machine; {instead}"),
+        )
     }
 
     /// Says which job of a graph an error of a request is about.
     pub fn at(self, place: &str) -> Self {
         match self {
-            Self::Field { field, why } => Self::Field { field: format!("{place}: {field}"), why },
-            Self::UnknownField { field } => Self::UnknownField { field: format!("{field} in {place}") },
+            Self::Field { field, why } => Self::Field {
+                field: format!("{place}: {field}"),
+                why,
+            },
+            Self::UnknownField { field } => Self::UnknownField {
+                field: format!("{field} in {place}"),
+            },
             Self::Request(why) => Self::Request(format!("{place}: {why}")),
             other => other,
         }
@@ -117,7 +138,10 @@ impl ClientError {
 
     /// An error of this machine: `what` could not be read or written.
     pub fn local(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
-        Self::Local { what: what.to_string(), why: why.to_string() }
+        Self::Local {
+            what: what.to_string(),
+            why: why.to_string(),
+        }
     }
 }
 
@@ -160,10 +184,13 @@ impl From<ReadError> for ClientError {
 
 pub(crate) fn put_failed(error: PutError) -> ClientError {
     match error {
-        PutError::Refused { code, detail } => {
-            ClientError::Refused { code, detail: format!("the storage node refused the file: {detail}") }
-        }
+        PutError::Refused { code, detail } => ClientError::Refused {
+            code,
+            detail: format!("the storage node refused the file: {detail}"),
+        },
         PutError::Local { what, why } => ClientError::Local { what, why },
-        error @ (PutError::Protocol { .. } | PutError::Deadline { .. }) => ClientError::Protocol(error.to_string()),
+        error @ (PutError::Protocol { .. } | PutError::Deadline { .. }) => {
+            ClientError::Protocol(error.to_string())
+        }
     }
 }

@@ -40,21 +40,37 @@ impl Connection {
             InputSource::Local(path) => {
                 let mut content = Source::of_file(path).map_err(put_failed)?;
                 let hash = content.hash().map_err(put_failed)?;
-                let mode =
-                    path.metadata().map_err(|error| ClientError::local(path.display(), error))?.permissions().mode();
-                Ok(Staged { executable: mode & 0o111 != 0, ..whole(hash, content.length()) })
+                let mode = path
+                    .metadata()
+                    .map_err(|error| ClientError::local(path.display(), error))?
+                    .permissions()
+                    .mode();
+                Ok(Staged {
+                    executable: mode & 0o111 != 0,
+                    ..whole(hash, content.length())
+                })
             }
             InputSource::Stored(address) => {
-                let record = self.file(address.file)?.ok_or_else(|| file_unknown(address.file))?;
+                let record = self
+                    .file(address.file)?
+                    .ok_or_else(|| file_unknown(address.file))?;
                 if let Some((offset, length)) = address.piece
-                    && offset.checked_add(length).is_none_or(|end| end > record.length)
+                    && offset
+                        .checked_add(length)
+                        .is_none_or(|end| end > record.length)
                 {
                     return Err(ClientError::OutOfRange { address: *address });
                 }
                 let is_tree = record.class == FileClass::Tree && address.piece.is_none();
                 let parts_length = record.parts_length.filter(|_| is_tree);
                 let FileAddress { file, piece } = *address;
-                Ok(Staged { file, piece, is_tree, parts_length, ..whole(record.hash, record.length) })
+                Ok(Staged {
+                    file,
+                    piece,
+                    is_tree,
+                    parts_length,
+                    ..whole(record.hash, record.length)
+                })
             }
         }
     }
@@ -79,7 +95,9 @@ impl Connection {
     pub fn upload_each(&mut self, files: &[(&Path, Staged)]) -> Result<Vec<bool>, ClientError> {
         let staged: Vec<Staged> = files.iter().map(|(_, staged)| *staged).collect();
         self.begin_transfer(staged.iter().map(|staged| staged.length).sum());
-        let stored = self.store_each(&staged, &[], Trust::Known, |at| Source::of_file(files[at].0).map_err(put_failed));
+        let stored = self.store_each(&staged, &[], Trust::Known, |at| {
+            Source::of_file(files[at].0).map_err(put_failed)
+        });
         self.end_transfer();
         stored
     }
@@ -88,26 +106,45 @@ impl Connection {
     pub fn store(&mut self, content: Source, staged: &Staged) -> Result<(), ClientError> {
         let mut content = Some(content);
         let content = |_| Ok(content.take().expect("each content is read once"));
-        self.store_each(&[*staged], &[], Trust::Nothing, content).map(|_| ())
+        self.store_each(&[*staged], &[], Trust::Nothing, content)
+            .map(|_| ())
     }
 
     /// Writes a stored file or a piece of one to `into`, and returns the number of bytes. For a whole file, only
     /// verified bytes are written; a piece cannot be verified.
-    pub fn read_to(&mut self, address: FileAddress, into: &mut dyn Write) -> Result<u64, ReadError> {
+    pub fn read_to(
+        &mut self,
+        address: FileAddress,
+        into: &mut dyn Write,
+    ) -> Result<u64, ReadError> {
         let Some(piece) = address.piece else {
-            let record = self.file(address.file)?.ok_or_else(|| file_unknown(address.file))?;
+            let record = self
+                .file(address.file)?
+                .ok_or_else(|| file_unknown(address.file))?;
             return self.read_whole(record.hash, record.length, into);
         };
-        let download = Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
+        let download =
+            Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
         self.finish_download(download, into)
     }
 
     /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy of the file, a
     /// damaged one may still contain the right bytes.
-    pub(crate) fn read_verified(&mut self, address: FileAddress, into: &mut dyn Write) -> Result<u64, ReadError> {
+    pub(crate) fn read_verified(
+        &mut self,
+        address: FileAddress,
+        into: &mut dyn Write,
+    ) -> Result<u64, ReadError> {
         match (self.read_to(address, into), address.piece) {
-            (Err(ReadError::Client(ClientError::Refused { code: ErrorCode::FileUnknown, .. })), Some(piece)) => {
-                let mut download = Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
+            (
+                Err(ReadError::Client(ClientError::Refused {
+                    code: ErrorCode::FileUnknown,
+                    ..
+                })),
+                Some(piece),
+            ) => {
+                let mut download =
+                    Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
                 download.allows_damage = true;
                 self.finish_download(download, into)
             }
@@ -116,7 +153,12 @@ impl Connection {
     }
 
     /// Like `read_to`, for a file whose hash and length are known.
-    pub(crate) fn read_whole(&mut self, hash: Hash, length: u64, into: &mut dyn Write) -> Result<u64, ReadError> {
+    pub(crate) fn read_whole(
+        &mut self,
+        hash: Hash,
+        length: u64,
+        into: &mut dyn Write,
+    ) -> Result<u64, ReadError> {
         let download = Download::of_file(self.cluster.node, self.next_request(), hash, length);
         self.finish_download(download, into)
     }
@@ -125,33 +167,54 @@ impl Connection {
     /// block that is missing or wrong.
     pub fn read_rest(&mut self, file: FileId, part: &mut File) -> Result<u64, ReadError> {
         let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
-        let mut download = Download::of_file(self.cluster.node, self.next_request(), record.hash, record.length);
+        let mut download = Download::of_file(
+            self.cluster.node,
+            self.next_request(),
+            record.hash,
+            record.length,
+        );
         self.begin_download(&mut download)?;
-        self.wait_for_download(&mut download, |download, _| download.has_outline().then_some(()))?;
+        self.wait_for_download(&mut download, |download, _| {
+            download.has_outline().then_some(())
+        })?;
         let mut block = Vec::with_capacity(BLOCK_SIZE);
         loop {
             block.clear();
-            Read::take(&mut *part, BLOCK_SIZE as u64).read_to_end(&mut block).map_err(ReadError::Output)?;
+            Read::take(&mut *part, BLOCK_SIZE as u64)
+                .read_to_end(&mut block)
+                .map_err(ReadError::Output)?;
             if !download.skip(&block) {
                 break;
             }
         }
         let end = download.position();
-        part.set_len(end).and_then(|()| part.seek(SeekFrom::Start(end))).map_err(ReadError::Output)?;
+        part.set_len(end)
+            .and_then(|()| part.seek(SeekFrom::Start(end)))
+            .map_err(ReadError::Output)?;
         self.finish_download(download, part)
     }
 
     /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is lost, does not
     /// affect the others: the inner `Err` has the reason.
-    pub fn outputs_of(&mut self, chunks: &[ChunkRecord]) -> Result<Vec<Result<Vec<OutputEntry>, String>>, ClientError> {
-        let bundle = |chunk: &ChunkRecord| chunk.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
+    pub fn outputs_of(
+        &mut self,
+        chunks: &[ChunkRecord],
+    ) -> Result<Vec<Result<Vec<OutputEntry>, String>>, ClientError> {
+        let bundle = |chunk: &ChunkRecord| {
+            chunk
+                .result
+                .and_then(|result| result.bundle)
+                .filter(Bundle::has_outputs)
+        };
         let bundles: Vec<Bundle> = chunks.iter().filter_map(bundle).collect();
         let outputs = |index: Option<OutputIndex>| index.map_or(Vec::new(), |index| index.outputs);
         let mut lists = Vec::with_capacity(bundles.len());
         match self.output_indexes(&bundles) {
             Ok(indexes) => lists.extend(indexes.into_iter().map(|index| Ok(outputs(index)))),
             Err(error) if error.affects_all() => return Err(error),
-            Err(error @ ClientError::NoStorage { .. }) => lists.resize(bundles.len(), Err(error.to_string())),
+            Err(error @ ClientError::NoStorage { .. }) => {
+                lists.resize(bundles.len(), Err(error.to_string()))
+            }
             Err(_) => {
                 for bundle in &bundles {
                     lists.push(match self.output_indexes(std::slice::from_ref(bundle)) {
@@ -163,26 +226,38 @@ impl Connection {
             }
         }
         let mut lists = lists.into_iter();
-        let list = |chunk| bundle(chunk).and_then(|_| lists.next()).unwrap_or(Ok(Vec::new()));
+        let list = |chunk| {
+            bundle(chunk)
+                .and_then(|_| lists.next())
+                .unwrap_or(Ok(Vec::new()))
+        };
         Ok(chunks.iter().map(list).collect())
     }
 
     /// Reads the output index of each bundle that has one. Indexes that are close together are read in one piece.
-    pub(crate) fn output_indexes(&mut self, bundles: &[Bundle]) -> Result<Vec<Option<OutputIndex>>, ClientError> {
+    pub(crate) fn output_indexes(
+        &mut self,
+        bundles: &[Bundle],
+    ) -> Result<Vec<Option<OutputIndex>>, ClientError> {
         let mut indexes = vec![None; bundles.len()];
-        let mut order: Vec<usize> = (0..bundles.len()).filter(|at| bundles[*at].index_length > 0).collect();
+        let mut order: Vec<usize> = (0..bundles.len())
+            .filter(|at| bundles[*at].index_length > 0)
+            .collect();
         order.sort_by_key(|at| (bundles[*at].file, bundles[*at].offset));
         let mut rest = &order[..];
         while let Some(first) = rest.first().map(|at| &bundles[*at]) {
             if first.index_length > OUTPUT_INDEX_SIZE_MAX {
-                let what =
-                    format!("an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}", first.index_length);
+                let what = format!(
+                    "an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}",
+                    first.index_length
+                );
                 return Err(ClientError::Protocol(what));
             }
             let end = |bundle: &Bundle| bundle.offset.saturating_add(bundle.index_length);
             let is_near = |at: &usize| {
                 let bundle = &bundles[*at];
-                bundle.file == first.file && end(bundle) <= end(first).max(first.offset + READ_TOGETHER_MAX)
+                bundle.file == first.file
+                    && end(bundle) <= end(first).max(first.offset + READ_TOGETHER_MAX)
             };
             let (near, after) = rest.split_at(rest.iter().take_while(|at| is_near(at)).count());
             let length = near.iter().map(|at| end(&bundles[*at])).max().unwrap_or(0) - first.offset;
@@ -190,11 +265,19 @@ impl Connection {
             let mut bytes = Vec::new();
             // It is safe to read from a damaged copy: a damaged index fails to decode, or its hashes do not match the
             // files.
-            self.read_verified(FileAddress { file: first.file, piece }, &mut bytes)?;
+            self.read_verified(
+                FileAddress {
+                    file: first.file,
+                    piece,
+                },
+                &mut bytes,
+            )?;
             for at in near {
                 let bundle = &bundles[*at];
                 let begin = (bundle.offset - first.offset) as usize;
-                indexes[*at] = Some(OutputIndex::decode(&bytes[begin..begin + bundle.index_length as usize])?);
+                indexes[*at] = Some(OutputIndex::decode(
+                    &bytes[begin..begin + bundle.index_length as usize],
+                )?);
             }
             rest = after;
         }
@@ -245,9 +328,20 @@ pub fn stage_reader(reader: impl Read) -> Result<(Source, Staged), ClientError> 
 
 /// Describes a whole file that is neither a tree nor executable.
 pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
-    Staged { file: FileId::of(hash), hash, length, piece: None, executable: false, is_tree: false, parts_length: None }
+    Staged {
+        file: FileId::of(hash),
+        hash,
+        length,
+        piece: None,
+        executable: false,
+        is_tree: false,
+        parts_length: None,
+    }
 }
 
 pub(crate) fn file_unknown(file: FileId) -> ClientError {
-    ClientError::Refused { code: ErrorCode::FileUnknown, detail: format!("no file {file}") }
+    ClientError::Refused {
+        code: ErrorCode::FileUnknown,
+        detail: format!("no file {file}"),
+    }
 }

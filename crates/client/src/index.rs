@@ -28,8 +28,16 @@ pub(crate) struct FileStamp([u8; 16]);
 
 impl FileStamp {
     pub(crate) fn of_file(file: &Metadata) -> Self {
-        let times = [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()].map(|time| time as u64);
-        let numbers = [file.dev(), file.ino(), file.len()].into_iter().chain(times);
+        let times = [
+            file.mtime(),
+            file.mtime_nsec(),
+            file.ctime(),
+            file.ctime_nsec(),
+        ]
+        .map(|time| time as u64);
+        let numbers = [file.dev(), file.ino(), file.len()]
+            .into_iter()
+            .chain(times);
         Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
     }
 
@@ -41,13 +49,27 @@ impl FileStamp {
 
     /// Identifies a directory, whatever it contains, until it is renamed or made again.
     pub(crate) fn of_directory(path: &Path, directory: &Metadata) -> Self {
-        let born = directory.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        let numbers = [directory.dev().into(), directory.ino().into(), born.as_nanos()].map(u128::to_le_bytes);
+        let born = directory
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+            .unwrap_or_default();
+        let numbers = [
+            directory.dev().into(),
+            directory.ino().into(),
+            born.as_nanos(),
+        ]
+        .map(u128::to_le_bytes);
         Self::of_bytes(&[&numbers.concat(), path.as_os_str().as_bytes()].concat())
     }
 
     pub(crate) fn of_bytes(bytes: &[u8]) -> Self {
-        Self(*hash_bytes(bytes).0.first_chunk().expect("a hash has 32 bytes"))
+        Self(
+            *hash_bytes(bytes)
+                .0
+                .first_chunk()
+                .expect("a hash has 32 bytes"),
+        )
     }
 }
 
@@ -79,7 +101,13 @@ impl HashIndex {
     }
 
     /// Records an added file, so that it is known by its content once its stamp has changed.
-    pub(crate) fn insert_added(&mut self, path: &Path, stamp: FileStamp, content: Hash, command: Hash) {
+    pub(crate) fn insert_added(
+        &mut self,
+        path: &Path,
+        stamp: FileStamp,
+        content: Hash,
+        command: Hash,
+    ) {
         self.insert(stamp, command);
         self.insert(FileStamp::of_place(path, None), Hash::NIL);
         self.insert(FileStamp::of_place(path, Some(content)), command);
@@ -101,12 +129,19 @@ impl HashIndex {
     }
 
     fn open(subject: &str, directory: &Path) -> Self {
-        let name = format!("{subject}-{}", wire::hex(&FileStamp::of_bytes(directory.as_os_str().as_bytes()).0));
+        let name = format!(
+            "{subject}-{}",
+            wire::hex(&FileStamp::of_bytes(directory.as_os_str().as_bytes()).0)
+        );
         Self::at(cache_directory().map(|cache| cache.join(name)))
     }
 
     pub(crate) fn at(file: Option<PathBuf>) -> Self {
-        Self { unused: file.as_deref().map(read).unwrap_or_default(), file, ..Self::default() }
+        Self {
+            unused: file.as_deref().map(read).unwrap_or_default(),
+            file,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn peek(&self, stamp: FileStamp) -> Option<Hash> {
@@ -130,9 +165,18 @@ impl HashIndex {
 
     /// Writes the index if it has changed. A failure costs only time later.
     pub fn save(&mut self) {
-        let Some(file) = self.file.as_ref().filter(|_| std::mem::take(&mut self.has_changed)) else { return };
+        let Some(file) = self
+            .file
+            .as_ref()
+            .filter(|_| std::mem::take(&mut self.has_changed))
+        else {
+            return;
+        };
         // Another process may have added entries meanwhile.
-        let others = read(file).into_iter().filter(|(stamp, _)| !self.used.contains_key(stamp)).take(UNUSED_MAX);
+        let others = read(file)
+            .into_iter()
+            .filter(|(stamp, _)| !self.used.contains_key(stamp))
+            .take(UNUSED_MAX);
         let mut bytes = Vec::new();
         for (stamp, hash) in others.chain(self.used.iter().map(|(stamp, hash)| (*stamp, *hash))) {
             bytes.extend(stamp.0);
@@ -154,12 +198,15 @@ impl ResultDirectories {
 
     /// `path` must be canonical.
     pub fn contains(&self, path: &Path, directory: &Metadata) -> bool {
-        self.0.peek(FileStamp::of_directory(path, directory)).is_some()
+        self.0
+            .peek(FileStamp::of_directory(path, directory))
+            .is_some()
     }
 
     pub fn insert(&mut self, path: &Path) {
         if let (Ok(path), Ok(directory)) = (path.canonicalize(), path.metadata()) {
-            self.0.insert(FileStamp::of_directory(&path, &directory), Hash::NIL);
+            self.0
+                .insert(FileStamp::of_directory(&path, &directory), Hash::NIL);
         }
     }
 
@@ -175,7 +222,11 @@ pub fn command_hash<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Hash {
 
 /// Identifies the command of one chunk, from the `command_hash` of its job.
 pub fn row_hash(command: Hash, row: &TableRow) -> Hash {
-    if row.0.is_empty() { command } else { hash_bytes(&[&command.0[..], &row.name()].concat()) }
+    if row.0.is_empty() {
+        command
+    } else {
+        hash_bytes(&[&command.0[..], &row.name()].concat())
+    }
 }
 
 /// The files and directories that `zg job get` has added anywhere, and whose content has not changed since.
@@ -185,19 +236,32 @@ pub struct AddedResults(RefCell<BTreeMap<PathBuf, HashIndex>>);
 impl AddedResults {
     /// True for an added file, and for an added directory with nothing else in it. With `commands`, only what these
     /// have made counts. `path` must be canonical.
-    pub fn contains(&self, path: &Path, found: &Metadata, commands: Option<&BTreeSet<Hash>>) -> bool {
-        let maker = path.ancestors().skip(usize::from(!found.is_dir())).find_map(|directory| {
-            let mut indexes = self.0.borrow_mut();
-            if !indexes.contains_key(directory) {
-                indexes.insert(directory.to_owned(), HashIndex::of_added(directory));
-            }
-            indexes[directory].maker_of(path, found)
-        });
+    pub fn contains(
+        &self,
+        path: &Path,
+        found: &Metadata,
+        commands: Option<&BTreeSet<Hash>>,
+    ) -> bool {
+        let maker = path
+            .ancestors()
+            .skip(usize::from(!found.is_dir()))
+            .find_map(|directory| {
+                let mut indexes = self.0.borrow_mut();
+                if !indexes.contains_key(directory) {
+                    indexes.insert(directory.to_owned(), HashIndex::of_added(directory));
+                }
+                indexes[directory].maker_of(path, found)
+            });
         let is_added = |entry: io::Result<fs::DirEntry>| {
-            entry.is_ok_and(|entry| entry.metadata().is_ok_and(|found| self.contains(&entry.path(), &found, commands)))
+            entry.is_ok_and(|entry| {
+                entry
+                    .metadata()
+                    .is_ok_and(|found| self.contains(&entry.path(), &found, commands))
+            })
         };
         maker.is_some_and(|maker| commands.is_none_or(|commands| commands.contains(&maker)))
-            && (!found.is_dir() || fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_added)))
+            && (!found.is_dir()
+                || fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_added)))
     }
 }
 
@@ -225,16 +289,28 @@ impl RowFiles {
     }
 
     pub fn save(self, job: JobId) {
-        HashIndex { has_changed: !self.0.used.is_empty(), used: self.0.used, ..Self::index(job) }.save();
+        HashIndex {
+            has_changed: !self.0.used.is_empty(),
+            used: self.0.used,
+            ..Self::index(job)
+        }
+        .save();
     }
 }
 
 /// The entries of a file. A damaged one has none.
 fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
     let bytes = fs::read(file).unwrap_or_default();
-    let entries = bytes.split_last_chunk().filter(|(entries, sum)| hash_bytes(entries).0 == **sum);
+    let entries = bytes
+        .split_last_chunk()
+        .filter(|(entries, sum)| hash_bytes(entries).0 == **sum);
     let entry = |bytes: &[u8]| Some((FileStamp(*bytes.first_chunk()?), Hash(*bytes.last_chunk()?)));
-    entries.unwrap_or((&[], &[0; 32])).0.chunks_exact(ENTRY_SIZE).filter_map(entry).collect()
+    entries
+        .unwrap_or((&[], &[0; 32]))
+        .0
+        .chunks_exact(ENTRY_SIZE)
+        .filter_map(entry)
+        .collect()
 }
 
 fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -252,13 +328,29 @@ fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// The directory of the indexes, which only this user can write. A user without a home has it in `/tmp`.
 fn cache_directory() -> Option<PathBuf> {
-    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let of_home = || variable("HOME").filter(|home| home.is_dir()).map(|home| home.join(".cache"));
-    let own = variable("XDG_CACHE_HOME").or_else(of_home).map(|cache| cache.join("ziggurat/index"));
+    let variable = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    let of_home = || {
+        variable("HOME")
+            .filter(|home| home.is_dir())
+            .map(|home| home.join(".cache"))
+    };
+    let own = variable("XDG_CACHE_HOME")
+        .or_else(of_home)
+        .map(|cache| cache.join("ziggurat/index"));
     let user = rustix::process::getuid().as_raw();
     let is_usable = |directory: &PathBuf| {
-        let found = DirBuilder::new().recursive(true).mode(0o700).create(directory).and(directory.symlink_metadata());
+        let found = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)
+            .and(directory.symlink_metadata());
         found.is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0)
     };
-    own.into_iter().chain([format!("/tmp/ziggurat-index-{user}").into()]).find(is_usable)
+    own.into_iter()
+        .chain([format!("/tmp/ziggurat-index-{user}").into()])
+        .find(is_usable)
 }

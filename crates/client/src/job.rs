@@ -8,8 +8,8 @@ use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::{
-    CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message, NodeId, NodeState,
-    Record, Role, SubmitJob, ToClient, limit,
+    CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message,
+    NodeId, NodeState, Record, Role, SubmitJob, ToClient, limit,
 };
 
 use crate::{ClientError, Connection};
@@ -39,14 +39,22 @@ impl JobDraft {
     /// A job with one chunk that runs the command `arguments`.
     pub fn new(arguments: Vec<Vec<u8>>) -> Self {
         let spec = JobSpec::of_command(arguments);
-        Self { job: JobId::now(), spec, program: Vec::new(), inputs: Vec::new() }
+        Self {
+            job: JobId::now(),
+            spec,
+            program: Vec::new(),
+            inputs: Vec::new(),
+        }
     }
 
     /// The number of chunks.
     pub fn chunk_count(&self) -> Result<u32, ClientError> {
         let count = self.spec.array.count();
         u32::try_from(count).map_err(|_| {
-            ClientError::Request(format!("the array has {count} chunks, the limit is {}", limit::CHUNKS_MAX))
+            ClientError::Request(format!(
+                "the array has {count} chunks, the limit is {}",
+                limit::CHUNKS_MAX
+            ))
         })
     }
 
@@ -68,7 +76,10 @@ impl JobDraft {
             chunk_count: self.chunk_count()?,
             ..SubmitJob::DEFAULT
         };
-        Ok(fixed.frame(sender, &JobBody::encode(&self.program, &self.inputs, &self.spec)))
+        Ok(fixed.frame(
+            sender,
+            &JobBody::encode(&self.program, &self.inputs, &self.spec),
+        ))
     }
 
     /// Keeps only some chunks, with their numbers, and so with their rows. `chunks` are positions in the array, in order.
@@ -87,14 +98,21 @@ impl JobDraft {
     /// Checks the draft as far as that is possible without the cluster.
     pub fn check(&self) -> Result<(), ClientError> {
         // `spec.check` runs first: if a single part is too large, its error names that part.
-        let body = JobBody { program: &self.program, inputs: &self.inputs, spec: &[], additions: &[] };
+        let body = JobBody {
+            program: &self.program,
+            inputs: &self.inputs,
+            spec: &[],
+            additions: &[],
+        };
         self.spec.check(&body, self.chunk_count()?)?;
-        let size =
-            size_of::<wire::layout::SubmitJob>() + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
+        let size = size_of::<wire::layout::SubmitJob>()
+            + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
         if size > limit::SUBMIT_SIZE_MAX {
             let max = limit::SUBMIT_SIZE_MAX;
             let what = "program, arguments, environment, table and inputs";
-            return Err(ClientError::Request(format!("{what} take {size} bytes in total, the limit is {max}")));
+            return Err(ClientError::Request(format!(
+                "{what} take {size} bytes in total, the limit is {max}"
+            )));
         }
         Ok(())
     }
@@ -104,22 +122,34 @@ impl Connection {
     /// Returns the ID for a new job or graph. It is derived from this account's idempotency key, if there is one. A key
     /// that is a UUID is used as the ID.
     pub fn new_job_id(&mut self, key: Option<&str>) -> Result<JobId, ClientError> {
-        let Some(key) = key.filter(|key| !key.is_empty()) else { return Ok(JobId::now()) };
+        let Some(key) = key.filter(|key| !key.is_empty()) else {
+            return Ok(JobId::now());
+        };
         if let Ok(job) = key.parse() {
             return Ok(job);
         }
-        Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), self.own_account()?))
+        Ok(JobId::keyed(
+            content::hash_bytes(key.as_bytes()),
+            self.own_account()?,
+        ))
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time, the
     /// jobs that it reuses and, with `is_singleton`, the dependencies. A repeated request is then equal to the first.
-    pub(crate) fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
+    pub(crate) fn keep_first_times(
+        &mut self,
+        draft: &mut JobDraft,
+        is_singleton: bool,
+    ) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
         if !has_begin && !is_singleton && draft.spec.cache.is_none() {
             return Ok(());
         }
         let first = match self.job_by_id(draft.job) {
-            Err(ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => {
+            Err(ClientError::Refused {
+                code: ErrorCode::UnknownJob,
+                ..
+            }) => {
                 return Ok(());
             }
             record => self.as_submitted(&record?)?.spec,
@@ -142,23 +172,49 @@ impl Connection {
     /// The masters check this again.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
         let (nodes, owner, now) = (self.nodes()?, self.own_account()?, self.clock.wall());
-        let workers = nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
+        let workers = nodes
+            .iter()
+            .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
         let workers: Vec<_> = workers.map(|node| (node, node.kind())).collect();
-        let uses_pools = drafts.iter().any(|draft| !draft.spec.requirements.named.is_empty());
-        let pools = if uses_pools { self.status()?.pools } else { BTreeMap::new() };
-        let pools = &pools.into_iter().map(|(name, (size, _))| (name, size)).collect();
+        let uses_pools = drafts
+            .iter()
+            .any(|draft| !draft.spec.requirements.named.is_empty());
+        let pools = if uses_pools {
+            self.status()?.pools
+        } else {
+            BTreeMap::new()
+        };
+        let pools = &pools
+            .into_iter()
+            .map(|(name, (size, _))| (name, size))
+            .collect();
         // Only the masters know which workers of other accounts a paid job may use.
-        let is_checked = |draft: &&JobDraft| !draft.spec.start.waits_for_workers && draft.spec.payment.is_none();
+        let is_checked =
+            |draft: &&JobDraft| !draft.spec.start.waits_for_workers && draft.spec.payment.is_none();
         for JobDraft { spec, .. } in drafts.iter().filter(is_checked) {
             let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
-            let demand = JobDemand { shape: &JobShape::of(spec), owner, time_limit, pools };
+            let demand = JobDemand {
+                shape: &JobShape::of(spec),
+                owner,
+                time_limit,
+                pools,
+            };
             let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));
             if demand.refusal(connected()).is_none() {
                 continue;
             }
-            let planned: Vec<_> = self.allocators(None)?.into_iter().map(|it| (it.kind(), it)).collect();
-            if let Some(why) = demand.refusal(connected().chain(planned.iter().map(|(kind, it)| it.facts(kind)))) {
-                return Err(ClientError::Refused { code: ErrorCode::Impossible, detail: format!("{why}{WAIT_HINT}") });
+            let planned: Vec<_> = self
+                .allocators(None)?
+                .into_iter()
+                .map(|it| (it.kind(), it))
+                .collect();
+            if let Some(why) =
+                demand.refusal(connected().chain(planned.iter().map(|(kind, it)| it.facts(kind))))
+            {
+                return Err(ClientError::Refused {
+                    code: ErrorCode::Impossible,
+                    detail: format!("{why}{WAIT_HINT}"),
+                });
             }
         }
         Ok(())
@@ -168,18 +224,32 @@ impl Connection {
     pub fn submit(&mut self, draft: &JobDraft) -> Result<Submitted, ClientError> {
         let sender = self.cluster.node;
         draft.check()?;
-        let frame = self.request(|request| draft.frame(sender, request).expect("it was checked"))?;
+        let frame =
+            self.request(|request| draft.frame(sender, request).expect("it was checked"))?;
         let ToClient::JobAccepted(accepted, _) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a submission".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a submission".into(),
+            ));
         };
-        Ok(Submitted { job: draft.job, number: accepted.number, index: accepted.index })
+        Ok(Submitted {
+            job: draft.job,
+            number: accepted.number,
+            index: accepted.index,
+        })
     }
 
     /// Holds or releases a job, or changes one of its settings, such as the priority. Returns false if nothing changed.
     pub fn change_job(&mut self, job: JobId, step: JobStep) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let body = step.to_record();
-        Ok(self.commit(|request| ChangeJob { request, job_uuid: job, ..ChangeJob::DEFAULT }.frame(sender, &body))? > 0)
+        Ok(self.commit(|request| {
+            ChangeJob {
+                request,
+                job_uuid: job,
+                ..ChangeJob::DEFAULT
+            }
+            .frame(sender, &body)
+        })? > 0)
     }
 
     /// Cancels the chunks of `range`, or all chunks, that have not ended. Returns their number.
@@ -192,7 +262,14 @@ impl Connection {
         let sender = self.cluster.node;
         self.commit_each(ranges.len(), |at, request| {
             let (job_uuid, ChunkRange { first, count }) = ranges[at];
-            CancelJob { request, job_uuid, first, count, ..CancelJob::DEFAULT }.frame(sender, &[])
+            CancelJob {
+                request,
+                job_uuid,
+                first,
+                count,
+                ..CancelJob::DEFAULT
+            }
+            .frame(sender, &[])
         })
     }
 
@@ -208,18 +285,29 @@ impl Connection {
             DefinitionPlace::Here(frame) => frame,
             DefinitionPlace::Stored(file) => {
                 let mut frame = Vec::new();
-                self.read_to(FileAddress { file, piece: None }, &mut frame).map_err(|error| {
-                    ClientError::NotFound(format!("the definition of job {} cannot be read: {error}", record.number))
-                })?;
+                self.read_to(FileAddress { file, piece: None }, &mut frame)
+                    .map_err(|error| {
+                        ClientError::NotFound(format!(
+                            "the definition of job {} cannot be read: {error}",
+                            record.number
+                        ))
+                    })?;
                 frame
             }
         };
         let Message::SubmitJob(fixed, body) = Message::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in the definition of a job".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in the definition of a job".into(),
+            ));
         };
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
         let spec = body.submitted_spec()?;
-        Ok(JobDraft { job: JobId::now(), spec, program: body.program.to_vec(), inputs: body.inputs.to_vec() })
+        Ok(JobDraft {
+            job: JobId::now(),
+            spec,
+            program: body.program.to_vec(),
+            inputs: body.inputs.to_vec(),
+        })
     }
 }
 
@@ -243,17 +331,28 @@ mod tests {
         let mut draft = a_draft();
         draft.spec.command.arguments.push(vec![b'x'; 2 << 20]);
         let error = draft.check().unwrap_err().to_string();
-        assert!(error.contains("arguments and environment: 2097158 bytes exceed the limit of 1048576"), "{error}");
+        assert!(
+            error.contains("arguments and environment: 2097158 bytes exceed the limit of 1048576"),
+            "{error}"
+        );
     }
 
     #[test]
     fn lines_beyond_the_limit_are_refused_with_size_and_limit() {
         let mut draft = a_draft();
-        let rows = wire::job::FactorRows::Listed { cells: vec![vec![b'x'; 1000]; 3000] };
-        draft.spec.table.factors = vec![wire::job::TableFactor { columns: vec!["line".into()], rows }];
+        let rows = wire::job::FactorRows::Listed {
+            cells: vec![vec![b'x'; 1000]; 3000],
+        };
+        draft.spec.table.factors = vec![wire::job::TableFactor {
+            columns: vec!["line".into()],
+            rows,
+        }];
         draft.spec.array = ArraySpec::parse("1-3000").unwrap();
         let error = draft.check().unwrap_err().to_string();
-        assert!(error.contains("table") && error.contains("the limit is 2031616"), "{error}");
+        assert!(
+            error.contains("table") && error.contains("the limit is 2031616"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -264,6 +363,9 @@ mod tests {
         assert_eq!(draft.spec.array.parts, [(1, 1, 1), (7, 7, 1), (9, 9, 1)]);
         draft.spec.array = ArraySpec::parse("0-9%2").unwrap();
         draft.retain(&[2, 3, 4, 9]);
-        assert_eq!((draft.spec.array.parts, draft.spec.array.running_max), (vec![(2, 4, 1), (9, 9, 1)], Some(2)));
+        assert_eq!(
+            (draft.spec.array.parts, draft.spec.array.running_max),
+            (vec![(2, 4, 1), (9, 9, 1)], Some(2))
+        );
     }
 }

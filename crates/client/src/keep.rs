@@ -32,9 +32,15 @@ pub struct FileCheck {
 
 impl Connection {
     /// Keeps a file for at least this many seconds, even if it is unused. Of a `name`, the first 255 bytes are kept.
-    pub fn pin_file(&mut self, file: FileId, seconds: u64, name: Option<&[u8]>) -> Result<(), ClientError> {
+    pub fn pin_file(
+        &mut self,
+        file: FileId,
+        seconds: u64,
+        name: Option<&[u8]>,
+    ) -> Result<(), ClientError> {
         let name = name.map(|name| name[..name.len().min(NAME_SIZE_MAX)].to_vec());
-        self.change_pin(file, &PinStep::Pin { seconds, name }).map(drop)
+        self.change_pin(file, &PinStep::Pin { seconds, name })
+            .map(drop)
     }
 
     pub fn unpin_file(&mut self, file: FileId) -> Result<(), ClientError> {
@@ -43,26 +49,43 @@ impl Connection {
 
     /// Deletes a file. Returns false if a job or a tree still uses it; it is then deleted some time after its last use.
     pub fn delete_file(&mut self, file: FileId) -> Result<bool, ClientError> {
-        self.change_pin(file, &PinStep::Delete).map(|changed| changed > 0)
+        self.change_pin(file, &PinStep::Delete)
+            .map(|changed| changed > 0)
     }
 
     fn change_pin(&mut self, file: FileId, step: &PinStep) -> Result<u64, ClientError> {
         let sender = self.cluster.node;
-        self.commit(|request| PinFile { request, file_uuid: file, ..PinFile::DEFAULT }.frame(sender, &step.to_record()))
+        self.commit(|request| {
+            PinFile {
+                request,
+                file_uuid: file,
+                ..PinFile::DEFAULT
+            }
+            .frame(sender, &step.to_record())
+        })
     }
 
     /// Deletes the records of a job that has ended.
     pub fn forget_job(&mut self, job: JobId) -> Result<(), ClientError> {
         let sender = self.cluster.node;
-        let fixed = ForgetJob { job_uuid: job, ..ForgetJob::DEFAULT };
-        self.commit(|request| ForgetJob { request, ..fixed }.frame(sender, &[])).map(drop)
+        let fixed = ForgetJob {
+            job_uuid: job,
+            ..ForgetJob::DEFAULT
+        };
+        self.commit(|request| ForgetJob { request, ..fixed }.frame(sender, &[]))
+            .map(drop)
     }
 
     /// Sends a request that changes the state, and returns the number of changed items.
-    pub(crate) fn commit(&mut self, build: impl FnOnce(u64) -> Vec<u8>) -> Result<u64, ClientError> {
+    pub(crate) fn commit(
+        &mut self,
+        build: impl FnOnce(u64) -> Vec<u8>,
+    ) -> Result<u64, ClientError> {
         let frame = self.request(build)?;
         let ToClient::Committed(committed, _) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a change".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a change".into(),
+            ));
         };
         Ok(committed.changed)
     }
@@ -70,9 +93,21 @@ impl Connection {
     /// Makes every storage node verify its copies of these files. Damaged copies are replaced from others.
     pub fn check_files(&mut self, records: Vec<FileRecord>) -> Result<FileCheck, ClientError> {
         let nodes = self.storage_nodes()?;
-        let files = records.into_iter().map(|record| Checked { record, right: 0 }).collect();
-        let mut check = FileCheck { files, silent: Vec::new() };
-        self.begin_transfer(check.files.iter().map(|file| file.record.length * u64::from(file.record.copies)).sum());
+        let files = records
+            .into_iter()
+            .map(|record| Checked { record, right: 0 })
+            .collect();
+        let mut check = FileCheck {
+            files,
+            silent: Vec::new(),
+        };
+        self.begin_transfer(
+            check
+                .files
+                .iter()
+                .map(|file| file.record.length * u64::from(file.record.copies))
+                .sum(),
+        );
         for node in &nodes {
             if node.state == NodeState::Lost || !self.check_node(node, &mut check.files)? {
                 check.silent.push(node.name.clone());
@@ -83,7 +118,11 @@ impl Connection {
     }
 
     /// Returns false if the node does not answer.
-    fn check_node(&mut self, node: &NodeRecord, files: &mut [Checked]) -> Result<bool, ClientError> {
+    fn check_node(
+        &mut self,
+        node: &NodeRecord,
+        files: &mut [Checked],
+    ) -> Result<bool, ClientError> {
         let mut rest = files;
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -91,14 +130,20 @@ impl Connection {
                 bytes += file.record.length;
                 bytes <= CHECKED_BYTES_MAX
             };
-            let count = rest.iter().take(CHECKED_FILES_MAX).map_while(|file| is_within(file).then_some(())).count();
+            let count = rest
+                .iter()
+                .take(CHECKED_FILES_MAX)
+                .map_while(|file| is_within(file).then_some(()))
+                .count();
             let (batch, behind) = rest.split_at_mut(count.max(1));
             rest = behind;
             let ids: Vec<FileId> = batch.iter().map(|file| file.record.file).collect();
             let length: u64 = batch.iter().map(|file| file.record.length).sum();
             let timeout = CHECK_TIMEOUT + Duration::from_secs(length / CHECK_RATE);
             let storage = self.connect_storage(node)?;
-            let Some(are_right) = self.have(storage, &ids, true, timeout)? else { return Ok(false) };
+            let Some(are_right) = self.have(storage, &ids, true, timeout)? else {
+                return Ok(false);
+            };
             for (file, is_right) in batch.iter_mut().zip(are_right) {
                 file.right += u32::from(is_right);
                 self.add_transferred(if is_right { file.record.length } else { 0 });

@@ -30,13 +30,24 @@ pub fn load(dir: &Path, account: Name) -> Result<Secret, ClientError> {
     let failed = |why: &dyn std::fmt::Display| ClientError::local(path.display(), why);
     let mut text = String::new();
     let mut file = File::open(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => ClientError::KeyUnknown { account, path: path.clone() },
+        ErrorKind::NotFound => ClientError::KeyUnknown {
+            account,
+            path: path.clone(),
+        },
         _ => failed(&error),
     })?;
-    if file.metadata().map_err(|error| failed(&error))?.permissions().mode() & 0o077 != 0 {
+    if file
+        .metadata()
+        .map_err(|error| failed(&error))?
+        .permissions()
+        .mode()
+        & 0o077
+        != 0
+    {
         return Err(ClientError::KeyOpen { path });
     }
-    file.read_to_string(&mut text).map_err(|error| failed(&error))?;
+    file.read_to_string(&mut text)
+        .map_err(|error| failed(&error))?;
     parse(&text).ok_or_else(|| failed(&"expected a secret key of 64 hex digits"))
 }
 
@@ -51,20 +62,39 @@ pub fn make(dir: &Path, account: Name) -> Result<Secret, ClientError> {
 
 fn create(path: &Path) -> io::Result<()> {
     let folder = path.parent().expect("the path contains accounts/");
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)?;
     let mut secret = Secret::default();
     File::open("/dev/urandom")?.read_exact(&mut secret)?;
     let fresh = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&fresh)?;
     writeln!(file, "{}", hex(&secret))?;
     file.sync_all()?;
     // Unlike a rename, a link never replaces a key that another process has created in the meantime.
     let linked = fs::hard_link(&fresh, path);
     fs::remove_file(&fresh)?;
-    linked.or_else(|error| if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })?;
-    [folder, folder.parent().expect("accounts/ is in the cluster directory")]
-        .iter()
-        .try_for_each(|dir| File::open(dir)?.sync_all())
+    linked.or_else(|error| {
+        if error.kind() == ErrorKind::AlreadyExists {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })?;
+    [
+        folder,
+        folder
+            .parent()
+            .expect("accounts/ is in the cluster directory"),
+    ]
+    .iter()
+    .try_for_each(|dir| File::open(dir)?.sync_all())
 }
 
 #[cfg(test)]
@@ -83,13 +113,26 @@ mod tests {
 
         let path = dir.path().join("accounts/bob.key");
         let mode_of = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode_of(&path), mode_of(path.parent().unwrap())), (0o600, 0o700));
-        assert_eq!(fs::read_to_string(&path).unwrap(), format!("{}\n", hex(&secret)));
-        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 2, "no temporary file is left");
+        assert_eq!(
+            (mode_of(&path), mode_of(path.parent().unwrap())),
+            (0o600, 0o700)
+        );
+        assert_eq!(
+            fs::read_to_string(&path).unwrap(),
+            format!("{}\n", hex(&secret))
+        );
+        assert_eq!(
+            fs::read_dir(path.parent().unwrap()).unwrap().count(),
+            2,
+            "no temporary file is left"
+        );
 
         for mode in [0o640, 0o604, 0o660] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            assert!(matches!(load(dir.path(), bob), Err(ClientError::KeyOpen { .. })), "{mode:o}");
+            assert!(
+                matches!(load(dir.path(), bob), Err(ClientError::KeyOpen { .. })),
+                "{mode:o}"
+            );
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
         assert_eq!(load(dir.path(), bob).unwrap(), secret);

@@ -17,7 +17,9 @@ pub struct KnownClusters {
 impl KnownClusters {
     /// `None` if `HOME` is not set.
     pub fn of_user() -> Option<Self> {
-        std::env::var_os("HOME").map(|home| Self { home: PathBuf::from(home).join(".config/ziggurat") })
+        std::env::var_os("HOME").map(|home| Self {
+            home: PathBuf::from(home).join(".config/ziggurat"),
+        })
     }
 
     /// The path of the cluster with this name. It need not exist.
@@ -29,14 +31,20 @@ impl KnownClusters {
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         match name {
             DEV => crate::cluster::running_dev(),
-            _ => Some(self.path_of(name)).filter(|dir| !name.contains('/') && dir.join("cluster.toml").exists()),
+            _ => Some(self.path_of(name))
+                .filter(|dir| !name.contains('/') && dir.join("cluster.toml").exists()),
         }
     }
 
     /// The names of the clusters, in order.
     pub fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.home.join("clusters")).into_iter().flatten().flatten();
-        let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let entries = fs::read_dir(self.home.join("clusters"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut names: Vec<String> = entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect();
         names.retain(|name| self.path_of(name).join("cluster.toml").exists());
         names.sort();
         names
@@ -44,25 +52,39 @@ impl KnownClusters {
 
     /// `wanted`, with a number appended if a cluster has that name.
     pub fn free_name(&self, wanted: &str) -> String {
-        let mut names = [wanted.to_owned()].into_iter().chain((2..).map(|number| format!("{wanted}-{number}")));
-        names.find(|name| name != DEV && self.find(name).is_none()).expect("there are enough numbers")
+        let mut names = [wanted.to_owned()]
+            .into_iter()
+            .chain((2..).map(|number| format!("{wanted}-{number}")));
+        names
+            .find(|name| name != DEV && self.find(name).is_none())
+            .expect("there are enough numbers")
     }
 
     /// The directory of the chosen cluster, even if it is missing: commands must not go to another one instead.
     pub fn chosen(&self) -> Option<PathBuf> {
-        fs::read_link(self.home.join("current")).ok().map(|target| self.home.join(target))
+        fs::read_link(self.home.join("current"))
+            .ok()
+            .map(|target| self.home.join(target))
     }
 
     /// Chooses the cluster that commands use.
     pub fn choose(&self, name: &str) -> io::Result<()> {
         let current = self.home.join("current");
-        if name == DEV { remove_link(&current) } else { replace_link(&current, &Path::new("clusters").join(name)) }
+        if name == DEV {
+            remove_link(&current)
+        } else {
+            replace_link(&current, &Path::new("clusters").join(name))
+        }
     }
 
     /// Adds a link to a cluster directory, unless it is known. Returns its name, which is `wanted` if that is free.
     pub fn add(&self, wanted: &str, dir: &Path) -> io::Result<String> {
         let dir = dir.canonicalize()?;
-        let is_same = |name: &String| self.path_of(name).canonicalize().is_ok_and(|known| known == dir);
+        let is_same = |name: &String| {
+            self.path_of(name)
+                .canonicalize()
+                .is_ok_and(|known| known == dir)
+        };
         if let Some(name) = self.names().into_iter().find(is_same) {
             return Ok(name);
         }
@@ -72,11 +94,20 @@ impl KnownClusters {
 }
 
 fn remove_link(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    fs::remove_file(path).or_else(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 fn replace_link(path: &Path, target: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is below the home directory"))?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path.parent().expect("it is below the home directory"))?;
     let fresh = path.with_added_extension(format!("{}.new", std::process::id()));
     remove_link(&fresh)?;
     symlink(target, &fresh)?;

@@ -13,13 +13,22 @@ impl Connection {
     /// Sends a signed command. Sending the same bytes again is safe: the command is applied once.
     pub fn command(&mut self, command: &[u8]) -> Result<Reply, ClientError> {
         let sender = self.cluster.node;
-        let build = |request| LedgerCommand { request, ..LedgerCommand::DEFAULT }.frame(sender, command);
+        let build = |request| {
+            LedgerCommand {
+                request,
+                ..LedgerCommand::DEFAULT
+            }
+            .frame(sender, command)
+        };
         let frame = self.request(build)?;
         let ToClient::LedgerReply(fixed, reply) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a ledger command".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a ledger command".into(),
+            ));
         };
         self.index = self.index.max(fixed.index);
-        Reply::decode(reply).ok_or_else(|| ClientError::Protocol("invalid reply of the ledger".into()))
+        Reply::decode(reply)
+            .ok_or_else(|| ClientError::Protocol("invalid reply of the ledger".into()))
     }
 
     /// Reads the ledger's view at `path`, such as `market/workers?idle=true`.
@@ -29,9 +38,10 @@ impl Connection {
                 Ok(body) => Ok(View { body, next }),
                 Err(_) => Err(ClientError::Protocol("a ledger view is not JSON".into())),
             },
-            LedgerAnswer::Rejected { code, message } => {
-                Err(ClientError::Ledger(Rejection { code: code.into(), message }))
-            }
+            LedgerAnswer::Rejected { code, message } => Err(ClientError::Ledger(Rejection {
+                code: code.into(),
+                message,
+            })),
         }
     }
 
@@ -41,13 +51,22 @@ impl Connection {
     }
 
     /// Reads the rows after row `after` of the list at `path`.
-    pub fn view_after(&mut self, path: &str, mut after: Option<String>) -> Result<Vec<Value>, ClientError> {
+    pub fn view_after(
+        &mut self,
+        path: &str,
+        mut after: Option<String>,
+    ) -> Result<Vec<Value>, ClientError> {
         let and = if path.contains('?') { '&' } else { '?' };
         let mut rows = Vec::new();
         loop {
-            let behind = after.map(|after| format!("&after={}", escaped(&after))).unwrap_or_default();
-            let View { body, next } = self.view(&format!("{path}{and}limit={PAGE_LENGTH}{behind}"))?;
-            let Value::Array(page) = body else { return Err(ClientError::Protocol(format!("{path} is not a list"))) };
+            let behind = after
+                .map(|after| format!("&after={}", escaped(&after)))
+                .unwrap_or_default();
+            let View { body, next } =
+                self.view(&format!("{path}{and}limit={PAGE_LENGTH}{behind}"))?;
+            let Value::Array(page) = body else {
+                return Err(ClientError::Protocol(format!("{path} is not a list")));
+            };
             rows.extend(page);
             if next.is_none() {
                 return Ok(rows);
@@ -59,9 +78,14 @@ impl Connection {
     /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the end of the journal.
     pub fn journal(&mut self, position: u64) -> Result<Vec<u8>, ClientError> {
         let part = self.ask(&ReadJournal { position })?;
-        let Some((file, start)) = part.file else { return Ok(part.bytes) };
+        let Some((file, start)) = part.file else {
+            return Ok(part.bytes);
+        };
         let bytes = self.read_bytes(FileAddress { file, piece: None })?;
-        Ok(bytes.get(position.saturating_sub(start) as usize..).unwrap_or_default().to_vec())
+        Ok(bytes
+            .get(position.saturating_sub(start) as usize..)
+            .unwrap_or_default()
+            .to_vec())
     }
 
     /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same order as in its text
@@ -94,7 +118,9 @@ const PAGE_LENGTH: usize = 1000;
 /// Percent-encodes text for a path or query.
 pub fn escaped(text: &str) -> String {
     let part = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+            char::from(byte).to_string()
+        }
         _ => format!("%{byte:02X}"),
     };
     text.bytes().map(part).collect()

@@ -54,7 +54,8 @@ pub use node::quantity::{self, ParseError};
 pub use output::{OUTPUT_INTERVAL, OutputCursor, ReadOutcome};
 pub use request::JobRequest;
 pub use results::{
-    Destination, Fetched, RemainsChoice, ResultEntry, ResultPages, ResultSelector, directory_name, directory_of,
+    Destination, Fetched, RemainsChoice, ResultEntry, ResultPages, ResultSelector, directory_name,
+    directory_of,
 };
 pub use resume::Resumption;
 pub use selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};

@@ -13,7 +13,8 @@ use content::Hasher;
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::record::ChunkRecord;
 use wire::{
-    ChunkState, Duration, FileAddress, FixedPart, JobId, NodeId, OutputRead, OutputStream, ReadOutput, ToClient,
+    ChunkState, Duration, FileAddress, FixedPart, JobId, NodeId, OutputRead, OutputStream,
+    ReadOutput, ToClient,
 };
 
 use crate::{ClientError, Connection, ReadError};
@@ -90,7 +91,8 @@ impl Delivered {
 
 impl RunIdentity {
     fn is_same(&self, other: &RunIdentity) -> bool {
-        let same_number = self.number.is_none() || other.number.is_none() || self.number == other.number;
+        let same_number =
+            self.number.is_none() || other.number.is_none() || self.number == other.number;
         (self.worker, self.attempt) == (other.worker, other.attempt) && same_number
     }
 }
@@ -99,12 +101,25 @@ impl OutputCursor {
     /// Starts at byte `offset` of the output of the chunk with index `chunk`.
     pub fn new(job: JobId, chunk: u32, stream: OutputStream, offset: u64) -> Self {
         let delivered = Delivered::default();
-        Self { job, chunk, stream, begin: offset, tail: None, written: 0, delivered, run: None, repeated: None }
+        Self {
+            job,
+            chunk,
+            stream,
+            begin: offset,
+            tail: None,
+            written: 0,
+            delivered,
+            run: None,
+            repeated: None,
+        }
     }
 
     /// Skips the output that already exists at the first read, except for its last `length` bytes.
     pub fn tail(self, length: u64) -> Self {
-        Self { tail: Some(length), ..self }
+        Self {
+            tail: Some(length),
+            ..self
+        }
     }
 
     /// Returns to the first byte, to deliver the output again.
@@ -114,7 +129,8 @@ impl OutputCursor {
 
     /// Offset of the next byte to read.
     fn offset(&self) -> u64 {
-        self.begin.saturating_add(self.repeated.as_ref().unwrap_or(&self.delivered).length)
+        self.begin
+            .saturating_add(self.repeated.as_ref().unwrap_or(&self.delivered).length)
     }
 
     /// Records the current length of the stream. Returns false if `offset` has changed.
@@ -146,7 +162,8 @@ impl OutputCursor {
     fn take(&mut self, mut bytes: &[u8], to: &mut dyn Write) -> io::Result<bool> {
         if let Some(repeated) = &mut self.repeated {
             let rest = self.delivered.length - repeated.length;
-            let (old, new) = bytes.split_at(bytes.len().min(usize::try_from(rest).unwrap_or(usize::MAX)));
+            let (old, new) =
+                bytes.split_at(bytes.len().min(usize::try_from(rest).unwrap_or(usize::MAX)));
             repeated.update(old);
             bytes = new;
             if repeated.length == self.delivered.length {
@@ -182,17 +199,31 @@ impl Write for CursorWriter<'_> {
 
 impl Connection {
     /// Writes new output to `to` and flushes it, without waiting for more. Reads at most 1 MiB of a running chunk.
-    pub fn read_new_output(&mut self, cursor: &mut OutputCursor, to: &mut dyn Write) -> Result<ReadOutcome, ReadError> {
+    pub fn read_new_output(
+        &mut self,
+        cursor: &mut OutputCursor,
+        to: &mut dyn Write,
+    ) -> Result<ReadOutcome, ReadError> {
         let outcome = self.read_part(cursor, to)?;
         to.flush().map_err(ReadError::Output)?;
         Ok(outcome)
     }
 
-    fn read_part(&mut self, cursor: &mut OutputCursor, to: &mut dyn Write) -> Result<ReadOutcome, ReadError> {
+    fn read_part(
+        &mut self,
+        cursor: &mut OutputCursor,
+        to: &mut dyn Write,
+    ) -> Result<ReadOutcome, ReadError> {
         for _ in 0..ANSWERS_PER_READ {
-            let Some((read, bytes)) = self.read_running(cursor)? else { return self.read_ended(cursor, to) };
+            let Some((read, bytes)) = self.read_running(cursor)? else {
+                return self.read_ended(cursor, to);
+            };
             let attempt = read.attempt;
-            let run = RunIdentity { worker: read.worker_uuid, attempt, number: Some(read.run) };
+            let run = RunIdentity {
+                worker: read.worker_uuid,
+                attempt,
+                number: Some(read.run),
+            };
             if !cursor.set_run(run) || !cursor.set_length(read.length) {
                 continue;
             }
@@ -200,7 +231,9 @@ impl Connection {
                 return Ok(ReadOutcome::Changed { rerun: None });
             }
             if !cursor.take(&bytes, to).map_err(ReadError::Output)? {
-                return Ok(ReadOutcome::Changed { rerun: Some(attempt) });
+                return Ok(ReadOutcome::Changed {
+                    rerun: Some(attempt),
+                });
             }
             if bytes.len() < OUTPUT_READ_SIZE_MAX {
                 return Ok(ReadOutcome::UpToDate);
@@ -223,7 +256,9 @@ impl Connection {
         loop {
             let outcome = self.read_new_output(cursor, to)?;
             let is_done = match outcome {
-                ReadOutcome::Partial => !follow && cursor.offset() >= *end.get_or_insert(cursor.written),
+                ReadOutcome::Partial => {
+                    !follow && cursor.offset() >= *end.get_or_insert(cursor.written)
+                }
                 ReadOutcome::UpToDate => !follow,
                 ReadOutcome::NoAnswer => !follow && self.clock.now() >= deadline,
                 ReadOutcome::Ended(_) | ReadOutcome::Changed { .. } => true,
@@ -237,13 +272,22 @@ impl Connection {
 
     /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after` (`None` = now). Returns the next value
     /// of `after`.
-    pub fn wait_for_output(&mut self, cursor: &OutputCursor, after: Option<u64>) -> Result<u64, ClientError> {
+    pub fn wait_for_output(
+        &mut self,
+        cursor: &OutputCursor,
+        after: Option<u64>,
+    ) -> Result<u64, ClientError> {
         let mut after = after.unwrap_or(self.index);
         let end = self.clock.now() + OUTPUT_INTERVAL;
         while self.clock.now() < end {
             let change = self.watch_job(cursor.job, after, Some(end))?;
             after = change.index;
-            if change.job_ended || change.ended.iter().any(|range| range.contains(cursor.chunk)) {
+            if change.job_ended
+                || change
+                    .ended
+                    .iter()
+                    .any(|range| range.contains(cursor.chunk))
+            {
                 break;
             }
         }
@@ -251,45 +295,80 @@ impl Connection {
     }
 
     /// Reads from the worker. Returns `None` if the chunk is not running or the worker does not answer.
-    fn read_running(&mut self, cursor: &OutputCursor) -> Result<Option<(OutputRead, Vec<u8>)>, ClientError> {
+    fn read_running(
+        &mut self,
+        cursor: &OutputCursor,
+    ) -> Result<Option<(OutputRead, Vec<u8>)>, ClientError> {
         let sender = self.cluster.node;
         let end = self.clock.now() + ANSWER_TIMEOUT;
-        let answer = self.request_until(Some(end), ANSWER_TIMEOUT, self.query_timeout, |request| {
-            let fixed = ReadOutput {
-                request,
-                job_uuid: cursor.job,
-                chunk: cursor.chunk,
-                stream: cursor.stream as u8,
-                offset: cursor.offset(),
-                ..ReadOutput::DEFAULT
-            };
-            fixed.frame(sender, b"")
-        })?;
+        let answer =
+            self.request_until(Some(end), ANSWER_TIMEOUT, self.query_timeout, |request| {
+                let fixed = ReadOutput {
+                    request,
+                    job_uuid: cursor.job,
+                    chunk: cursor.chunk,
+                    stream: cursor.stream as u8,
+                    offset: cursor.offset(),
+                    ..ReadOutput::DEFAULT
+                };
+                fixed.frame(sender, b"")
+            })?;
         let Some(frame) = answer else { return Ok(None) };
         let ToClient::OutputRead(read, bytes) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a read of output".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a read of output".into(),
+            ));
         };
         Ok((read.attempt > 0).then(|| (read, bytes.to_vec())))
     }
 
     /// Reads the rest of the stored output if the chunk has ended.
-    fn read_ended(&mut self, cursor: &mut OutputCursor, to: &mut dyn Write) -> Result<ReadOutcome, ReadError> {
+    fn read_ended(
+        &mut self,
+        cursor: &mut OutputCursor,
+        to: &mut dyn Write,
+    ) -> Result<ReadOutcome, ReadError> {
         let chunk = self.chunks_from(cursor.job, cursor.chunk, 1)?.pop();
-        let chunk = chunk.ok_or_else(|| ClientError::NotFound(format!("no chunk with index {}", cursor.chunk)))?;
+        let chunk = chunk.ok_or_else(|| {
+            ClientError::NotFound(format!("no chunk with index {}", cursor.chunk))
+        })?;
         match chunk.state {
             ChunkState::Waiting => return Ok(ReadOutcome::UpToDate),
             ChunkState::Running => return Ok(ReadOutcome::NoAnswer),
-            ChunkState::Finished | ChunkState::Failed | ChunkState::Canceled | ChunkState::Aborted => {}
+            ChunkState::Finished
+            | ChunkState::Failed
+            | ChunkState::Canceled
+            | ChunkState::Aborted => {}
         }
         // A canceled chunk has no result, but its last run may have left output.
         let run = self.attempt_of(cursor.job, &chunk, None)?;
-        let Some(ChunkRecord { result: Some(result), node: Some(worker), attempt, .. }) = run else {
+        let Some(ChunkRecord {
+            result: Some(result),
+            node: Some(worker),
+            attempt,
+            ..
+        }) = run
+        else {
             return Ok(ReadOutcome::Ended(Box::new(chunk)));
         };
-        cursor.set_run(RunIdentity { worker, attempt, number: None });
-        let address = result.bundle.and_then(|bundle| bundle.stream(cursor.stream));
-        cursor.set_length(address.and_then(|address| address.piece).map_or(0, |(_, length)| length));
-        let mut writer = CursorWriter { cursor, to, differs: false };
+        cursor.set_run(RunIdentity {
+            worker,
+            attempt,
+            number: None,
+        });
+        let address = result
+            .bundle
+            .and_then(|bundle| bundle.stream(cursor.stream));
+        cursor.set_length(
+            address
+                .and_then(|address| address.piece)
+                .map_or(0, |(_, length)| length),
+        );
+        let mut writer = CursorWriter {
+            cursor,
+            to,
+            differs: false,
+        };
         if let Some(address) = address {
             if writer.cursor.is_truncated() || !self.has_delivered_head(address, writer.cursor)? {
                 return Ok(ReadOutcome::Changed { rerun: None });
@@ -300,20 +379,34 @@ impl Connection {
         }
         // `repeated` remains if this run wrote less than the one before.
         if writer.differs || writer.cursor.repeated.is_some() {
-            return Ok(ReadOutcome::Changed { rerun: Some(attempt) });
+            return Ok(ReadOutcome::Changed {
+                rerun: Some(attempt),
+            });
         }
         Ok(ReadOutcome::Ended(Box::new(chunk)))
     }
 
     /// True if the stored output begins like the delivered output. Comparing the beginning is enough, because a program
     /// that overwrites its output starts at the first byte.
-    fn has_delivered_head(&mut self, address: FileAddress, cursor: &OutputCursor) -> Result<bool, ReadError> {
+    fn has_delivered_head(
+        &mut self,
+        address: FileAddress,
+        cursor: &OutputCursor,
+    ) -> Result<bool, ReadError> {
         let length = cursor.delivered.length.min(HEAD_SIZE_MAX);
         // The output of another run is compared completely, in `take`.
         let is_needed = length > 0 && cursor.repeated.is_none();
-        let Some(rest) = address.skip(cursor.begin).filter(|_| is_needed) else { return Ok(true) };
+        let Some(rest) = address.skip(cursor.begin).filter(|_| is_needed) else {
+            return Ok(true);
+        };
         let mut stored = Hasher::default();
-        self.read_to(FileAddress { piece: rest.piece.map(|(begin, _)| (begin, length)), ..rest }, &mut stored)?;
+        self.read_to(
+            FileAddress {
+                piece: rest.piece.map(|(begin, _)| (begin, length)),
+                ..rest
+            },
+            &mut stored,
+        )?;
         Ok(stored.finish() == cursor.delivered.head.finish())
     }
 }
@@ -326,7 +419,11 @@ mod tests {
     const W2: NodeId = NodeId([2; 16]);
 
     fn a_run(worker: NodeId, attempt: u32, number: u64) -> RunIdentity {
-        RunIdentity { worker, attempt, number: Some(number) }
+        RunIdentity {
+            worker,
+            attempt,
+            number: Some(number),
+        }
     }
 
     fn a_cursor(offset: u64) -> OutputCursor {
@@ -350,9 +447,15 @@ mod tests {
         assert_eq!(cursor.offset(), 10);
         assert_eq!(take(&mut cursor, "one"), Some(String::new()));
         assert!(cursor.set_run(a_run(W2, 2, 3)));
-        assert_eq!((cursor.offset(), take(&mut cursor, " two three")), (13, Some("three".into())));
+        assert_eq!(
+            (cursor.offset(), take(&mut cursor, " two three")),
+            (13, Some("three".into()))
+        );
         // The result of the same run.
-        assert!(cursor.set_run(RunIdentity { number: None, ..a_run(W2, 2, 3) }));
+        assert!(cursor.set_run(RunIdentity {
+            number: None,
+            ..a_run(W2, 2, 3)
+        }));
         assert_eq!(cursor.offset(), 23);
     }
 
@@ -365,7 +468,10 @@ mod tests {
         assert!(!cursor.set_run(a_run(W1, 1, 8)));
         assert_eq!(take(&mut cursor, "once more"), None);
         cursor.restart();
-        assert_eq!((cursor.offset(), take(&mut cursor, "once more")), (0, Some("once more".into())));
+        assert_eq!(
+            (cursor.offset(), take(&mut cursor, "once more")),
+            (0, Some("once more".into()))
+        );
     }
 
     #[test]
@@ -376,7 +482,10 @@ mod tests {
         cursor.set_run(a_run(W2, 2, 3));
         take(&mut cursor, "one");
         assert!(!cursor.set_run(a_run(W1, 3, 9)));
-        assert_eq!((cursor.offset(), take(&mut cursor, "one two three")), (0, Some(" three".into())));
+        assert_eq!(
+            (cursor.offset(), take(&mut cursor, "one two three")),
+            (0, Some(" three".into()))
+        );
     }
 
     #[test]
@@ -384,14 +493,20 @@ mod tests {
         let mut cursor = a_cursor(5);
         cursor.set_run(a_run(W1, 1, 7));
         assert!(cursor.set_run(a_run(W2, 2, 3)));
-        assert_eq!((cursor.offset(), take(&mut cursor, "a")), (5, Some("a".into())));
+        assert_eq!(
+            (cursor.offset(), take(&mut cursor, "a")),
+            (5, Some("a".into()))
+        );
     }
 
     #[test]
     fn overwritten_output_is_detected_when_it_is_shorter_than_what_was_delivered() {
         let mut cursor = a_cursor(10);
         cursor.set_run(a_run(W1, 1, 7));
-        assert!(cursor.set_length(4) && !cursor.is_truncated(), "nothing was delivered yet");
+        assert!(
+            cursor.set_length(4) && !cursor.is_truncated(),
+            "nothing was delivered yet"
+        );
         assert!(cursor.set_length(14));
         take(&mut cursor, "one ");
         assert!(!cursor.is_truncated());
@@ -406,7 +521,11 @@ mod tests {
     fn a_tail_is_relative_to_the_length_at_the_first_read() {
         let mut cursor = a_cursor(10).tail(100);
         assert!(cursor.set_length(50));
-        assert_eq!((cursor.offset(), cursor.set_length(5_000)), (10, true), "only the first length counts");
+        assert_eq!(
+            (cursor.offset(), cursor.set_length(5_000)),
+            (10, true),
+            "only the first length counts"
+        );
         let mut cursor = a_cursor(10).tail(100);
         assert!(!cursor.set_length(5_000));
         assert_eq!((cursor.offset(), cursor.set_length(5_000)), (4_900, true));
@@ -414,7 +533,10 @@ mod tests {
 
     #[test]
     fn skip_removes_the_first_bytes_of_a_piece() {
-        let address = FileAddress { file: wire::FileId::NIL, piece: Some((100, 10)) };
+        let address = FileAddress {
+            file: wire::FileId::NIL,
+            piece: Some((100, 10)),
+        };
         assert_eq!(address.skip(4).unwrap().piece, Some((104, 6)));
         assert_eq!((address.skip(10), address.skip(u64::MAX)), (None, None));
     }

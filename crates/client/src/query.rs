@@ -1,8 +1,8 @@
 //! Queries for the cluster's state: jobs, chunks, files, nodes and status.
 
 use wire::query::{
-    ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts, ListJobs, ListNodes,
-    ListQuestion, ListRunning, ListStates, Paging, Question,
+    ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts,
+    ListJobs, ListNodes, ListQuestion, ListRunning, ListStates, Paging, Question,
 };
 use wire::record::{FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
 use wire::{ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
@@ -14,9 +14,12 @@ impl Connection {
     pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
         let (sender, index) = (self.cluster.node, self.index);
         let timeout = self.timeout.min(self.query_timeout);
-        let frame = self.request_within(timeout, |request| question.frame(sender, request, index))?;
+        let frame =
+            self.request_within(timeout, |request| question.frame(sender, request, index))?;
         let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a query".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a query".into(),
+            ));
         };
         Ok(Q::read_answer(body)?)
     }
@@ -36,10 +39,13 @@ impl Connection {
         loop {
             let page = self.ask(&question)?;
             items.extend(page.items);
-            let Some(next) = page.next.filter(|next| *next < end) else { return Ok(items) };
+            let Some(next) = page.next.filter(|next| *next < end) else {
+                return Ok(items);
+            };
             let start = question.paging().start.replace(next).unwrap_or(0);
             if next <= start {
-                let what = format!("paging does not advance from key {start}: the next key is {next}");
+                let what =
+                    format!("paging does not advance from key {start}: the next key is {next}");
                 return Err(ClientError::Protocol(what));
             }
         }
@@ -52,13 +58,26 @@ impl Connection {
 
     /// Like `jobs`. With `all_users`, also the jobs of others, without their names and commands.
     pub fn jobs_of(&mut self, all: bool, all_users: bool) -> Result<Vec<JobRecord>, ClientError> {
-        self.list(ListJobs { with_ended: all, of_all_users: all_users, ..ListJobs::default() })
+        self.list(ListJobs {
+            with_ended: all,
+            of_all_users: all_users,
+            ..ListJobs::default()
+        })
     }
 
     /// Returns the jobs with numbers above `first` and up to `last`.
-    pub(crate) fn jobs_between(&mut self, first: u64, last: u64) -> Result<Vec<JobRecord>, ClientError> {
+    pub(crate) fn jobs_between(
+        &mut self,
+        first: u64,
+        last: u64,
+    ) -> Result<Vec<JobRecord>, ClientError> {
         let page = Paging::starting_at(first);
-        let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: false, page };
+        let question = ListJobs {
+            with_ended: true,
+            of_all_users: true,
+            is_newest_first: false,
+            page,
+        };
         let mut jobs = self.list_below(question, last)?;
         jobs.retain(|job| job.number <= last);
         Ok(jobs)
@@ -67,23 +86,38 @@ impl Connection {
     /// Finds a job, like `job_or_graph`. Fails if it is a graph.
     pub fn job(&mut self, selector: &str) -> Result<JobRecord, ClientError> {
         let found = self.job_or_graph(selector)?;
-        let JobRecord { number, num_jobs, .. } = found;
+        let JobRecord {
+            number, num_jobs, ..
+        } = found;
         let detail = match num_jobs {
             None => return Ok(found),
             Some(1) => format!("{number} is a graph with one job: use {}", number + 1),
-            Some(count) => format!("{number} is a graph: use one of its jobs, {} to {}", number + 1, number + count),
+            Some(count) => format!(
+                "{number} is a graph: use one of its jobs, {} to {}",
+                number + 1,
+                number + count
+            ),
         };
-        Err(ClientError::Refused { code: ErrorCode::JobIsGraph, detail })
+        Err(ClientError::Refused {
+            code: ErrorCode::JobIsGraph,
+            detail,
+        })
     }
 
     /// Finds a job or a graph by a word, as `FindJob` describes.
     pub fn job_or_graph(&mut self, word: &str) -> Result<JobRecord, ClientError> {
-        self.ask(&FindJob { word: word.into(), is_for_change: false })
+        self.ask(&FindJob {
+            word: word.into(),
+            is_for_change: false,
+        })
     }
 
     /// Like `job_or_graph`, but refuses a name that several unfinished jobs have.
     pub fn job_to_change(&mut self, word: &str) -> Result<JobRecord, ClientError> {
-        self.ask(&FindJob { word: word.into(), is_for_change: true })
+        self.ask(&FindJob {
+            word: word.into(),
+            is_for_change: true,
+        })
     }
 
     /// Reads the record of a job or a graph.
@@ -93,7 +127,11 @@ impl Connection {
 
     /// Returns the selected jobs, and the jobs of selected graphs. `JobSelector::All` includes ended jobs only with
     /// `ended_too`.
-    pub fn select_parts(&mut self, selector: &JobSelector, ended_too: bool) -> Result<Vec<JobRecord>, ClientError> {
+    pub fn select_parts(
+        &mut self,
+        selector: &JobSelector,
+        ended_too: bool,
+    ) -> Result<Vec<JobRecord>, ClientError> {
         let mut parts = Vec::new();
         for selected in self.select_jobs(selector, ended_too)? {
             parts.extend(self.jobs_in(&selected)?);
@@ -104,15 +142,25 @@ impl Connection {
     }
 
     /// Returns the selected jobs and graphs. `JobSelector::All` includes ended ones only with `ended_too`.
-    pub fn select_jobs(&mut self, selector: &JobSelector, ended_too: bool) -> Result<Vec<JobRecord>, ClientError> {
+    pub fn select_jobs(
+        &mut self,
+        selector: &JobSelector,
+        ended_too: bool,
+    ) -> Result<Vec<JobRecord>, ClientError> {
         match selector {
             JobSelector::One(text) => Ok(vec![self.job_or_graph(text)?]),
             JobSelector::All => self.jobs(ended_too),
             JobSelector::Numbers(numbers) => {
                 let mut jobs = self.jobs(true)?;
                 // A range may have gaps, but a single number must exist.
-                let mut named = numbers.parts.iter().filter(|(first, last, _)| first == last).map(|(first, ..)| *first);
-                if let Some(missing) = named.find(|number| jobs.iter().all(|job| job.number != *number)) {
+                let mut named = numbers
+                    .parts
+                    .iter()
+                    .filter(|(first, last, _)| first == last)
+                    .map(|(first, ..)| *first);
+                if let Some(missing) =
+                    named.find(|number| jobs.iter().all(|job| job.number != *number))
+                {
                     return Err(ClientError::NotFound(format!("no job '{missing}'")));
                 }
                 jobs.retain(|job| numbers.index(job.number).is_some());
@@ -126,33 +174,54 @@ impl Connection {
 
     /// Returns the jobs that use a file, directly or in a directory.
     pub fn jobs_with_file(&mut self, file: FileId) -> Result<Vec<JobRecord>, ClientError> {
-        self.list(ListFileUsers { file, page: Paging::default() })
+        self.list(ListFileUsers {
+            file,
+            page: Paging::default(),
+        })
     }
 
     /// Returns at most `limit` chunks that run on a worker, according to its last report. Newest jobs come first.
     pub fn running_on(&mut self, node: NodeId, limit: u32) -> Result<Vec<ChunkOfJob>, ClientError> {
-        Ok(self.ask(&ListRunning { worker: node, page: Paging { start: None, limit: Some(limit) } })?.items)
+        Ok(self
+            .ask(&ListRunning {
+                worker: node,
+                page: Paging {
+                    start: None,
+                    limit: Some(limit),
+                },
+            })?
+            .items)
     }
 
     /// Returns the states of a job's chunks. Chunks that are not listed are waiting.
     pub fn chunk_states(&mut self, job: JobId) -> Result<Vec<StateRecord>, ClientError> {
-        self.list(ListStates { job, page: Paging::default() })
+        self.list(ListStates {
+            job,
+            page: Paging::default(),
+        })
     }
 
     /// Returns the record of a stored file, if it exists.
     pub fn file(&mut self, file: FileId) -> Result<Option<FileRecord>, ClientError> {
         match self.ask(&GetFile { file }) {
             Ok(record) => Ok(Some(record)),
-            Err(ClientError::Refused { code: ErrorCode::FileUnknown, .. }) => Ok(None),
+            Err(ClientError::Refused {
+                code: ErrorCode::FileUnknown,
+                ..
+            }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Like `file`, for several files at the same time.
-    pub(crate) fn each_file(&mut self, files: &[FileId]) -> Result<Vec<Option<FileRecord>>, ClientError> {
+    pub(crate) fn each_file(
+        &mut self,
+        files: &[FileId],
+    ) -> Result<Vec<Option<FileRecord>>, ClientError> {
         let (sender, index) = (self.cluster.node, self.index);
-        let answers =
-            self.request_each(files.len(), |at, request| GetFile { file: files[at] }.frame(sender, request, index));
+        let answers = self.request_each(files.len(), |at, request| {
+            GetFile { file: files[at] }.frame(sender, request, index)
+        });
         let mut records = Vec::with_capacity(files.len());
         for (file, answer) in files.iter().zip(answers) {
             let record = match answer.as_deref().map(ToClient::decode) {
@@ -160,7 +229,11 @@ impl Connection {
                     self.index = self.index.max(answer.index);
                     Some(GetFile::read_answer(body)?)
                 }
-                Some(Ok(ToClient::Error(error, _))) if error.code == ErrorCode::FileUnknown as u16 => None,
+                Some(Ok(ToClient::Error(error, _)))
+                    if error.code == ErrorCode::FileUnknown as u16 =>
+                {
+                    None
+                }
                 _ => self.file(*file)?,
             };
             records.push(record);
@@ -177,7 +250,12 @@ impl Connection {
     pub fn nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
         let nodes = self.list(ListNodes::default())?;
         for address in nodes.iter().filter_map(MasterAddress::of) {
-            if self.cluster.masters.iter().all(|known| known.key != address.key) {
+            if self
+                .cluster
+                .masters
+                .iter()
+                .all(|known| known.key != address.key)
+            {
                 // Ignore errors: the file may belong to another user, whose own client will update it.
                 let _ = self.cluster.add_master(&address.endpoint, address.key);
             }

@@ -6,8 +6,8 @@ use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::explanation::{Explanation, Obstacle, PausedWorker};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
 use wire::{
-    Cause, ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeId, NodeState,
-    OutputStream, Record, Role, ToClient,
+    Cause, ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeId,
+    NodeState, OutputStream, Record, Role, ToClient,
 };
 
 use crate::quantity::age_text;
@@ -27,23 +27,45 @@ pub struct WaitReason {
 
 impl WaitReason {
     fn new(code: &'static str, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), queue: None }
+        Self {
+            code,
+            text: text.into(),
+            queue: None,
+        }
     }
 
     /// Sentences on the job's place in line, its earliest start, and the workers on which it fails.
     pub fn details(&self) -> Vec<String> {
-        let Some(queue) = &self.queue else { return Vec::new() };
+        let Some(queue) = &self.queue else {
+            return Vec::new();
+        };
         let mut lines = Vec::new();
         if matches!(self.code, "priority" | "reserved") {
-            let (share, weight) = (queue.share as f64 / 1e7, wire::resources::thousandths_text(queue.weight));
+            let (share, weight) = (
+                queue.share as f64 / 1e7,
+                wire::resources::thousandths_text(queue.weight),
+            );
             lines.push(match (queue.accounts_ahead, queue.jobs_ahead) {
                 (0, 0) => "place in line: first".into(),
-                (accounts, jobs) => format!("place in line: behind {accounts} other accounts and {jobs} of your jobs"),
+                (accounts, jobs) => format!(
+                    "place in line: behind {accounts} other accounts and {jobs} of your jobs"
+                ),
             });
-            lines.push(format!("share: the account holds {share:.1} % of the cluster, with weight {weight}"));
+            lines.push(format!(
+                "share: the account holds {share:.1} % of the cluster, with weight {weight}"
+            ));
         }
-        lines.extend(queue.kept_worker.as_ref().map(|name| format!("worker kept for it: {name}")));
-        lines.extend(queue.room_in_ms.map(|ms| format!("room: in {} at the latest, by time limits", age_text(ms))));
+        lines.extend(
+            queue
+                .kept_worker
+                .as_ref()
+                .map(|name| format!("worker kept for it: {name}")),
+        );
+        lines.extend(
+            queue
+                .room_in_ms
+                .map(|ms| format!("room: in {} at the latest, by time limits", age_text(ms))),
+        );
         lines.extend(queue.paused_workers.iter().map(|PausedWorker { name, failures, is_suspect }| {
             let suspect = if *is_suspect { "; it is suspect, because other jobs fail there too" } else { "" };
             format!("worker {name} has failed {failures} chunks and finished none, so it gets one at a time{suspect}")
@@ -91,34 +113,58 @@ impl Connection {
         }
         let (status, nodes) = (self.status()?, self.nodes()?);
         if let Some(reason) = reason_of_nodes(job, &nodes, &status) {
-            let planned = if reason.code == "no_worker" { self.allocation_reason(job)? } else { None };
+            let planned = if reason.code == "no_worker" {
+                self.allocation_reason(job)?
+            } else {
+                None
+            };
             return Ok(Some(planned.unwrap_or(reason)));
         }
         let Some(queue) = self.ask_primary(job.job)? else {
-            return Ok(Some(WaitReason::new("unknown", "the primary load balancer does not answer. See: zg status")));
+            return Ok(Some(WaitReason::new(
+                "unknown",
+                "the primary load balancer does not answer. See: zg status",
+            )));
         };
         let mut reason = reason_of_obstacle(job, &queue.obstacle);
         match queue.obstacle {
             Obstacle::None => reason = self.retry_reason(job)?.unwrap_or(reason),
             Obstacle::NoWorker { .. } => reason = self.allocation_reason(job)?.unwrap_or(reason),
             Obstacle::Scarce { .. } => {
-                reason.text.extend(self.allocation_reason(job)?.map(|planned| format!(". Meanwhile {}", planned.text)));
+                reason.text.extend(
+                    self.allocation_reason(job)?
+                        .map(|planned| format!(". Meanwhile {}", planned.text)),
+                );
             }
             _ => {}
         }
-        Ok(Some(WaitReason { queue: Some(queue), ..reason }))
+        Ok(Some(WaitReason {
+            queue: Some(queue),
+            ..reason
+        }))
     }
 
     /// Returns a reason if an allocator can start workers for the job.
     fn allocation_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
         let allocators = self.allocators(Some(job.job))?;
-        let Some(AllocatorRecord { plan, .. }) = allocators.iter().max_by_key(|it| it.plan.queued) else {
+        let Some(AllocatorRecord { plan, .. }) = allocators.iter().max_by_key(|it| it.plan.queued)
+        else {
             return Ok(None);
         };
-        let AllocatorPlan { system, queued, running, allocations_max, .. } = plan;
+        let AllocatorPlan {
+            system,
+            queued,
+            running,
+            allocations_max,
+            ..
+        } = plan;
         let text = match queued {
-            0 if running >= allocations_max => format!("zg alloc {system} has its maximum of {running} allocations"),
-            0 => format!("zg alloc {system} submits allocations when they are needed; its output shows any failures"),
+            0 if running >= allocations_max => {
+                format!("zg alloc {system} has its maximum of {running} allocations")
+            }
+            0 => format!(
+                "zg alloc {system} submits allocations when they are needed; its output shows any failures"
+            ),
             1 => format!("1 allocation is queued in {system}, and {running} are running"),
             _ => format!("{queued} allocations are queued in {system}, and {running} are running"),
         };
@@ -127,14 +173,27 @@ impl Connection {
 
     /// Asks the primary load balancer why a job waits. `None` if it does not answer in time.
     fn ask_primary(&mut self, job: JobId) -> Result<Option<Explanation>, ClientError> {
-        let (sender, end, timeout) = (self.cluster.node, self.clock.now() + EXPLAIN_TIMEOUT, self.query_timeout);
+        let (sender, end, timeout) = (
+            self.cluster.node,
+            self.clock.now() + EXPLAIN_TIMEOUT,
+            self.query_timeout,
+        );
         let frame = self.request_until(Some(end), EXPLAIN_INTERVAL, timeout, |request| {
-            ExplainJob { request, job_uuid: job, ..ExplainJob::DEFAULT }.frame(sender, b"")
+            ExplainJob {
+                request,
+                job_uuid: job,
+                ..ExplainJob::DEFAULT
+            }
+            .frame(sender, b"")
         })?;
         match frame.as_deref().map(ToClient::decode).transpose()? {
             None => Ok(None),
-            Some(ToClient::JobExplained(_, body)) => Ok(Some(Explanation::from_record_lenient(body)?)),
-            Some(_) => Err(ClientError::Protocol("unexpected message in answer to explain_job".into())),
+            Some(ToClient::JobExplained(_, body)) => {
+                Ok(Some(Explanation::from_record_lenient(body)?))
+            }
+            Some(_) => Err(ClientError::Protocol(
+                "unexpected message in answer to explain_job".into(),
+            )),
         }
     }
 
@@ -145,33 +204,58 @@ impl Connection {
         }
         let mut chunks = self.chunks(job.job)?;
         chunks.retain(|chunk| chunk.state == ChunkState::Waiting);
-        let Some(first) = chunks.first().filter(|_| chunks.iter().all(|chunk| chunk.failures > 0)) else {
+        let Some(first) = chunks
+            .first()
+            .filter(|_| chunks.iter().all(|chunk| chunk.failures > 0))
+        else {
             return Ok(None);
         };
         let (count, number) = (chunks.len(), job.array.number(first.chunk));
-        let logs = format!("zg job logs {}.{number} --attempt {}", job.number, first.attempt - 1);
+        let logs = format!(
+            "zg job logs {}.{number} --attempt {}",
+            job.number,
+            first.attempt - 1
+        );
         let text = format!("{count} chunks have failed and are waiting to be retried. See: {logs}");
         Ok(Some(WaitReason::new("retry", text)))
     }
 
     /// The failed chunks by cause, the most frequent one first.
     pub fn failures(&mut self, job: &JobRecord) -> Result<Vec<FailureGroup>, ClientError> {
-        let chunks = if job.counts.failed > 0 { self.chunks(job.job)? } else { Vec::new() };
+        let chunks = if job.counts.failed > 0 {
+            self.chunks(job.job)?
+        } else {
+            Vec::new()
+        };
         let mut groups = BTreeMap::<String, Vec<&ChunkRecord>>::new();
-        for chunk in chunks.iter().filter(|chunk| chunk.state == ChunkState::Failed) {
+        for chunk in chunks
+            .iter()
+            .filter(|chunk| chunk.state == ChunkState::Failed)
+        {
             groups.entry(cause_text(chunk)).or_default().push(chunk);
         }
         let mut groups: Vec<(String, Vec<&ChunkRecord>)> = groups.into_iter().collect();
         groups.sort_by_key(|(_, failed)| std::cmp::Reverse(failed.len()));
-        let finished_on: BTreeSet<NodeId> =
-            chunks.iter().filter(|chunk| chunk.state == ChunkState::Finished).filter_map(|chunk| chunk.node).collect();
+        let finished_on: BTreeSet<NodeId> = chunks
+            .iter()
+            .filter(|chunk| chunk.state == ChunkState::Finished)
+            .filter_map(|chunk| chunk.node)
+            .collect();
         let mut failures = Vec::new();
         for (position, (cause, failed)) in groups.into_iter().enumerate() {
             let (chunk, count) = (failed[0], failed.len() as u64);
-            let is_alone =
-                |node: &NodeId| !finished_on.contains(node) && failed.iter().all(|it| it.node == Some(*node));
-            let only_worker = match chunk.node.filter(|node| count > 1 && !finished_on.is_empty() && is_alone(node)) {
-                Some(id) => self.nodes()?.into_iter().find(|node| node.node == id).map(|node| node.name),
+            let is_alone = |node: &NodeId| {
+                !finished_on.contains(node) && failed.iter().all(|it| it.node == Some(*node))
+            };
+            let only_worker = match chunk
+                .node
+                .filter(|node| count > 1 && !finished_on.is_empty() && is_alone(node))
+            {
+                Some(id) => self
+                    .nodes()?
+                    .into_iter()
+                    .find(|node| node.node == id)
+                    .map(|node| node.name),
                 None => None,
             };
             let line = if position < EXAMPLES_MAX {
@@ -179,21 +263,40 @@ impl Connection {
             } else {
                 String::new()
             };
-            failures.push(FailureGroup { cause, count, example: (job.array.number(chunk.chunk), line), only_worker });
+            failures.push(FailureGroup {
+                cause,
+                count,
+                example: (job.array.number(chunk.chunk), line),
+                only_worker,
+            });
         }
         Ok(failures)
     }
 
     /// The last lines that a chunk has written to a stream; none if storage does not answer.
-    pub fn last_lines(&mut self, chunk: &ChunkRecord, stream: OutputStream, count: usize) -> Vec<String> {
+    pub fn last_lines(
+        &mut self,
+        chunk: &ChunkRecord,
+        stream: OutputStream,
+        count: usize,
+    ) -> Vec<String> {
         let bundle = chunk.result.as_ref().and_then(|result| result.bundle);
-        let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) else { return Vec::new() };
+        let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) else {
+            return Vec::new();
+        };
         let length = address.piece.map_or(0, |(_, length)| length);
         let end = address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64));
-        let bytes = end.and_then(|end| self.read_bytes(end).ok()).unwrap_or_default();
+        let bytes = end
+            .and_then(|end| self.read_bytes(end).ok())
+            .unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         // A progress bar overwrites its line.
-        let shown = |line: &str| line.rsplit('\r').find(|part| !part.is_empty()).unwrap_or_default().to_owned();
+        let shown = |line: &str| {
+            line.rsplit('\r')
+                .find(|part| !part.is_empty())
+                .unwrap_or_default()
+                .to_owned()
+        };
         let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
         lines[lines.len().saturating_sub(count)..].to_vec()
     }
@@ -212,24 +315,34 @@ pub fn cause_text(chunk: &ChunkRecord) -> String {
 /// Returns why a job is waiting or was aborted, if the job's own record shows the reason.
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     let reason = |code, text: String| Some(WaitReason::new(code, text));
-    let JobRecord { number, counts, control, .. } = job;
+    let JobRecord {
+        number,
+        counts,
+        control,
+        ..
+    } = job;
     if let Some(unmet) = job.unmet.filter(|_| job.state.is_terminal()) {
-        let needs_success = job
-            .after
-            .iter()
-            .any(|after| after.job == unmet && matches!(after.kind, DependencyKind::Ok | DependencyKind::Each));
+        let needs_success = job.after.iter().any(|after| {
+            after.job == unmet && matches!(after.kind, DependencyKind::Ok | DependencyKind::Each)
+        });
         let text = match needs_success {
             true => format!(
                 "it needs job {unmet}, which did not finish (aborted chunks: {}). See: zg job explain {unmet}",
                 counts.aborted
             ),
-            false => format!("job {unmet} did not meet the --after condition (aborted chunks: {})", counts.aborted),
+            false => format!(
+                "job {unmet} did not meet the --after condition (aborted chunks: {})",
+                counts.aborted
+            ),
         };
         return reason("dependency", text);
     }
     if job.state == JobState::Aborted && counts.failed > 0 {
         let (aborted, failed) = (counts.aborted, counts.failed);
-        return reason("max_fails", format!("{aborted} chunks were aborted, because {failed} failed: see --max-fails"));
+        return reason(
+            "max_fails",
+            format!("{aborted} chunks were aborted, because {failed} failed: see --max-fails"),
+        );
     }
     if job.state.is_terminal() || counts.waiting == 0 {
         return None;
@@ -244,7 +357,10 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         return reason("copies", text);
     }
     if control.is_held {
-        return reason("held", format!("it is held; to start it: zg job release {number}"));
+        return reason(
+            "held",
+            format!("it is held; to start it: zg job release {number}"),
+        );
     }
     if let Some(begin_at) = control.begin_at {
         return reason("begin", format!("it begins at {}", begin_at.rfc3339()));
@@ -252,58 +368,119 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     if job.blocked == counts.waiting {
         let jobs: Vec<String> = job.waits_for.iter().map(u64::to_string).collect();
         let word = if jobs.len() == 1 { "job" } else { "jobs" };
-        return reason("dependency", format!("it waits for {word} {}", jobs.join(", ")));
+        return reason(
+            "dependency",
+            format!("it waits for {word} {}", jobs.join(", ")),
+        );
     }
     if let Some(record) = job.over_budget {
-        let [used, limit] = [record.used_us, record.budget.limit_us].map(|time| hours_text(hours(time)));
+        let [used, limit] =
+            [record.used_us, record.budget.limit_us].map(|time| hours_text(hours(time)));
         let (holder, unit, period) = (record.holder, record.unit, record.budget.period);
         let remedy = "An operator can raise it: zg budget set";
         return reason(
             "budget",
-            format!("the budget of {holder} is used up: {used} of {limit} {unit} per {period}. {remedy}"),
+            format!(
+                "the budget of {holder} is used up: {used} of {limit} {unit} per {period}. {remedy}"
+            ),
         );
     }
-    if let Some(covered) = job.covered.filter(|covered| counts.running >= (*covered).into()) {
+    if let Some(covered) = job
+        .covered
+        .filter(|covered| counts.running >= (*covered).into())
+    {
         let payer = job.payer.unwrap_or(job.owner);
-        let reach = if covered == 0 { "no chunk".into() } else { format!("only {covered} chunks") };
-        let (fund, command) = match job.project {
-            Some(project) => (format!("project {project}"), format!("zg project fund {project} AMOUNT")),
-            None => (format!("{payer}'s protocol"), format!("zg ledger protocol fund AMOUNT --owner {payer}")),
+        let reach = if covered == 0 {
+            "no chunk".into()
+        } else {
+            format!("only {covered} chunks")
         };
-        let text = format!("the fund of {fund} covers the next minute of {reach}. To add money: {command}");
+        let (fund, command) = match job.project {
+            Some(project) => (
+                format!("project {project}"),
+                format!("zg project fund {project} AMOUNT"),
+            ),
+            None => (
+                format!("{payer}'s protocol"),
+                format!("zg ledger protocol fund AMOUNT --owner {payer}"),
+            ),
+        };
+        let text = format!(
+            "the fund of {fund} covers the next minute of {reach}. To add money: {command}"
+        );
         return reason("fund", text);
     }
-    if control.running_max.is_some_and(|max| counts.running >= max.into()) {
-        return reason("cap", format!("{} chunks are running, which is the job's limit", counts.running));
+    if control
+        .running_max
+        .is_some_and(|max| counts.running >= max.into())
+    {
+        return reason(
+            "cap",
+            format!(
+                "{} chunks are running, which is the job's limit",
+                counts.running
+            ),
+        );
     }
     None
 }
 
 /// Returns why nothing can start, if the state of the nodes shows it.
-fn reason_of_nodes(job: &JobRecord, nodes: &[NodeRecord], status: &StatusRecord) -> Option<WaitReason> {
+fn reason_of_nodes(
+    job: &JobRecord,
+    nodes: &[NodeRecord],
+    status: &StatusRecord,
+) -> Option<WaitReason> {
     let workers = || nodes.iter().filter(|node| node.role == Role::Worker);
     let in_state = |state| workers().filter(move |node| node.state == state);
-    let names = |nodes: &[&NodeRecord]| nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>().join(", ");
+    let names = |nodes: &[&NodeRecord]| {
+        nodes
+            .iter()
+            .map(|node| node.name.clone())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
-    if status.primary.is_none() || nodes.iter().any(|node| Some(node.node) == status.primary && is_lost(node)) {
-        return Some(WaitReason::new("unknown", "no load balancer is primary; another one takes over within seconds"));
+    if status.primary.is_none()
+        || nodes
+            .iter()
+            .any(|node| Some(node.node) == status.primary && is_lost(node))
+    {
+        return Some(WaitReason::new(
+            "unknown",
+            "no load balancer is primary; another one takes over within seconds",
+        ));
     }
     if in_state(NodeState::Up).next().is_none() {
         let draining: Vec<&NodeRecord> = in_state(NodeState::Draining).collect();
         let text = match draining.is_empty() {
             true => "no worker is connected. See: zg node list".to_owned(),
-            false => format!("all workers are draining ({}); to use one again: zg node undrain NAME", names(&draining)),
+            false => format!(
+                "all workers are draining ({}); to use one again: zg node undrain NAME",
+                names(&draining)
+            ),
         };
         return Some(WaitReason::new("no_worker", text));
     }
-    let up: Vec<&NodeRecord> = in_state(NodeState::Up).filter(|node| node.serves(job.owner)).collect();
+    let up: Vec<&NodeRecord> = in_state(NodeState::Up)
+        .filter(|node| node.serves(job.owner))
+        .collect();
     if up.is_empty() {
-        return Some(WaitReason::new("no_worker", "no connected worker serves this account. See: zg node list"));
+        return Some(WaitReason::new(
+            "no_worker",
+            "no connected worker serves this account. See: zg node list",
+        ));
     }
     if up.iter().all(|node| status.full.contains(&node.node)) {
-        return Some(WaitReason::new("resources", format!("the disks of all workers are full: {}", names(&up))));
+        return Some(WaitReason::new(
+            "resources",
+            format!("the disks of all workers are full: {}", names(&up)),
+        ));
     }
-    let mut storage = nodes.iter().filter(|node| node.role == Role::Storage).peekable();
+    let mut storage = nodes
+        .iter()
+        .filter(|node| node.role == Role::Storage)
+        .peekable();
     let text = "no storage node responds, so inputs cannot be read. See: zg node list";
     (storage.peek().is_some() && storage.all(is_lost)).then(|| WaitReason::new("resources", text))
 }
@@ -313,28 +490,49 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
     let reason = |code, text: String| WaitReason::new(code, text);
     match obstacle {
         Obstacle::None => reason("priority", "it will start in a moment".into()),
-        Obstacle::TakeOver => reason("unknown", "a load balancer is taking over, which takes some seconds".into()),
+        Obstacle::TakeOver => reason(
+            "unknown",
+            "a load balancer is taking over, which takes some seconds".into(),
+        ),
         Obstacle::NoWorker { why } => reason("resources", format!("{why}. See: zg node list")),
-        Obstacle::RunningMax => reason("cap", "as many chunks are running as the job's limit allows".into()),
+        Obstacle::RunningMax => reason(
+            "cap",
+            "as many chunks are running as the job's limit allows".into(),
+        ),
         Obstacle::Limit { kind, held, limit } => {
             let (owner, held, limit) = (job.owner, kind.text(*held), kind.text(*limit));
-            reason("limit", format!("the limit '{kind}' of {owner} is {limit}, and its chunks hold {held}"))
+            reason(
+                "limit",
+                format!("the limit '{kind}' of {owner} is {limit}, and its chunks hold {held}"),
+            )
         }
-        Obstacle::Pool { name, held, size } => {
-            reason("pool", format!("chunks hold {held} of the {size} in the pool '{name}'"))
-        }
-        Obstacle::Scarce { resource } => reason("priority", format!("the workers are busy; they lack free {resource}")),
+        Obstacle::Pool { name, held, size } => reason(
+            "pool",
+            format!("chunks hold {held} of the {size} in the pool '{name}'"),
+        ),
+        Obstacle::Scarce { resource } => reason(
+            "priority",
+            format!("the workers are busy; they lack free {resource}"),
+        ),
         Obstacle::Kept { worker } => reason(
             "reserved",
-            format!("{worker} has room, but is kept for an earlier job; a short --time-limit may fit"),
+            format!(
+                "{worker} has room, but is kept for an earlier job; a short --time-limit may fit"
+            ),
         ),
-        Obstacle::Paused => reason("paused", "the workers with room have only failed its chunks".into()),
+        Obstacle::Paused => reason(
+            "paused",
+            "the workers with room have only failed its chunks".into(),
+        ),
     }
 }
 
 /// Why a chunk failed, if it did.
 pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
-    let reported = chunk.result.as_ref().map_or(Cause::None, |result| result.cause);
+    let reported = chunk
+        .result
+        .as_ref()
+        .map_or(Cause::None, |result| result.cause);
     match (chunk.state, reported) {
         // A lost worker reports no cause.
         (ChunkState::Failed, Cause::None) => Some(Cause::WorkerLost.word()),
@@ -363,66 +561,188 @@ mod tests {
         JobRecord {
             state: JobState::Waiting,
             cpus_milli: 2_000,
-            control: JobControl { memory: Some(1 << 30), ..record.control },
+            control: JobControl {
+                memory: Some(1 << 30),
+                ..record.control
+            },
             ..record
         }
     }
 
     fn a_worker(name: &str, state: NodeState, cpus_milli: u32) -> NodeRecord {
         let node = NodeRecord::new(NodeId([1; 16]), Role::Worker);
-        NodeRecord { name: name.into(), state, cpus_milli, memory: 2 << 30, ..node }
+        NodeRecord {
+            name: name.into(),
+            state,
+            cpus_milli,
+            memory: 2 << 30,
+            ..node
+        }
     }
 
     #[test]
     fn the_most_specific_reason_is_given() {
-        let waiting = a_job(7, ChunkCounts { waiting: 4, ..ChunkCounts::default() });
-        let control = |control| JobRecord { control, ..waiting.clone() };
+        let waiting = a_job(
+            7,
+            ChunkCounts {
+                waiting: 4,
+                ..ChunkCounts::default()
+            },
+        );
+        let control = |control| JobRecord {
+            control,
+            ..waiting.clone()
+        };
 
-        let running = ChunkCounts { waiting: 2, running: 2, ..ChunkCounts::default() };
+        let running = ChunkCounts {
+            waiting: 2,
+            running: 2,
+            ..ChunkCounts::default()
+        };
         let up = a_worker("w1", NodeState::Up, 4_000);
         let draining = a_worker("w3", NodeState::Draining, 4_000);
         let cases: [(JobRecord, &[NodeRecord], &str, &str); 8] = [
-            (JobRecord { copies: vec![7, 8], ..waiting.clone() }, &[], "copies", "jobs 7, 8"),
-            (JobRecord { covered: Some(0), payer: "ann".parse().ok(), ..waiting.clone() }, &[], "fund", "ann"),
-            (control(JobControl { is_held: true, ..JobControl::default() }), &[], "held", "zg job release 7"),
-            (control(JobControl { begin_at: Some(WallTime(1)), ..JobControl::default() }), &[], "begin", "1970"),
-            (JobRecord { blocked: 4, waits_for: vec![3, 5], ..waiting.clone() }, &[], "dependency", "jobs 3, 5"),
             (
-                JobRecord { counts: running, ..control(JobControl { running_max: Some(2), ..JobControl::default() }) },
+                JobRecord {
+                    copies: vec![7, 8],
+                    ..waiting.clone()
+                },
+                &[],
+                "copies",
+                "jobs 7, 8",
+            ),
+            (
+                JobRecord {
+                    covered: Some(0),
+                    payer: "ann".parse().ok(),
+                    ..waiting.clone()
+                },
+                &[],
+                "fund",
+                "ann",
+            ),
+            (
+                control(JobControl {
+                    is_held: true,
+                    ..JobControl::default()
+                }),
+                &[],
+                "held",
+                "zg job release 7",
+            ),
+            (
+                control(JobControl {
+                    begin_at: Some(WallTime(1)),
+                    ..JobControl::default()
+                }),
+                &[],
+                "begin",
+                "1970",
+            ),
+            (
+                JobRecord {
+                    blocked: 4,
+                    waits_for: vec![3, 5],
+                    ..waiting.clone()
+                },
+                &[],
+                "dependency",
+                "jobs 3, 5",
+            ),
+            (
+                JobRecord {
+                    counts: running,
+                    ..control(JobControl {
+                        running_max: Some(2),
+                        ..JobControl::default()
+                    })
+                },
                 std::slice::from_ref(&up),
                 "cap",
                 "2 chunks are running",
             ),
             (waiting.clone(), &[], "no_worker", "zg node list"),
-            (waiting.clone(), std::slice::from_ref(&draining), "no_worker", "w3"),
+            (
+                waiting.clone(),
+                std::slice::from_ref(&draining),
+                "no_worker",
+                "w3",
+            ),
         ];
         for (job, nodes, code, part) in cases {
-            let reason =
-                logged_reason(&job).or_else(|| reason_of_nodes(&job, nodes, &with_primary())).expect("a reason");
-            assert!(reason.code == code && reason.text.contains(part), "{reason:?}");
+            let reason = logged_reason(&job)
+                .or_else(|| reason_of_nodes(&job, nodes, &with_primary()))
+                .expect("a reason");
+            assert!(
+                reason.code == code && reason.text.contains(part),
+                "{reason:?}"
+            );
         }
-        let ended = JobRecord { state: JobState::Aborted, unmet: Some(3), ..waiting };
-        assert_eq!(logged_reason(&ended).map(|reason| reason.code), Some("dependency"));
-        assert_eq!(reason_of_nodes(&ended, &[], &StatusRecord::default()).map(|reason| reason.code), Some("unknown"));
+        let ended = JobRecord {
+            state: JobState::Aborted,
+            unmet: Some(3),
+            ..waiting
+        };
+        assert_eq!(
+            logged_reason(&ended).map(|reason| reason.code),
+            Some("dependency")
+        );
+        assert_eq!(
+            reason_of_nodes(&ended, &[], &StatusRecord::default()).map(|reason| reason.code),
+            Some("unknown")
+        );
     }
 
     fn with_primary() -> StatusRecord {
-        StatusRecord { primary: Some(NodeId([9; 16])), ..StatusRecord::default() }
+        StatusRecord {
+            primary: Some(NodeId([9; 16])),
+            ..StatusRecord::default()
+        }
     }
 
     #[test]
     fn the_reason_names_the_missing_node_or_resource() {
-        let job = a_job(7, ChunkCounts { waiting: 4, ..ChunkCounts::default() });
+        let job = a_job(
+            7,
+            ChunkCounts {
+                waiting: 4,
+                ..ChunkCounts::default()
+            },
+        );
         let worker = a_worker("w1", NodeState::Up, 4_000);
-        let other = |node, role, state| NodeRecord { state, ..NodeRecord::new(NodeId([node; 16]), role) };
-        let full = StatusRecord { full: vec![worker.node], ..with_primary() };
+        let other = |node, role, state| NodeRecord {
+            state,
+            ..NodeRecord::new(NodeId([node; 16]), role)
+        };
+        let full = StatusRecord {
+            full: vec![worker.node],
+            ..with_primary()
+        };
         for (node, status, code, part) in [
-            (other(9, Role::LoadBalancer, NodeState::Lost), with_primary(), "unknown", "load balancer"),
-            (other(8, Role::Storage, NodeState::Lost), with_primary(), "resources", "storage"),
-            (other(8, Role::Storage, NodeState::Up), full, "resources", "disks of all workers are full: w1"),
+            (
+                other(9, Role::LoadBalancer, NodeState::Lost),
+                with_primary(),
+                "unknown",
+                "load balancer",
+            ),
+            (
+                other(8, Role::Storage, NodeState::Lost),
+                with_primary(),
+                "resources",
+                "storage",
+            ),
+            (
+                other(8, Role::Storage, NodeState::Up),
+                full,
+                "resources",
+                "disks of all workers are full: w1",
+            ),
         ] {
             let reason = reason_of_nodes(&job, &[worker.clone(), node], &status).expect("a reason");
-            assert!(reason.code == code && reason.text.contains(part), "{reason:?}");
+            assert!(
+                reason.code == code && reason.text.contains(part),
+                "{reason:?}"
+            );
         }
         assert_eq!(reason_of_nodes(&job, &[worker], &with_primary()), None);
     }

@@ -26,8 +26,8 @@ use clap::builder::NonEmptyStringValueParser;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::job::{
-    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable, Project, Requirements,
-    RetryPolicy, StartRules, TemplateNames, is_url,
+    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable,
+    Project, Requirements, RetryPolicy, StartRules, TemplateNames, is_url,
 };
 use wire::{ArraySpec, JobId};
 
@@ -38,8 +38,9 @@ pub use lookup::{DATADIR_PATH, ParentJob, Referents};
 pub use project::ProjectRequest;
 pub use table::{TableSource, TableSources, split_column};
 pub use value::{
-    AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority, Kept, MemoryLimit,
-    OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable, signal_number,
+    AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority,
+    Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable,
+    signal_number,
 };
 
 use crate::{ClientError, JobDraft};
@@ -62,7 +63,9 @@ const NOOP_NAME: &[u8] = b":noop";
 #[derive(Args, Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(transform = table::describe_short_forms)]
-#[schemars(description = "The options of `zg submit`. Files are addresses of stored files, and paths are absolute.")]
+#[schemars(
+    description = "The options of `zg submit`. Files are addresses of stored files, and paths are absolute."
+)]
 pub struct JobRequest {
     /// The program, which is looked up on the worker, and its arguments
     #[arg(skip)]
@@ -433,18 +436,33 @@ impl JobRequest {
             redundancy,
         } = self.clone();
         if let Some(path) = software.first() {
-            return Err(ClientError::local_form("software", format!("'{path}'"), "store it, and name it in places"));
+            return Err(ClientError::local_form(
+                "software",
+                format!("'{path}'"),
+                "store it, and name it in places",
+            ));
         }
         if env_all {
-            return Err(ClientError::local_form("env_all", "the environment".to_owned(), "list the variables in env"));
+            return Err(ClientError::local_form(
+                "env_all",
+                "the environment".to_owned(),
+                "list the variables in env",
+            ));
         }
         let (table, project) = (table.to_table()?, Project::from(places.unwrap_or_default()));
-        let names = TemplateNames { columns: table.columns(), replace: replace.as_ref().map(|text| &text.0[..]) };
+        let names = TemplateNames {
+            columns: table.columns(),
+            replace: replace.as_ref().map(|text| &text.0[..]),
+        };
         let arguments = match &shell {
             Some(script) => shell_arguments(script, &command, &names)?,
             None => arguments(command, noop, image.is_some())?,
         };
-        if let Some(url) = output.iter().map(|pattern| pattern.clone().into_bytes()).find(|pattern| is_url(pattern)) {
+        if let Some(url) = output
+            .iter()
+            .map(|pattern| pattern.clone().into_bytes())
+            .find(|pattern| is_url(pattern))
+        {
             return Err(ClientError::field(
                 "output",
                 format!("{} is a URL. To write results there, use --put", Text(url)),
@@ -456,16 +474,23 @@ impl JobRequest {
             name: name.unwrap_or_default().0,
             array: self.chunks(&table),
             command: Invocation {
-                replace: replace.map(|text| replaced(text, &arguments, &project)).transpose()?,
+                replace: replace
+                    .map(|text| replaced(text, &arguments, &project))
+                    .transpose()?,
                 arguments,
                 environment: Variable::collect("env", env)?,
                 chunk_environment: Variable::collect("chunk_env", chunk_env)?,
-                submit_dir: submit_dir.map(|path| path.0).filter(|path| !path.is_empty()),
+                submit_dir: submit_dir
+                    .map(|path| path.0)
+                    .filter(|path| !path.is_empty()),
                 is_noop: noop,
                 is_shell: shell.is_some(),
                 secrets: secret.into_iter().collect(),
             },
-            inputs: JobInputs { prefetch, ..JobInputs::default() },
+            inputs: JobInputs {
+                prefetch,
+                ..JobInputs::default()
+            },
             outputs: JobOutputs {
                 patterns: output.into_iter().map(OutputPattern::into_bytes).collect(),
                 save_every_ms: save_every.map(|interval| interval.0),
@@ -505,7 +530,10 @@ impl JobRequest {
             },
             requirements: Requirements {
                 gpus_milli: gpus.map_or(0, |gpus| gpus.0),
-                named: resource.into_iter().map(|PoolAmount { name, amount }| (name, amount)).collect(),
+                named: resource
+                    .into_iter()
+                    .map(|PoolAmount { name, amount }| (name, amount))
+                    .collect(),
                 labels: require.into_iter().collect(),
                 nodes: node.into_iter().collect(),
                 excluded_nodes: exclude_node.into_iter().collect(),
@@ -513,21 +541,42 @@ impl JobRequest {
             },
             payment: payment(researcher, protocol, referents),
             charge: charge.map(|name| name.0),
-            tags: tag.into_iter().map(|Tag { key, value }| (key, value)).collect(),
+            tags: tag
+                .into_iter()
+                .map(|Tag { key, value }| (key, value))
+                .collect(),
             redundancy: redundancy.map(|count| count.0),
             table,
             project,
         };
         let program = program.map(|program| program.0).unwrap_or_default();
-        let mut draft = JobDraft { job: JobId::NIL, spec, program, inputs: Vec::new() };
-        input::Sources { program_file, image, input, stdin, uses }.add_to(&mut draft, referents)?;
+        let mut draft = JobDraft {
+            job: JobId::NIL,
+            spec,
+            program,
+            inputs: Vec::new(),
+        };
+        input::Sources {
+            program_file,
+            image,
+            input,
+            stdin,
+            uses,
+        }
+        .add_to(&mut draft, referents)?;
         Ok(draft)
     }
 
     /// The request that gives this job, without the options that have their defaults. `word_of` returns the word that
     /// selects another job.
     pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
-        let input::Sources { program_file, image, input, stdin, uses } = input::Sources::of(draft, &word_of);
+        let input::Sources {
+            program_file,
+            image,
+            input,
+            stdin,
+            uses,
+        } = input::Sources::of(draft, &word_of);
         let JobSpec {
             name,
             array,
@@ -547,7 +596,14 @@ impl JobRequest {
             cache,
             tags,
         } = draft.spec.clone();
-        let Requirements { gpus_milli, named, labels, nodes, excluded_nodes, is_exclusive } = requirements;
+        let Requirements {
+            gpus_milli,
+            named,
+            labels,
+            nodes,
+            excluded_nodes,
+            is_exclusive,
+        } = requirements;
         let Invocation {
             mut arguments,
             environment,
@@ -558,13 +614,56 @@ impl JobRequest {
             is_shell,
             secrets,
         } = command;
-        let shell = is_shell.then(|| std::mem::take(&mut arguments).pop()).flatten().map(Text);
-        let JobInputs { prefetch, files: _, stdin: _, program: _, image: _, results: _, uses: _ } = inputs;
-        let JobOutputs { patterns, save_every_ms, keep } = outputs;
-        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp, stdin: host_stdin, truncates, umask } = host;
-        let ChunkLimits { cpus_milli, memory, time_limit_ms, signal, grace_ms } = limits;
-        let RetryPolicy { count, on, wait_ms, crash_limit, max_fails } = retry;
-        let StartRules { priority, after, is_held, begin_at, is_urgent, waits_for_workers } = start;
+        let shell = is_shell
+            .then(|| std::mem::take(&mut arguments).pop())
+            .flatten()
+            .map(Text);
+        let JobInputs {
+            prefetch,
+            files: _,
+            stdin: _,
+            program: _,
+            image: _,
+            results: _,
+            uses: _,
+        } = inputs;
+        let JobOutputs {
+            patterns,
+            save_every_ms,
+            keep,
+        } = outputs;
+        let HostAccess {
+            cwd,
+            stdout,
+            stderr,
+            no_sandbox,
+            host_tmp,
+            stdin: host_stdin,
+            truncates,
+            umask,
+        } = host;
+        let ChunkLimits {
+            cpus_milli,
+            memory,
+            time_limit_ms,
+            signal,
+            grace_ms,
+        } = limits;
+        let RetryPolicy {
+            count,
+            on,
+            wait_ms,
+            crash_limit,
+            max_fails,
+        } = retry;
+        let StartRules {
+            priority,
+            after,
+            is_held,
+            begin_at,
+            is_urgent,
+            waits_for_workers,
+        } = start;
         let standard = JobSpec::default();
         Self {
             command: arguments.into_iter().map(Text).collect(),
@@ -607,7 +706,11 @@ impl JobRequest {
             keep: unless(keep, standard.outputs.keep).map(Kept),
             after: after
                 .iter()
-                .map(|after| After::Job { kind: after.kind, job: word_of(after.job), chunk: after.chunk })
+                .map(|after| After::Job {
+                    kind: after.kind,
+                    job: word_of(after.job),
+                    chunk: after.chunk,
+                })
                 .collect(),
             hold: is_held,
             begin: begin_at.map(Begin::At),
@@ -615,7 +718,10 @@ impl JobRequest {
             urgent: is_urgent,
             wait_for_workers: waits_for_workers,
             gpus: unless(gpus_milli, 0).map(GpuAmount),
-            resource: named.into_iter().map(|(name, amount)| PoolAmount { name, amount }).collect(),
+            resource: named
+                .into_iter()
+                .map(|(name, amount)| PoolAmount { name, amount })
+                .collect(),
             require: labels.into_iter().collect(),
             node: nodes.into_iter().collect(),
             exclude_node: excluded_nodes.into_iter().collect(),
@@ -627,11 +733,16 @@ impl JobRequest {
             truncate: truncates,
             host_stdin: host_stdin.map(Text),
             umask: umask.map(Umask),
-            tag: tags.into_iter().map(|(key, value)| Tag { key, value }).collect(),
+            tag: tags
+                .into_iter()
+                .map(|(key, value)| Tag { key, value })
+                .collect(),
             host_tmp,
             no_sandbox,
             project: charge.map(AccountName),
-            protocol: payment.and_then(|payment| payment.protocol).map(AccountName),
+            protocol: payment
+                .and_then(|payment| payment.protocol)
+                .map(AccountName),
             researcher: payment.map(|payment| AccountName(payment.researcher)),
             redundancy: redundancy.map(Count),
         }
@@ -639,9 +750,17 @@ impl JobRequest {
 
     /// The numbers of the job's chunks. `table` is its table, and has been checked.
     pub fn chunks(&self, table: &JobTable) -> ArraySpec {
-        let array = self.array.clone().map_or_else(|| all_rows(table), |array| array.0);
-        let running_max = self.jobs.map_or(array.running_max, |count| unless(count.0, 0));
-        ArraySpec { running_max, ..array }
+        let array = self
+            .array
+            .clone()
+            .map_or_else(|| all_rows(table), |array| array.0);
+        let running_max = self
+            .jobs
+            .map_or(array.running_max, |count| unless(count.0, 0));
+        ArraySpec {
+            running_max,
+            ..array
+        }
     }
 }
 
@@ -654,11 +773,18 @@ fn all_rows(table: &JobTable) -> ArraySpec {
     if table.is_empty() {
         ArraySpec::plain(1)
     } else {
-        ArraySpec { parts: vec![(1, table.count(), 1)], running_max: None }
+        ArraySpec {
+            parts: vec![(1, table.count(), 1)],
+            running_max: None,
+        }
     }
 }
 
-fn shell_arguments(script: &Text, command: &[Text], names: &TemplateNames<'_>) -> Result<Vec<Vec<u8>>, ClientError> {
+fn shell_arguments(
+    script: &Text,
+    command: &[Text],
+    names: &TemplateNames<'_>,
+) -> Result<Vec<Vec<u8>>, ClientError> {
     if let Some(word) = command.first() {
         return Err(ClientError::field(
             "shell",
@@ -669,7 +795,11 @@ fn shell_arguments(script: &Text, command: &[Text], names: &TemplateNames<'_>) -
     Ok(vec![b"sh".to_vec(), b"-c".to_vec(), script.0.clone()])
 }
 
-fn arguments(command: Vec<Text>, is_noop: bool, has_image: bool) -> Result<Vec<Vec<u8>>, ClientError> {
+fn arguments(
+    command: Vec<Text>,
+    is_noop: bool,
+    has_image: bool,
+) -> Result<Vec<Vec<u8>>, ClientError> {
     // An image supplies a command of its own.
     if !command.is_empty() || has_image {
         return Ok(command.into_iter().map(|word| word.0).collect());
@@ -677,23 +807,37 @@ fn arguments(command: Vec<Text>, is_noop: bool, has_image: bool) -> Result<Vec<V
     if is_noop {
         return Ok(vec![NOOP_NAME.to_vec()]);
     }
-    Err(ClientError::field("command", r#"no command given; for example: ["sh", "-c", "make all"]"#))
+    Err(ClientError::field(
+        "command",
+        r#"no command given; for example: ["sh", "-c", "make all"]"#,
+    ))
 }
 
 fn replaced(text: Text, arguments: &[Vec<u8>], project: &Project) -> Result<Vec<u8>, ClientError> {
-    if arguments.iter().chain(project.chunk_inputs.iter().map(|input| &input.path)).any(|argument| text.is_in(argument))
+    if arguments
+        .iter()
+        .chain(project.chunk_inputs.iter().map(|input| &input.path))
+        .any(|argument| text.is_in(argument))
     {
         return Ok(text.0);
     }
-    Err(ClientError::field("replace", format!("no argument and no input contains '{text}'")))
+    Err(ClientError::field(
+        "replace",
+        format!("no argument and no input contains '{text}'"),
+    ))
 }
 
 fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientError> {
     match path {
-        Some(path) if is_url(&path.0) => Err(ClientError::field(field, format!("{path} is a URL, not a path"))),
-        Some(path) if !path.0.starts_with(b"/") => {
-            Err(ClientError::local_form(field, format!("the relative path '{path}'"), "use an absolute path"))
-        }
+        Some(path) if is_url(&path.0) => Err(ClientError::field(
+            field,
+            format!("{path} is a URL, not a path"),
+        )),
+        Some(path) if !path.0.starts_with(b"/") => Err(ClientError::local_form(
+            field,
+            format!("the relative path '{path}'"),
+            "use an absolute path",
+        )),
         path => Ok(path.map(|path| path.0)),
     }
 }
@@ -710,5 +854,8 @@ fn payment(
         None if referents.sender.is_operators() => protocol?,
         None => protocol.and(Some(referents.sender))?,
     };
-    Some(JobPayment { researcher, protocol })
+    Some(JobPayment {
+        researcher,
+        protocol,
+    })
 }

@@ -4,7 +4,9 @@
 //! of the program, the chunk is restarted anyway.
 
 use wire::record::ChunkRecord;
-use wire::{ChunkState, Duration, FixedPart, JobId, RequeueChunk, SignalChunk, SignalTarget, ToClient};
+use wire::{
+    ChunkState, Duration, FixedPart, JobId, RequeueChunk, SignalChunk, SignalTarget, ToClient,
+};
 
 use crate::{ClientError, Connection};
 
@@ -20,7 +22,10 @@ impl Connection {
     pub fn requeue(&mut self, job: JobId, chunks: &[ChunkRecord]) -> Result<usize, ClientError> {
         // Find all running chunks before stopping any: a freed slot would start the next chunk.
         let running = self.running_among(job, chunks)?;
-        running.iter().map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
+        running
+            .iter()
+            .map(|chunk| self.requeue_attempt(job, chunk).map(usize::from))
+            .sum()
     }
 
     /// Sends a signal to the running chunks among `chunks`, which must be sorted. Returns how many got it.
@@ -37,25 +42,55 @@ impl Connection {
         let mut count = 0;
         for ChunkRecord { chunk, attempt, .. } in self.running_among(job, chunks)? {
             let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
-                SignalChunk { request, job_uuid: job, chunk, attempt, nonce, signal, target, ..SignalChunk::DEFAULT }
-                    .frame(sender, b"")
+                SignalChunk {
+                    request,
+                    job_uuid: job,
+                    chunk,
+                    attempt,
+                    nonce,
+                    signal,
+                    target,
+                    ..SignalChunk::DEFAULT
+                }
+                .frame(sender, b"")
             })?;
             match ToClient::decode(&frame.expect("without `end` there is an answer or an error"))? {
                 ToClient::ChunkSignaled(answer, _) => count += usize::from(answer.was_running),
-                _ => return Err(ClientError::Protocol("unexpected message in answer to a signal".into())),
+                _ => {
+                    return Err(ClientError::Protocol(
+                        "unexpected message in answer to a signal".into(),
+                    ));
+                }
             }
         }
         Ok(count)
     }
 
-    fn running_among(&mut self, job: JobId, chunks: &[ChunkRecord]) -> Result<Vec<ChunkRecord>, ClientError> {
-        let mut open: Vec<ChunkRecord> = chunks.iter().filter(|chunk| !chunk.state.is_terminal()).cloned().collect();
+    fn running_among(
+        &mut self,
+        job: JobId,
+        chunks: &[ChunkRecord],
+    ) -> Result<Vec<ChunkRecord>, ClientError> {
+        let mut open: Vec<ChunkRecord> = chunks
+            .iter()
+            .filter(|chunk| !chunk.state.is_terminal())
+            .cloned()
+            .collect();
         let deadline = self.clock.now() + START_TIMEOUT;
-        while open.iter().any(|chunk| chunk.state == ChunkState::Waiting) && self.clock.now() < deadline {
+        while open.iter().any(|chunk| chunk.state == ChunkState::Waiting)
+            && self.clock.now() < deadline
+        {
             std::thread::sleep(START_INTERVAL);
             let (first, last) = (open[0].chunk, open[open.len() - 1].chunk);
-            let mut current = if first == last { self.chunks_from(job, first, 1)? } else { self.chunks(job)? };
-            current.retain(|it| !it.state.is_terminal() && open.binary_search_by_key(&it.chunk, |it| it.chunk).is_ok());
+            let mut current = if first == last {
+                self.chunks_from(job, first, 1)?
+            } else {
+                self.chunks(job)?
+            };
+            current.retain(|it| {
+                !it.state.is_terminal()
+                    && open.binary_search_by_key(&it.chunk, |it| it.chunk).is_ok()
+            });
             open = current;
         }
         open.retain(|chunk| chunk.state == ChunkState::Running);
@@ -67,11 +102,20 @@ impl Connection {
         let (sender, timeout) = (self.cluster.node, self.query_timeout);
         let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
             let ChunkRecord { chunk, attempt, .. } = *chunk;
-            RequeueChunk { request, job_uuid: job, chunk, attempt, ..RequeueChunk::DEFAULT }.frame(sender, b"")
+            RequeueChunk {
+                request,
+                job_uuid: job,
+                chunk,
+                attempt,
+                ..RequeueChunk::DEFAULT
+            }
+            .frame(sender, b"")
         })?;
         match ToClient::decode(&frame.expect("without `end` there is an answer or an error"))? {
             ToClient::ChunkRequeued(answer, _) => Ok(answer.was_running),
-            _ => Err(ClientError::Protocol("unexpected message in answer to a requeue".into())),
+            _ => Err(ClientError::Protocol(
+                "unexpected message in answer to a requeue".into(),
+            )),
         }
     }
 }

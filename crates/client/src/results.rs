@@ -48,12 +48,21 @@ impl FromStr for ResultSelector {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let (chunks, pattern) = match text.split_once('/') {
-            Some((chunks, pattern)) => (chunks, Some(pattern.trim_end_matches('/')).filter(|it| !it.is_empty())),
+            Some((chunks, pattern)) => (
+                chunks,
+                Some(pattern.trim_end_matches('/')).filter(|it| !it.is_empty()),
+            ),
             None => (text, None),
         };
-        let wrong =
-            |_| ParseError { value: text.into(), what: "a valid pattern", examples: "12.3/log.txt or '12/*.bam'" };
-        Ok(Self { chunks: chunks.parse()?, pattern: pattern.map(PathPattern::new).transpose().map_err(wrong)? })
+        let wrong = |_| ParseError {
+            value: text.into(),
+            what: "a valid pattern",
+            examples: "12.3/log.txt or '12/*.bam'",
+        };
+        Ok(Self {
+            chunks: chunks.parse()?,
+            pattern: pattern.map(PathPattern::new).transpose().map_err(wrong)?,
+        })
     }
 }
 
@@ -64,7 +73,17 @@ pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     // A name may contain anything.
-    Some(name.iter().map(|byte| if matches!(byte, b'/' | b':' | 0) { b'_' } else { *byte }).collect())
+    Some(
+        name.iter()
+            .map(|byte| {
+                if matches!(byte, b'/' | b':' | 0) {
+                    b'_'
+                } else {
+                    *byte
+                }
+            })
+            .collect(),
+    )
 }
 
 /// Like `directory_name`, with `job-NUMBER` for a job whose name is unsuitable.
@@ -75,7 +94,10 @@ pub fn directory_of(job: &JobRecord) -> Vec<u8> {
 /// Converts a name to text without losing information: bytes that are not UTF-8 become private-use characters.
 fn exact_text(name: &OsStr) -> String {
     let part = |part: Utf8Chunk<'_>| {
-        let invalid = part.invalid().iter().filter_map(|byte| char::from_u32(0x10_FF00 + u32::from(*byte)));
+        let invalid = part
+            .invalid()
+            .iter()
+            .filter_map(|byte| char::from_u32(0x10_FF00 + u32::from(*byte)));
         part.valid().chars().chain(invalid).collect::<String>()
     };
     name.as_bytes().utf8_chunks().map(part).collect()
@@ -89,7 +111,11 @@ impl ResultSelector {
 
     /// The number of the chunk, if exactly one is selected.
     fn single(&self) -> Option<u64> {
-        self.chunks.chunks.as_ref().filter(|numbers| numbers.count() == 1).map(|numbers| numbers.number(0))
+        self.chunks
+            .chunks
+            .as_ref()
+            .filter(|numbers| numbers.count() == 1)
+            .map(|numbers| numbers.number(0))
     }
 
     pub fn is_single(&self) -> bool {
@@ -98,22 +124,31 @@ impl ResultSelector {
 
     /// True if the pattern can match several files.
     pub fn has_wildcard(&self) -> bool {
-        self.pattern.as_ref().is_some_and(|pattern| PathPattern::has_wildcard(pattern.as_str()))
+        self.pattern
+            .as_ref()
+            .is_some_and(|pattern| PathPattern::has_wildcard(pattern.as_str()))
     }
 
     /// Returns whether the pattern matches `path` itself or one of its parent directories, and `None` if neither.
     /// `directory` is the chunk's directory.
     fn select(&self, path: &[u8], directory: &str) -> Option<Match> {
-        let Some(pattern) = &self.pattern else { return Some(Match::Below) };
+        let Some(pattern) = &self.pattern else {
+            return Some(Match::Below);
+        };
         let matches = |text: &str| text == pattern.as_str() || pattern.matches(text);
         // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg` prints it.
-        let is_match = |path: &Path| matches(&exact_text(path.as_os_str())) || matches(&path.to_string_lossy());
+        let is_match = |path: &Path| {
+            matches(&exact_text(path.as_os_str())) || matches(&path.to_string_lossy())
+        };
         let path = Path::new(OsStr::from_bytes(path));
         let full = Path::new(directory).join(path);
         if is_match(path) || is_match(&full) {
             return Some(Match::Itself);
         }
-        path.ancestors().chain(full.ancestors()).any(is_match).then_some(Match::Below)
+        path.ancestors()
+            .chain(full.ancestors())
+            .any(is_match)
+            .then_some(Match::Below)
     }
 }
 
@@ -163,14 +198,26 @@ pub struct ResultPages<'a> {
 
 impl<'a> ResultPages<'a> {
     /// Starts a listing. Fails with the chunk's number if a single chunk is selected and the job does not have it.
-    pub fn new(job: &'a JobRecord, selector: &'a ResultSelector, remains: RemainsChoice) -> Result<Self, u64> {
+    pub fn new(
+        job: &'a JobRecord,
+        selector: &'a ResultSelector,
+        remains: RemainsChoice,
+    ) -> Result<Self, u64> {
         let single = selector.single();
         let next = match single {
             Some(number) => job.array.index(number).ok_or(number)?,
             None => 0,
         };
         let is_single = single.is_some() || job.counts.total() == 1;
-        Ok(Self { job, selector, remains, is_single, next, unfinished: 0, damaged: Vec::new() })
+        Ok(Self {
+            job,
+            selector,
+            remains,
+            is_single,
+            next,
+            unfinished: 0,
+            damaged: Vec::new(),
+        })
     }
 
     /// True if a single chunk is selected, or the job has only one.
@@ -179,24 +226,40 @@ impl<'a> ResultPages<'a> {
     }
 
     /// The next results, in the order of the chunks. `None` at the end.
-    pub fn next(&mut self, connection: &mut Connection) -> Result<Option<Vec<ResultEntry>>, ClientError> {
+    pub fn next(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Option<Vec<ResultEntry>>, ClientError> {
         let total = self.job.counts.total();
         let is_single = self.is_single;
         if u64::from(self.next) >= total {
             return Ok(None);
         }
-        let chunks = connection.chunks_from(self.job.job, self.next, if is_single { 1 } else { CHUNKS_PER_PAGE })?;
-        let last = chunks.last().map(|chunk| chunk.chunk).filter(|_| !is_single);
+        let chunks = connection.chunks_from(
+            self.job.job,
+            self.next,
+            if is_single { 1 } else { CHUNKS_PER_PAGE },
+        )?;
+        let last = chunks
+            .last()
+            .map(|chunk| chunk.chunk)
+            .filter(|_| !is_single);
         self.next = last.map_or(total as u32, |last| last + 1);
         let mut runs: Vec<ChunkRecord> = Vec::new();
         for chunk in chunks {
-            if !self.selector.chunks.includes(self.job.array.number(chunk.chunk), chunk.state) {
+            if !self
+                .selector
+                .chunks
+                .includes(self.job.array.number(chunk.chunk), chunk.state)
+            {
                 continue;
             }
             let is_finished = chunk.state == ChunkState::Finished;
             self.unfinished += u64::from(!is_finished);
             runs.extend(match self.remains {
-                RemainsChoice::Attempt(attempt) if is_single => connection.attempt_of(self.job.job, &chunk, attempt)?,
+                RemainsChoice::Attempt(attempt) if is_single => {
+                    connection.attempt_of(self.job.job, &chunk, attempt)?
+                }
                 _ => Some(chunk).filter(|_| is_finished),
             });
         }
@@ -206,7 +269,8 @@ impl<'a> ResultPages<'a> {
                 Ok(outputs) => self.add(run, &outputs, &mut found),
                 Err(error) => {
                     let number = self.job.array.number(run.chunk);
-                    self.damaged.push(format!("{}.{number}: {error}", self.job.number));
+                    self.damaged
+                        .push(format!("{}.{number}: {error}", self.job.number));
                 }
             }
         }
@@ -214,32 +278,68 @@ impl<'a> ResultPages<'a> {
     }
 
     fn add(&self, run: &ChunkRecord, outputs: &[OutputEntry], found: &mut Vec<ResultEntry>) {
-        let Some(bundle) = run.result.and_then(|result| result.bundle) else { return };
+        let Some(bundle) = run.result.and_then(|result| result.bundle) else {
+            return;
+        };
         let chunk = run.chunk;
         let directory = self.job.array.directory(chunk).unwrap_or_default();
         let has_directory = self.selector.single().is_none() && !directory.is_empty();
-        let full =
-            |name: &[u8]| if has_directory { [directory.as_bytes(), b"/", name].concat() } else { name.to_vec() };
+        let full = |name: &[u8]| {
+            if has_directory {
+                [directory.as_bytes(), b"/", name].concat()
+            } else {
+                name.to_vec()
+            }
+        };
         let outputs: Vec<(&OutputEntry, Option<FileAddress>)> = bundle.places(outputs).collect();
         for (entry, place) in &outputs {
-            let Some(how) = self.selector.select(&entry.name, &directory) else { continue };
+            let Some(how) = self.selector.select(&entry.name, &directory) else {
+                continue;
+            };
             let is_match = how == Match::Itself;
-            let target = if is_match { follow(entry, &outputs) } else { None };
+            let target = if is_match {
+                follow(entry, &outputs)
+            } else {
+                None
+            };
             let Some((target, place)) = target else {
                 let path = full(&entry.name);
-                found.push(ResultEntry { path, entry: (*entry).clone(), place: *place, is_match, chunk });
+                found.push(ResultEntry {
+                    path,
+                    entry: (*entry).clone(),
+                    place: *place,
+                    is_match,
+                    chunk,
+                });
                 continue;
             };
             // A link that is selected by name is replaced by its target.
-            let named = OutputEntry { name: entry.name.clone(), ..target.clone() };
-            found.push(ResultEntry { path: full(&entry.name), entry: named, place, is_match, chunk });
+            let named = OutputEntry {
+                name: entry.name.clone(),
+                ..target.clone()
+            };
+            found.push(ResultEntry {
+                path: full(&entry.name),
+                entry: named,
+                place,
+                is_match,
+                chunk,
+            });
             let below = [&target.name[..], b"/"].concat();
-            for (inner, place) in outputs.iter().filter(|_| target.kind == EntryKind::Directory) {
-                let Some(rest) = inner.name.strip_prefix(&below[..]) else { continue };
+            for (inner, place) in outputs
+                .iter()
+                .filter(|_| target.kind == EntryKind::Directory)
+            {
+                let Some(rest) = inner.name.strip_prefix(&below[..]) else {
+                    continue;
+                };
                 let name = [&entry.name[..], b"/", rest].concat();
                 found.push(ResultEntry {
                     path: full(&name),
-                    entry: OutputEntry { name, ..(*inner).clone() },
+                    entry: OutputEntry {
+                        name,
+                        ..(*inner).clone()
+                    },
                     place: *place,
                     is_match: false,
                     chunk,
@@ -290,7 +390,11 @@ pub struct Fetched {
 
 impl Connection {
     /// Writes the content of a result to `to`.
-    pub fn read_result(&mut self, result: &ResultEntry, to: &mut dyn Write) -> Result<(), ReadError> {
+    pub fn read_result(
+        &mut self,
+        result: &ResultEntry,
+        to: &mut dyn Write,
+    ) -> Result<(), ReadError> {
         let mut writer = PartWriter::new(result, to, |to, mut rest| {
             static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
             while rest > 0 {
@@ -304,13 +408,23 @@ impl Connection {
     }
 
     /// Writes the stored parts of a file and its holes.
-    fn read_parts<W: Write>(&mut self, result: &ResultEntry, writer: &mut PartWriter<W>) -> Result<(), ReadError> {
+    fn read_parts<W: Write>(
+        &mut self,
+        result: &ResultEntry,
+        writer: &mut PartWriter<W>,
+    ) -> Result<(), ReadError> {
         if let Some(place) = result.place {
             self.read_verified(place, writer)?;
         }
-        writer.skip_to(result.entry.length).map_err(ReadError::Output)?;
+        writer
+            .skip_to(result.entry.length)
+            .map_err(ReadError::Output)?;
         // Files with holes are not verified: hashing the holes would take longer than creating them.
-        if result.entry.holes.is_empty() { check(result, &writer.hasher.finish()) } else { Ok(()) }
+        if result.entry.holes.is_empty() {
+            check(result, &writer.hasher.finish())
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes results to files below `root`, without following any link there. Large files that are there
@@ -322,24 +436,42 @@ impl Connection {
         known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
-        let of_kind = |kind| results.iter().filter(move |result| result.entry.kind == kind);
-        let is_small = |result: &&ResultEntry| result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty();
+        let of_kind = |kind| {
+            results
+                .iter()
+                .filter(move |result| result.entry.kind == kind)
+        };
+        let is_small = |result: &&ResultEntry| {
+            result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty()
+        };
         let (mut small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
         self.fetch_small(&mut small, root, known, fetched)?;
         for result in large {
             let to = root.entry(&result.path).map_err(ReadError::Output);
-            fetched.add(result, to.and_then(|to| self.fetch_large(result, &to, known)), known)?;
+            fetched.add(
+                result,
+                to.and_then(|to| self.fetch_large(result, &to, known)),
+                known,
+            )?;
         }
         for result in of_kind(EntryKind::Symlink) {
-            let create = |part: &DirectoryEntry| part.create_link(&result.entry.target, result.entry.modified());
-            let written = root.entry(&result.path).and_then(|to| place(result, &to, known, create));
+            let create = |part: &DirectoryEntry| {
+                part.create_link(&result.entry.target, result.entry.modified())
+            };
+            let written = root
+                .entry(&result.path)
+                .and_then(|to| place(result, &to, known, create));
             fetched.add(result, written.map_err(ReadError::Output), known)?;
         }
         // Directories are last, because creating files changes their times.
         for result in of_kind(EntryKind::Directory).rev() {
             let mode = Permissions::from_mode(result.entry.mode & 0o777 | 0o700);
-            let directory = root.entry(&result.path).and_then(|to| to.create_directory()?.as_file());
-            if let Err(error) = directory.and_then(|it| it.set_permissions(mode).and(it.set_times(times(result)))) {
+            let directory = root
+                .entry(&result.path)
+                .and_then(|to| to.create_directory()?.as_file());
+            if let Err(error) =
+                directory.and_then(|it| it.set_permissions(mode).and(it.set_times(times(result))))
+            {
                 fetched.fail(result, ReadError::Output(error))?;
             }
             known.record_directory(Path::new(OsStr::from_bytes(&result.path)));
@@ -365,17 +497,26 @@ impl Connection {
         while let Some(first) = rest.first() {
             let begin = piece(first);
             let is_near = |result: &&&ResultEntry| match (begin, piece(result)) {
-                (Some((file, offset, _)), Some((other, _, end))) => file == other && end - offset <= READ_SIZE_MAX,
+                (Some((file, offset, _)), Some((other, _, end))) => {
+                    file == other && end - offset <= READ_SIZE_MAX
+                }
                 (None, None) => true,
                 (Some(_), None) | (None, Some(_)) => false,
             };
             let (near, after) = rest.split_at(rest.iter().take_while(is_near).count().max(1));
             rest = after;
-            let end = near.iter().filter_map(|result| piece(result)).map(|(_, _, end)| end).max();
+            let end = near
+                .iter()
+                .filter_map(|result| piece(result))
+                .map(|(_, _, end)| end)
+                .max();
             let together = match begin.zip(end) {
                 // If this read fails, each file is read separately to find the one at fault.
                 Some(((file, offset, _), end)) => {
-                    let read = self.read_bytes(FileAddress { file, piece: Some((offset, end - offset)) });
+                    let read = self.read_bytes(FileAddress {
+                        file,
+                        piece: Some((offset, end - offset)),
+                    });
                     read.ok().map(|bytes| (offset, bytes))
                 }
                 None => Some((0, Vec::new())),
@@ -383,7 +524,9 @@ impl Connection {
             let mut files = Vec::with_capacity(near.len());
             for result in near {
                 let range = |offset: u64| {
-                    piece(result).map_or(0..0, |(_, from, to)| (from - offset) as usize..(to - offset) as usize)
+                    piece(result).map_or(0..0, |(_, from, to)| {
+                        (from - offset) as usize..(to - offset) as usize
+                    })
                 };
                 let read = match &together {
                     Some((offset, bytes)) => {
@@ -392,7 +535,8 @@ impl Connection {
                     }
                     None => {
                         let mut alone = Vec::new();
-                        self.read_result(result, &mut alone).map(|()| Cow::Owned(alone))
+                        self.read_result(result, &mut alone)
+                            .map(|()| Cow::Owned(alone))
                     }
                 };
                 match read {
@@ -417,7 +561,9 @@ impl Connection {
         let placed = place(result, to, known, |part| {
             let mut file = part.create_file(0o600)?;
             let seek = |file: &mut &mut File, length: u64| file.seek_relative(length as i64);
-            failure = self.read_parts(result, &mut PartWriter::new(result, &mut file, seek)).err();
+            failure = self
+                .read_parts(result, &mut PartWriter::new(result, &mut file, seek))
+                .err();
             if failure.is_some() {
                 return Err(ErrorKind::Interrupted.into());
             }
@@ -444,7 +590,13 @@ impl<W: Write> PartWriter<W> {
     fn new(result: &ResultEntry, to: W, skip: fn(&mut W, u64) -> io::Result<()>) -> Self {
         let mut parts = result.entry.stored_parts();
         parts.reverse();
-        Self { to, skip, parts, at: 0, hasher: Hasher::default() }
+        Self {
+            to,
+            skip,
+            parts,
+            at: 0,
+            hasher: Hasher::default(),
+        }
     }
 
     fn skip_to(&mut self, offset: u64) -> io::Result<()> {
@@ -458,14 +610,19 @@ impl<W: Write> PartWriter<W> {
 
 impl<W: Write> Write for PartWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Some((offset, length)) = self.parts.pop() else { return Ok(0) };
+        let Some((offset, length)) = self.parts.pop() else {
+            return Ok(0);
+        };
         self.skip_to(offset)?;
-        let count = bytes.len().min(usize::try_from(length).unwrap_or(usize::MAX));
+        let count = bytes
+            .len()
+            .min(usize::try_from(length).unwrap_or(usize::MAX));
         self.to.write_all(&bytes[..count])?;
         self.hasher.update(&bytes[..count]);
         self.at += count as u64;
         let rest = (offset + count as u64, length - count as u64);
-        self.parts.extend(Some(rest).filter(|(_, length)| *length > 0));
+        self.parts
+            .extend(Some(rest).filter(|(_, length)| *length > 0));
         Ok(count)
     }
 
@@ -496,7 +653,8 @@ impl Fetched {
         if matches!(&error, ReadError::Client(error) if error.affects_all()) {
             return Err(error);
         }
-        self.failed.push(format!("{}: {error}", wire::bytes_text(&result.path)));
+        self.failed
+            .push(format!("{}: {error}", wire::bytes_text(&result.path)));
         Ok(())
     }
 }
@@ -506,7 +664,11 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
         return Ok(());
     }
     let detail = "its stored content is damaged".into();
-    Err(ClientError::Refused { code: ErrorCode::HashMismatch, detail }.into())
+    Err(ClientError::Refused {
+        code: ErrorCode::HashMismatch,
+        detail,
+    }
+    .into())
 }
 
 /// Writes small files on several threads, since creating a file takes longer than writing it.
@@ -516,20 +678,35 @@ fn write_all(
     known: &Destination,
 ) -> Vec<io::Result<FileStamp>> {
     let write = |files: &[(&ResultEntry, Cow<'_, [u8]>)]| -> Vec<io::Result<FileStamp>> {
-        files.iter().map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?, known)).collect()
+        files
+            .iter()
+            .map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?, known))
+            .collect()
     };
-    let threads = thread::available_parallelism().map_or(1, usize::from).min(WRITERS_MAX);
+    let threads = thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(WRITERS_MAX);
     if files.len() < FILES_PER_WRITER_MIN * threads {
         return write(files);
     }
     thread::scope(|scope| {
-        let parts: Vec<_> =
-            files.chunks(files.len().div_ceil(threads)).map(|part| scope.spawn(move || write(part))).collect();
-        parts.into_iter().flat_map(|part| part.join().expect("writing does not panic")).collect()
+        let parts: Vec<_> = files
+            .chunks(files.len().div_ceil(threads))
+            .map(|part| scope.spawn(move || write(part)))
+            .collect();
+        parts
+            .into_iter()
+            .flat_map(|part| part.join().expect("writing does not panic"))
+            .collect()
     })
 }
 
-fn write_small(result: &ResultEntry, bytes: &[u8], to: &DirectoryEntry, known: &Destination) -> io::Result<FileStamp> {
+fn write_small(
+    result: &ResultEntry,
+    bytes: &[u8],
+    to: &DirectoryEntry,
+    known: &Destination,
+) -> io::Result<FileStamp> {
     place(result, to, known, |part| {
         let mut file = part.create_file(0o600)?;
         file.write_all(bytes)?;
@@ -546,7 +723,9 @@ fn place(
     create: impl FnOnce(&DirectoryEntry) -> io::Result<()>,
 ) -> io::Result<FileStamp> {
     if !known.has(result, to)? {
-        let part = to.sibling(format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes())?;
+        let part = to.sibling(
+            format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes(),
+        )?;
         // An interrupted call may have left a part. After an error, the first one is the one to report.
         part.remove()
             .and_then(|()| create(&part))
@@ -555,7 +734,9 @@ fn place(
     } else if result.entry.kind == EntryKind::File {
         finish(&to.open()?, result)?;
     }
-    Ok(FileStamp::of_file(&to.metadata()?.ok_or(ErrorKind::NotFound)?))
+    Ok(FileStamp::of_file(
+        &to.metadata()?.ok_or(ErrorKind::NotFound)?,
+    ))
 }
 
 fn modified(result: &ResultEntry) -> std::time::SystemTime {

@@ -22,36 +22,60 @@ pub struct Resumption {
 
 impl Connection {
     /// Returns why `draft` cannot take over the results of `earlier`, as the inner error.
-    pub fn can_resume(&mut self, earlier: &JobRecord, draft: &JobDraft) -> Result<Result<(), String>, ClientError> {
+    pub fn can_resume(
+        &mut self,
+        earlier: &JobRecord,
+        draft: &JobDraft,
+    ) -> Result<Result<(), String>, ClientError> {
         let number = earlier.number;
         Ok(if !earlier.state.is_terminal() {
-            Err(format!("it has not ended. Wait for it, or stop it: zg job cancel {number}"))
+            Err(format!(
+                "it has not ended. Wait for it, or stop it: zg job cancel {number}"
+            ))
         } else if earlier.owner != self.own_account()? {
             Err("it belongs to another account".into())
         } else if draft.spec.redundancy.is_some() {
             Err("results that are compared cannot be taken over".into())
         } else if earlier.array.parts != draft.spec.array.parts {
-            Err(format!("it has chunks {}, not {}", array_text(&earlier.array), array_text(&draft.spec.array)))
+            Err(format!(
+                "it has chunks {}, not {}",
+                array_text(&earlier.array),
+                array_text(&draft.spec.array)
+            ))
         } else {
             Ok(())
         })
     }
 
     pub(crate) fn submit_resumed(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
-        let is_resumed = |job: &JobDraft| draft.resumed.iter().any(|resumed| resumed.job == job.job);
+        let is_resumed =
+            |job: &JobDraft| draft.resumed.iter().any(|resumed| resumed.job == job.job);
         let mut held = draft.clone();
         for job in held.jobs.iter_mut().filter(|job| is_resumed(job)) {
             job.spec.start.is_held = true;
         }
         let submitted = self.submit_jobs(&held)?;
-        if let Err(error) = draft.resumed.iter().try_for_each(|resumed| self.adopt(resumed)) {
+        if let Err(error) = draft
+            .resumed
+            .iter()
+            .try_for_each(|resumed| self.adopt(resumed))
+        {
             self.ignore_signals();
-            let all: Vec<_> = draft.jobs.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect();
+            let all: Vec<_> = draft
+                .jobs
+                .iter()
+                .rev()
+                .map(|job| (job.job, ChunkRange::new(0, u32::MAX)))
+                .collect();
             // The first error is the one to report.
             let _ = self.cancel_each(&all);
             return Err(error);
         }
-        for job in draft.jobs.iter().filter(|job| is_resumed(job) && !job.spec.start.is_held) {
+        for job in draft
+            .jobs
+            .iter()
+            .filter(|job| is_resumed(job) && !job.spec.start.is_held)
+        {
             self.change_job(job.job, JobStep::Release)?;
         }
         Ok(submitted)
@@ -62,17 +86,46 @@ impl Connection {
         let (mut next, mut skipped) = (0, ChunkSet::new());
         while u64::from(next) < earlier.counts.total() {
             let records = self.chunks_from(earlier.job, next, RESULTS_MAX as u32)?;
-            let missing = || ClientError::Protocol(format!("job {} has no record of chunk {next}", earlier.number));
+            let missing = || {
+                ClientError::Protocol(format!(
+                    "job {} has no record of chunk {next}",
+                    earlier.number
+                ))
+            };
             next = records.last().ok_or_else(missing)?.chunk + 1;
-            for record in records.iter().filter(|record| record.state != ChunkState::Finished) {
-                if resumed.only.as_ref().is_some_and(|only| !only.contains(record.chunk)) {
+            for record in records
+                .iter()
+                .filter(|record| record.state != ChunkState::Finished)
+            {
+                if resumed
+                    .only
+                    .as_ref()
+                    .is_some_and(|only| !only.contains(record.chunk))
+                {
                     skipped.insert(ChunkRange::one(record.chunk));
                 }
             }
-            let body = Segment { job: earlier.job, records }.encode();
+            let body = Segment {
+                job: earlier.job,
+                records,
+            }
+            .encode();
             let job_uuid = resumed.job;
-            self.commit(|request| AdoptResults { request, job_uuid, ..AdoptResults::DEFAULT }.frame(sender, &body))?;
+            self.commit(|request| {
+                AdoptResults {
+                    request,
+                    job_uuid,
+                    ..AdoptResults::DEFAULT
+                }
+                .frame(sender, &body)
+            })?;
         }
-        self.cancel_each(&skipped.ranges().map(|range| (resumed.job, range)).collect::<Vec<_>>()).map(drop)
+        self.cancel_each(
+            &skipped
+                .ranges()
+                .map(|range| (resumed.job, range))
+                .collect::<Vec<_>>(),
+        )
+        .map(drop)
     }
 }

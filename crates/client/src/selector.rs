@@ -39,20 +39,31 @@ impl FromStr for Selector {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        if split_job(text).1.is_some() { text.parse().map(Self::Chunks) } else { text.parse().map(Self::Jobs) }
+        if split_job(text).1.is_some() {
+            text.parse().map(Self::Chunks)
+        } else {
+            text.parse().map(Self::Jobs)
+        }
     }
 }
 
 /// True if a word consists of digits and the signs of lists. Unless it is one number, it is not a name.
 fn is_numeric(word: &str) -> bool {
-    word.bytes().all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
+    word.bytes()
+        .all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
 }
 
 /// Splits `JOB.CHUNKS` at its last dot, unless that is part of a name such as `train.py`. After `name:`, every dot is.
 pub fn split_job(text: &str) -> (&str, Option<&str>) {
-    let Some((job, chunks)) = text.rsplit_once('.').filter(|_| !text.starts_with("name:")) else { return (text, None) };
+    let Some((job, chunks)) = text.rsplit_once('.').filter(|_| !text.starts_with("name:")) else {
+        return (text, None);
+    };
     let is_chunks = is_numeric(chunks) || ChunkState::from_word(chunks).is_some();
-    if is_chunks || is_numeric(job) || job == "last" { (job, Some(chunks)) } else { (text, None) }
+    if is_chunks || is_numeric(job) || job == "last" {
+        (job, Some(chunks))
+    } else {
+        (text, None)
+    }
 }
 
 impl FromStr for JobSelector {
@@ -69,12 +80,19 @@ impl FromStr for JobSelector {
         if is_number || is_prefix || !is_numeric(text) || text.parse::<JobId>().is_ok() {
             return Ok(Self::One(text.into()));
         }
-        let examples = "'5', '1,3,5-8', 'last', 'all', a name, or the first 4 or more digits of a UUID";
-        let wrong = || ParseError { value: text.into(), what: "a valid job", examples };
+        let examples =
+            "'5', '1,3,5-8', 'last', 'all', a name, or the first 4 or more digits of a UUID";
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a valid job",
+            examples,
+        };
         if text.contains('%') {
             return Err(wrong());
         }
-        ArraySpec::parse(text).map(Self::Numbers).map_err(|_| wrong())
+        ArraySpec::parse(text)
+            .map(Self::Numbers)
+            .map_err(|_| wrong())
     }
 }
 
@@ -83,12 +101,28 @@ impl FromStr for ChunkSelector {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let examples = "36 (all of job 36), 36.1, 36.1-3,7, 36.failed, last.1 or NAME.1";
-        let wrong = || ParseError { value: text.into(), what: "a valid chunk", examples };
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a valid chunk",
+            examples,
+        };
         let (job, chunks) = split_job(text);
-        let Ok(JobSelector::One(job)) = job.parse() else { return Err(wrong()) };
-        let Some(chunks) = chunks else { return Ok(Self { job, chunks: None, state: None }) };
+        let Ok(JobSelector::One(job)) = job.parse() else {
+            return Err(wrong());
+        };
+        let Some(chunks) = chunks else {
+            return Ok(Self {
+                job,
+                chunks: None,
+                state: None,
+            });
+        };
         if let Some(state) = ChunkState::from_word(chunks) {
-            return Ok(Self { job, chunks: None, state: Some(state) });
+            return Ok(Self {
+                job,
+                chunks: None,
+                state: Some(state),
+            });
         }
         let list = match chunks.strip_prefix('[') {
             Some(inside) => inside.strip_suffix(']').ok_or_else(wrong)?,
@@ -97,14 +131,20 @@ impl FromStr for ChunkSelector {
         if list.contains('%') {
             return Err(wrong());
         }
-        Ok(Self { job, chunks: Some(ArraySpec::parse(list).map_err(|_| wrong())?), state: None })
+        Ok(Self {
+            job,
+            chunks: Some(ArraySpec::parse(list).map_err(|_| wrong())?),
+            state: None,
+        })
     }
 }
 
 impl ChunkSelector {
     /// True if the chunk with this number and state is selected.
     pub fn includes(&self, number: u64, state: ChunkState) -> bool {
-        self.chunks.as_ref().is_none_or(|chunks| chunks.index(number).is_some())
+        self.chunks
+            .as_ref()
+            .is_none_or(|chunks| chunks.index(number).is_some())
             && self.state.is_none_or(|wanted| wanted == state)
     }
 }
@@ -126,7 +166,10 @@ pub fn array_text(array: &ArraySpec) -> String {
         (false, 1) => format!("{first}-{last}"),
         (false, step) => format!("{first}-{last}:{step}"),
     };
-    let cap = array.running_max.map(|max| format!("%{max}")).unwrap_or_default();
+    let cap = array
+        .running_max
+        .map(|max| format!("%{max}"))
+        .unwrap_or_default();
     array.parts.iter().map(part).collect::<Vec<_>>().join(",") + &cap
 }
 
@@ -168,7 +211,10 @@ mod tests {
     fn an_error_contains_the_value_and_examples() {
         for text in ["", "1,,2", "8-5", "1-3%2", "-"] {
             let error = text.parse::<JobSelector>().unwrap_err().to_string();
-            assert!(error.contains(&format!("'{text}' is not a valid job")) && error.contains("last"), "{error}");
+            assert!(
+                error.contains(&format!("'{text}' is not a valid job")) && error.contains("last"),
+                "{error}"
+            );
         }
     }
 
@@ -183,8 +229,15 @@ mod tests {
     #[test]
     fn chunks_are_selected_within_a_job() {
         let one: ChunkSelector = "36.1".parse().unwrap();
-        assert!(one.includes(1, ChunkState::Failed) && !one.includes(2, ChunkState::Failed) && one.job == "36");
-        assert_eq!("last.[1-3,7]".parse::<ChunkSelector>(), "last.1-3,7".parse());
+        assert!(
+            one.includes(1, ChunkState::Failed)
+                && !one.includes(2, ChunkState::Failed)
+                && one.job == "36"
+        );
+        assert_eq!(
+            "last.[1-3,7]".parse::<ChunkSelector>(),
+            "last.1-3,7".parse()
+        );
         let some: ChunkSelector = "last.1-3,7".parse().unwrap();
         assert!(
             some.includes(3, ChunkState::Failed)
@@ -195,8 +248,12 @@ mod tests {
         let all: ChunkSelector = "0192".parse().unwrap();
         assert!(all.includes(99, ChunkState::Failed) && all.job == "0192");
         let failed: ChunkSelector = "36.failed".parse().unwrap();
-        assert!(failed.includes(1, ChunkState::Failed) && !failed.includes(1, ChunkState::Finished));
-        for text in ["36.", "36.[", "36.[1", "36.x", ".1", "36.[1%2]", "all", "1,2", "last.x"] {
+        assert!(
+            failed.includes(1, ChunkState::Failed) && !failed.includes(1, ChunkState::Finished)
+        );
+        for text in [
+            "36.", "36.[", "36.[1", "36.x", ".1", "36.[1%2]", "all", "1,2", "last.x",
+        ] {
             assert!(text.parse::<ChunkSelector>().is_err(), "{text}");
         }
     }

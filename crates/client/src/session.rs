@@ -2,8 +2,8 @@
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
-    Duration, FixedPart, JobId, NodeId, OutputStream, Record, SessionCommand, SessionRequest, SessionStep,
-    TerminalSize, ToClient,
+    Duration, FixedPart, JobId, NodeId, OutputStream, Record, SessionCommand, SessionRequest,
+    SessionStep, TerminalSize, ToClient,
 };
 
 use crate::{ClientError, Connection};
@@ -46,7 +46,12 @@ pub enum SessionState {
 
 impl Session {
     /// Describes a command that starts with the first `converse`.
-    pub fn new(job: JobId, chunk: u32, command: SessionCommand, terminal: Option<TerminalSize>) -> Self {
+    pub fn new(
+        job: JobId,
+        chunk: u32,
+        command: SessionCommand,
+        terminal: Option<TerminalSize>,
+    ) -> Self {
         Self {
             job,
             chunk,
@@ -78,8 +83,16 @@ impl Session {
     }
 
     fn frame(&self, sender: NodeId, request: u64, step: &SessionStep) -> Vec<u8> {
-        let Self { job, chunk, number, .. } = *self;
-        let fixed = SessionRequest { request, job_uuid: job, chunk, session: number, ..SessionRequest::DEFAULT };
+        let Self {
+            job, chunk, number, ..
+        } = *self;
+        let fixed = SessionRequest {
+            request,
+            job_uuid: job,
+            chunk,
+            session: number,
+            ..SessionRequest::DEFAULT
+        };
         fixed.frame(sender, &step.to_record())
     }
 }
@@ -100,30 +113,47 @@ impl Connection {
         let length = length.min(OUTPUT_READ_SIZE_MAX) as u32;
         let (sender, timeout) = (self.cluster.node, self.query_timeout);
         let step = session.step(stream, length);
-        let frame =
-            self.request_until(None, REPEAT_INTERVAL, timeout, |request| session.frame(sender, request, &step))?;
+        let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
+            session.frame(sender, request, &step)
+        })?;
         let frame = frame.expect("without `end` there is an answer or an error");
         let ToClient::SessionReply(read, output) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a session".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a session".into(),
+            ));
         };
         if !read.is_found {
-            let state = if session.has_started { SessionState::Lost } else { SessionState::NotRunning };
+            let state = if session.has_started {
+                SessionState::Lost
+            } else {
+                SessionState::NotRunning
+            };
             return Ok((Vec::new(), state));
         }
-        let taken = read.taken.saturating_sub(session.taken).min(session.input.len() as u64);
+        let taken = read
+            .taken
+            .saturating_sub(session.taken)
+            .min(session.input.len() as u64);
         session.input.drain(..taken as usize);
         session.taken += taken;
         session.received[position(stream)] += output.len() as u64;
         // If the command could not start, keep sending it: the request for standard error is answered with the reason.
         session.has_started |= !read.has_ended;
-        let state = if read.has_ended { SessionState::Ended(read.exit_code) } else { SessionState::Running };
+        let state = if read.has_ended {
+            SessionState::Ended(read.exit_code)
+        } else {
+            SessionState::Running
+        };
         Ok((output.to_vec(), state))
     }
 
     /// Ends the command. If no master answers soon, the worker ends it after a minute.
     pub fn end_session(&mut self, session: &Session) {
         let (sender, end) = (self.cluster.node, self.clock.now() + REPEAT_INTERVAL);
-        let step = SessionStep { is_last: true, ..session.step(OutputStream::Output, 0) };
+        let step = SessionStep {
+            is_last: true,
+            ..session.step(OutputStream::Output, 0)
+        };
         let build = |request| session.frame(sender, request, &step);
         let _ = self.request_until(Some(end), REPEAT_INTERVAL, REPEAT_INTERVAL, build);
     }

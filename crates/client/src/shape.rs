@@ -15,7 +15,10 @@ use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, 
 use wire::result::OutputEntry;
 use wire::tree::Tree;
 use wire::usage::{BudgetRecord, MeteredUse, UsageRecord};
-use wire::{ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role, WallTime};
+use wire::{
+    ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role,
+    WallTime,
+};
 
 pub use object::*;
 
@@ -96,7 +99,11 @@ pub fn usage(used: &MeteredUse) -> UsageJson {
 }
 
 pub fn usage_row(row: &UsageRecord) -> UsageRowJson {
-    UsageRowJson { name: row.name.clone(), owner: row.owner.map(|owner| owner.to_string()), usage: usage(&row.used) }
+    UsageRowJson {
+        name: row.name.clone(),
+        owner: row.owner.map(|owner| owner.to_string()),
+        usage: usage(&row.used),
+    }
 }
 
 pub fn budget(record: &BudgetRecord) -> BudgetJson {
@@ -110,7 +117,11 @@ pub fn budget(record: &BudgetRecord) -> BudgetJson {
 }
 
 /// The reason why a job is waiting, and its failures grouped by cause.
-pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[FailureGroup]) -> ExplanationJson {
+pub fn explanation(
+    job: &JobRecord,
+    reason: Option<&WaitReason>,
+    failures: &[FailureGroup],
+) -> ExplanationJson {
     let failed = failures.iter().map(|group| {
         let (chunk, line) = &group.example;
         FailureGroupJson {
@@ -137,16 +148,27 @@ fn queue(queue: &Explanation) -> QueueJson {
         jobs_ahead: queue.jobs_ahead,
         share: queue.share as f64 / 1e9,
         weight: whole(queue.weight),
-        scarce: if let Obstacle::Scarce { resource } = &queue.obstacle { Some(resource.clone()) } else { None },
+        scarce: if let Obstacle::Scarce { resource } = &queue.obstacle {
+            Some(resource.clone())
+        } else {
+            None
+        },
         kept_worker: queue.kept_worker.clone(),
         room_in_s: queue.room_in_ms.map(whole),
-        paused_workers: queue.paused_workers.iter().map(|worker| worker.name.clone()).collect(),
+        paused_workers: queue
+            .paused_workers
+            .iter()
+            .map(|worker| worker.name.clone())
+            .collect(),
         unreadable_on: queue.unreadable_on.clone(),
     }
 }
 
 fn load(load: RunLoad) -> LoadJson {
-    LoadJson { cpus: whole(load.cpus_milli), memory_bytes: load.memory }
+    LoadJson {
+        cpus: whole(load.cpus_milli),
+        memory_bytes: load.memory,
+    }
 }
 
 /// Turns thousandths into units.
@@ -161,7 +183,9 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
     let address = |address: Option<FileAddress>| address.map(|address| address.to_string());
     let outputs = outputs.map(|outputs| {
         let placed = bundle.iter().flat_map(|bundle| bundle.places(outputs));
-        placed.map(|(entry, place)| output(&entry.name, entry, place)).collect()
+        placed
+            .map(|(entry, place)| output(&entry.name, entry, place))
+            .collect()
     });
     ChunkJson {
         chunk: array.number(chunk.chunk),
@@ -169,12 +193,16 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
         cause: cause(chunk),
         attempt: chunk.attempt,
         exit_code: result.and_then(|result| result.exit_code),
-        reused: result.and_then(|result| result.cache).map(|mark| mark.is_reused),
+        reused: result
+            .and_then(|result| result.cache)
+            .map(|mark| mark.is_reused),
         signal: result.and_then(|result| result.signal),
         node: chunk.node.and_then(node_id),
         executor: result.map(|result| result.executor.word()),
         // A container is isolated by its runtime, not by the sandbox.
-        sandbox: result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
+        sandbox: result
+            .filter(|result| result.executor == Executor::Process)
+            .map(|result| result.sandbox.word()),
         cpu_us: result.map(|result| result.cpu_us),
         max_rss_bytes: result.map(|result| result.max_rss_kib.saturating_mul(1024)),
         load: chunk.load.map(load),
@@ -193,7 +221,9 @@ fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> Outpu
         name: text(name),
         kind: entry.kind.word(),
         // For a file with holes, the stored bytes differ from the file's content.
-        file: place.filter(|_| entry.holes.is_empty()).map(|address| address.to_string()),
+        file: place
+            .filter(|_| entry.holes.is_empty())
+            .map(|address| address.to_string()),
         length: entry.length,
         mode: format!("{:04o}", entry.mode),
         modified_at: time(WallTime(entry.modified_ns / 1_000)),
@@ -211,7 +241,11 @@ pub fn result(result: &ResultEntry) -> OutputFileJson {
 pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
     JobInputJson {
         path: text(&input.path),
-        file: FileAddress { file, piece: input.piece }.to_string(),
+        file: FileAddress {
+            file,
+            piece: input.piece,
+        }
+        .to_string(),
         length: input.piece.map_or(input.file_length, |(_, length)| length),
         is_tree: input.is_tree,
     }
@@ -219,7 +253,11 @@ pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
 
 /// A file that was just stored. Its record may not be readable yet.
 pub fn put_file(file: FileId, length: u64, hash: Hash) -> StoredFileJson {
-    StoredFileJson { id: file.to_string(), length, blake3: hash.to_string() }
+    StoredFileJson {
+        id: file.to_string(),
+        length,
+        blake3: hash.to_string(),
+    }
 }
 
 pub fn file(file: &FileRecord) -> FileRecordJson {
@@ -238,7 +276,12 @@ pub fn file(file: &FileRecord) -> FileRecordJson {
 
 /// A summary of a tree.
 pub fn tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Value {
-    let of_kind = |kind| tree.entries().iter().filter(|entry| entry.kind() == kind).count();
+    let of_kind = |kind| {
+        tree.entries()
+            .iter()
+            .filter(|entry| entry.kind() == kind)
+            .count()
+    };
     json!({
         "files": of_kind(EntryKind::File),
         "directories": of_kind(EntryKind::Directory),
@@ -250,8 +293,16 @@ pub fn tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Value {
 
 /// A summary of a tree as text.
 pub fn tree_text<B: AsRef<[u8]>>(tree: &Tree<B>) -> String {
-    let files = tree.entries().iter().filter(|entry| entry.kind() == EntryKind::File).count();
-    format!("{files} {}, {}", if files == 1 { "file" } else { "files" }, size_text(tree.length()))
+    let files = tree
+        .entries()
+        .iter()
+        .filter(|entry| entry.kind() == EntryKind::File)
+        .count();
+    format!(
+        "{files} {}, {}",
+        if files == 1 { "file" } else { "files" },
+        size_text(tree.length())
+    )
 }
 
 pub fn node(node: &NodeRecord) -> NodeJson {
@@ -279,7 +330,11 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         resources: node.offer.pools.clone(),
         labels: node.offer.labels.clone(),
         ends_at: node.offer.ends_at.and_then(time),
-        held: HeldJson { cpus: whole(held.cpus_milli), memory_bytes: held.memory, gpus: whole(held.gpus_milli) },
+        held: HeldJson {
+            cpus: whole(held.cpus_milli),
+            memory_bytes: held.memory,
+            gpus: whole(held.gpus_milli),
+        },
         load: node.health.load.map(load),
         is_suspect: node.health.is_suspect,
         disk: node.health.disk.word(),
@@ -292,7 +347,10 @@ pub fn node(node: &NodeRecord) -> NodeJson {
 pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
     let has_no_sandbox = node.sandbox == SandboxLevel::None;
     let gaps = [
-        (!node.offer.limits_cpus, "CPUs: a program that changes its affinity can use all (no control groups)"),
+        (
+            !node.offer.limits_cpus,
+            "CPUs: a program that changes its affinity can use all (no control groups)",
+        ),
         (
             !node.offer.limits_memory,
             "memory: --mem limits each process, and chunks without it can use all (no control groups)",
@@ -301,22 +359,41 @@ pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
             has_no_sandbox && node.offer.gpus > 0,
             "GPUs: a program that ignores CUDA_VISIBLE_DEVICES can use all (no sandbox)",
         ),
-        (has_no_sandbox, "isolation: programs see the machine and each other (no sandbox)"),
+        (
+            has_no_sandbox,
+            "isolation: programs see the machine and each other (no sandbox)",
+        ),
     ];
-    gaps.into_iter().filter(|(applies, _)| *applies && node.role == Role::Worker).map(|(_, text)| text).collect()
+    gaps.into_iter()
+        .filter(|(applies, _)| *applies && node.role == Role::Worker)
+        .map(|(_, text)| text)
+        .collect()
 }
 
 /// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
 pub fn served_account(node: &NodeRecord) -> Option<String> {
-    node.account.map(|account| account.name().unwrap_or(ledger::OPERATOR_ACCOUNT).to_owned())
+    node.account.map(|account| {
+        account
+            .name()
+            .unwrap_or(ledger::OPERATOR_ACCOUNT)
+            .to_owned()
+    })
 }
 
 /// The state of the cluster.
 pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson {
-    let names =
-        |state| nodes.iter().filter(|node| node.state == state).map(|node| node.name.clone()).collect::<Vec<_>>();
+    let names = |state| {
+        nodes
+            .iter()
+            .filter(|node| node.state == state)
+            .map(|node| node.name.clone())
+            .collect::<Vec<_>>()
+    };
     let up = nodes.iter().filter(|node| node.state != NodeState::Lost);
-    let clock = |(node, seconds): &(NodeId, i32)| WrongClockJson { node: node_id(*node), ahead_s: *seconds };
+    let clock = |(node, seconds): &(NodeId, i32)| WrongClockJson {
+        node: node_id(*node),
+        ahead_s: *seconds,
+    };
     let clocks = status.clocks_wrong.iter().map(clock).collect();
     ClusterStatusJson {
         leader: node_id(status.leader),
@@ -325,7 +402,10 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         epoch: status.epoch,
         primary: status.primary.and_then(node_id),
         primary_index: status.primary_index,
-        jobs: JobTotalsJson { live: status.jobs_live, total: status.jobs_total },
+        jobs: JobTotalsJson {
+            live: status.jobs_live,
+            total: status.jobs_total,
+        },
         chunks: ChunkTotalsJson {
             running: status.chunks_running,
             waiting: status.chunks_waiting,
@@ -342,11 +422,23 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
             .collect(),
         nodes_lost: names(NodeState::Lost),
         nodes_draining: names(NodeState::Draining),
-        nodes_suspect: nodes.iter().filter(|node| node.health.is_suspect).map(|node| node.name.clone()).collect(),
+        nodes_suspect: nodes
+            .iter()
+            .filter(|node| node.health.is_suspect)
+            .map(|node| node.name.clone())
+            .collect(),
         pools: status
             .pools
             .iter()
-            .map(|(name, (size, held))| (name.clone(), PoolJson { size: *size, held: *held }))
+            .map(|(name, (size, held))| {
+                (
+                    name.clone(),
+                    PoolJson {
+                        size: *size,
+                        held: *held,
+                    },
+                )
+            })
             .collect(),
         entries_behind_max: up.map(|node| node.health.entries_behind).max().unwrap_or(0),
         log_first_index: status.log_first_index,
@@ -393,29 +485,68 @@ mod tests {
     use super::*;
 
     fn keys(value: &Value) -> Vec<&str> {
-        value.as_object().unwrap().keys().map(String::as_str).collect()
+        value
+            .as_object()
+            .unwrap()
+            .keys()
+            .map(String::as_str)
+            .collect()
     }
 
     #[test]
     fn a_job_has_its_documented_fields() {
-        let counts = ChunkCounts { waiting: 1, running: 2, finished: 3, ..ChunkCounts::default() };
-        let record = JobRecord { submitted_at: WallTime(1_000_000), ..JobRecord::new(JobId([1; 16]), 7, counts) };
+        let counts = ChunkCounts {
+            waiting: 1,
+            running: 2,
+            finished: 3,
+            ..ChunkCounts::default()
+        };
+        let record = JobRecord {
+            submitted_at: WallTime(1_000_000),
+            ..JobRecord::new(JobId([1; 16]), 7, counts)
+        };
         let value = json!(job(&record));
-        let documented = ["id", "number", "state", "exit", "chunks", "submitted_at", "started_at", "finished_at"];
+        let documented = [
+            "id",
+            "number",
+            "state",
+            "exit",
+            "chunks",
+            "submitted_at",
+            "started_at",
+            "finished_at",
+        ];
         assert!(documented.iter().all(|key| keys(&value).contains(key)));
-        let counts = ["total", "waiting", "running", "finished", "failed", "canceled", "aborted", "killed"];
+        let counts = [
+            "total", "waiting", "running", "finished", "failed", "canceled", "aborted", "killed",
+        ];
         assert_eq!(keys(&value["chunks"]), counts);
         assert_eq!(value["chunks"]["total"], 6);
-        assert_eq!((&value["exit"], &value["started_at"]), (&Value::Null, &Value::Null));
+        assert_eq!(
+            (&value["exit"], &value["started_at"]),
+            (&Value::Null, &Value::Null)
+        );
         assert_eq!(value["submitted_at"], "1970-01-01T00:00:01.000000Z");
-        assert_eq!(json!(job(&JobRecord { state: JobState::Failed, ..record }))["exit"], 1);
+        assert_eq!(
+            json!(job(&JobRecord {
+                state: JobState::Failed,
+                ..record
+            }))["exit"],
+            1
+        );
     }
 
     #[test]
     fn a_chunk_has_its_documented_fields_and_the_addresses_of_its_output() {
         let file = FileId::of(Hash([9; 32]));
-        let bundle =
-            Bundle { file, offset: 10, index_length: 4, stdout_length: 5, outputs_length: 7, ..Bundle::default() };
+        let bundle = Bundle {
+            file,
+            offset: 10,
+            index_length: 4,
+            stdout_length: 5,
+            outputs_length: 7,
+            ..Bundle::default()
+        };
         let result = ChunkResult {
             started_at: Some(WallTime(1_000_000)),
             duration_us: 500_000,
@@ -452,11 +583,18 @@ mod tests {
             holes: Vec::new(),
         };
         let outputs = [output(b"a", 3), output(b"empty", 0), output(b"b", 4)];
-        let value = json!(chunk(&ArraySpec::parse("5-6").unwrap(), &record, Some(&outputs)));
+        let value = json!(chunk(
+            &ArraySpec::parse("5-6").unwrap(),
+            &record,
+            Some(&outputs)
+        ));
         let documented = "chunk state cause attempt exit_code reused signal node executor sandbox cpu_us max_rss_bytes load \
                           started_at finished_at stdout stderr outputs";
         assert_eq!(keys(&value).join(" "), documented);
-        assert_eq!((&value["chunk"], &value["max_rss_bytes"]), (&json!(6), &json!(3072)));
+        assert_eq!(
+            (&value["chunk"], &value["max_rss_bytes"]),
+            (&json!(6), &json!(3072))
+        );
         assert_eq!(value["sandbox"], "user");
         assert_eq!(value["stdout"], format!("{file}@14+5"));
         assert_eq!(value["stderr"], Value::Null);
@@ -480,9 +618,18 @@ mod tests {
             result: None,
         };
         let value = json!(chunk(&ArraySpec::plain(1), &record, Some(&[])));
-        assert_eq!((&value["node"], &value["exit_code"], &value["cause"]), (&Value::Null, &Value::Null, &Value::Null));
-        let lost = ChunkRecord { state: ChunkState::Failed, ..record };
-        assert_eq!(json!(chunk(&ArraySpec::plain(1), &lost, Some(&[])))["cause"], "worker_lost");
+        assert_eq!(
+            (&value["node"], &value["exit_code"], &value["cause"]),
+            (&Value::Null, &Value::Null, &Value::Null)
+        );
+        let lost = ChunkRecord {
+            state: ChunkState::Failed,
+            ..record
+        };
+        assert_eq!(
+            json!(chunk(&ArraySpec::plain(1), &lost, Some(&[])))["cause"],
+            "worker_lost"
+        );
     }
 
     #[test]
@@ -498,16 +645,35 @@ mod tests {
             ..NodeRecord::new(NodeId([3; 16]), Role::LoadBalancer)
         };
         let value = json!(node(&record));
-        let documented = ["id", "role", "name", "state", "endpoint", "pid", "is_leader", "is_primary"];
+        let documented = [
+            "id",
+            "role",
+            "name",
+            "state",
+            "endpoint",
+            "pid",
+            "is_leader",
+            "is_primary",
+        ];
         assert_eq!(keys(&value)[..8], documented);
-        assert_eq!((&value["role"], &value["state"]), (&json!("loadbalancer"), &json!("up")));
+        assert_eq!(
+            (&value["role"], &value["state"]),
+            (&json!("loadbalancer"), &json!("up"))
+        );
         assert_eq!(value["sandbox"], Value::Null);
-        let worker = NodeRecord { role: Role::Worker, sandbox: SandboxLevel::Full, ..record };
+        let worker = NodeRecord {
+            role: Role::Worker,
+            sandbox: SandboxLevel::Full,
+            ..record
+        };
         assert_eq!(json!(node(&worker))["sandbox"], "full");
     }
 
     #[test]
     fn a_new_file_has_its_documented_fields() {
-        assert_eq!(keys(&json!(put_file(FileId::NIL, 0, Hash::NIL))), ["id", "length", "blake3"]);
+        assert_eq!(
+            keys(&json!(put_file(FileId::NIL, 0, Hash::NIL))),
+            ["id", "length", "blake3"]
+        );
     }
 }

@@ -6,7 +6,10 @@ use std::io::Write;
 use content::{Download, FetchError, HolderAddress};
 use node::Frame;
 use wire::record::NodeRecord;
-use wire::{Duration, ErrorCode, FileAddress, FileId, FixedPart, HaveRequest, Instant, NodeId, PeerId, Role, ToClient};
+use wire::{
+    Duration, ErrorCode, FileAddress, FileId, FixedPart, HaveRequest, Instant, NodeId, PeerId,
+    Role, ToClient,
+};
 
 use crate::{ClientError, Connection, ReadError};
 
@@ -23,19 +26,33 @@ impl Connection {
         nodes.retain(|node| node.role == Role::Storage);
         nodes.sort_by_key(|node| node.state);
         if nodes.is_empty() {
-            return Err(ClientError::NoStorage { what: "the cluster has no storage node".into() });
+            return Err(ClientError::NoStorage {
+                what: "the cluster has no storage node".into(),
+            });
         }
         Ok(nodes)
     }
 
     /// Connects to a storage node, unless it is connected.
     pub(crate) fn connect_storage(&mut self, node: &NodeRecord) -> Result<PeerId, ClientError> {
-        let HolderAddress { endpoint, key, role, class, .. } = HolderAddress::of_node(node);
-        if let Some((_, peer)) = self.storages.get(&node.node).filter(|(known, _)| *known == endpoint) {
+        let HolderAddress {
+            endpoint,
+            key,
+            role,
+            class,
+            ..
+        } = HolderAddress::of_node(node);
+        if let Some((_, peer)) = self
+            .storages
+            .get(&node.node)
+            .filter(|(known, _)| *known == endpoint)
+        {
             return Ok(*peer);
         }
         let peer = self.endpoint.connect(&endpoint, key, role, class);
-        let peer = peer.map_err(|error| ClientError::NoStorage { what: error.to_string() })?;
+        let peer = peer.map_err(|error| ClientError::NoStorage {
+            what: error.to_string(),
+        })?;
         if let Some((_, moved)) = self.storages.insert(node.node, (endpoint, peer)) {
             self.endpoint.disconnect(moved);
         }
@@ -54,7 +71,10 @@ impl Connection {
 
     /// Switches uploads to the next storage node that is not in `excluded`, because the current one is silent or full.
     /// Returns `None` if all are excluded.
-    pub(crate) fn next_storage(&mut self, excluded: &BTreeSet<NodeId>) -> Result<Option<PeerId>, ClientError> {
+    pub(crate) fn next_storage(
+        &mut self,
+        excluded: &BTreeSet<NodeId>,
+    ) -> Result<Option<PeerId>, ClientError> {
         let mut nodes = match self.storage_nodes() {
             Ok(nodes) => nodes,
             Err(ClientError::Interrupted) => return Err(ClientError::Interrupted),
@@ -62,9 +82,13 @@ impl Connection {
             Err(_) => return self.storage().map(Some),
         };
         nodes.sort_by_key(|node| node.node);
-        let current = nodes.iter().position(|node| Some(node.node) == self.storage_node);
+        let current = nodes
+            .iter()
+            .position(|node| Some(node.node) == self.storage_node);
         nodes.rotate_left(current.map_or(0, |current| current + 1));
-        let Some(next) = nodes.iter().find(|node| !excluded.contains(&node.node)) else { return Ok(None) };
+        let Some(next) = nodes.iter().find(|node| !excluded.contains(&node.node)) else {
+            return Ok(None);
+        };
         self.storage_node = Some(next.node);
         self.connect_storage(next).map(Some)
     }
@@ -80,7 +104,12 @@ impl Connection {
     ) -> Result<Option<Vec<bool>>, ClientError> {
         let request = self.next_request();
         let body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
-        let fixed = HaveRequest { request, num_files: files.len() as u32, is_checked, ..HaveRequest::DEFAULT };
+        let fixed = HaveRequest {
+            request,
+            num_files: files.len() as u32,
+            is_checked,
+            ..HaveRequest::DEFAULT
+        };
         let frame = fixed.frame(self.cluster.node, &body);
         let mut send_at = self.clock.now();
         let deadline = send_at + timeout;
@@ -101,13 +130,20 @@ impl Connection {
                     Ok(ToClient::HaveResponse(response, bits))
                         if response.request == request && bits.len() * 8 >= files.len() =>
                     {
-                        return Ok(Some((0..files.len()).map(|at| wire::bit(bits, at)).collect()));
+                        return Ok(Some(
+                            (0..files.len()).map(|at| wire::bit(bits, at)).collect(),
+                        ));
                     }
                     Ok(ToClient::Error(error, detail)) if error.request == request => {
                         match ErrorCode::from_number(error.code) {
-                            Some(ErrorCode::Busy | ErrorCode::NotReady) => send_at = now + BUSY_PAUSE,
+                            Some(ErrorCode::Busy | ErrorCode::NotReady) => {
+                                send_at = now + BUSY_PAUSE
+                            }
                             Some(code) => {
-                                return Err(ClientError::Refused { code, detail: wire::bytes_text(detail) });
+                                return Err(ClientError::Refused {
+                                    code,
+                                    detail: wire::bytes_text(detail),
+                                });
                             }
                             None => return Err(ClientError::Protocol("unknown error code".into())),
                         }
@@ -122,11 +158,12 @@ impl Connection {
     /// Returns the messages received from `peer`, each with all its frames. Messages from other peers are dropped.
     pub(crate) fn messages_from(&mut self, peer: PeerId) -> Vec<Vec<Frame>> {
         let mut messages = Vec::new();
-        self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
-            if from == peer {
-                messages.push(frames);
-            }
-        });
+        self.endpoint
+            .drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
+                if from == peer {
+                    messages.push(frames);
+                }
+            });
         messages
     }
 
@@ -144,12 +181,17 @@ impl Connection {
     fn update_holders(&mut self, download: &mut Download) -> Result<bool, ClientError> {
         let nodes = match self.storage_nodes() {
             Ok(nodes) => nodes,
-            Err(error) if self.holders.is_empty() || matches!(error, ClientError::Interrupted) => return Err(error),
+            Err(error) if self.holders.is_empty() || matches!(error, ClientError::Interrupted) => {
+                return Err(error);
+            }
             // Without a master there is no newer list of nodes. The known ones may answer again.
             Err(_) => return Ok(false),
         };
         let connect = |node: &NodeRecord| Ok((self.connect_storage(node)?, node.name.clone()));
-        let holders = nodes.iter().map(connect).collect::<Result<Vec<_>, ClientError>>()?;
+        let holders = nodes
+            .iter()
+            .map(connect)
+            .collect::<Result<Vec<_>, ClientError>>()?;
         let is_changed = holders.iter().any(|holder| !self.holders.contains(holder));
         self.holders = holders;
         download.set_holders(&self.holders, self.clock.now());
@@ -157,7 +199,11 @@ impl Connection {
     }
 
     /// Writes the rest of a download to `into`. Returns the length of the whole download.
-    pub(crate) fn finish_download(&mut self, mut download: Download, into: &mut dyn Write) -> Result<u64, ReadError> {
+    pub(crate) fn finish_download(
+        &mut self,
+        mut download: Download,
+        into: &mut dyn Write,
+    ) -> Result<u64, ReadError> {
         self.begin_download(&mut download)?;
         while !download.is_complete() {
             let block = self.wait_for_download(&mut download, Download::next_block)?;
@@ -165,7 +211,11 @@ impl Connection {
             self.report_progress(download.position(), Some(download.length));
         }
         // The next file is probably on the same node.
-        if let Some(at) = self.holders.iter().position(|(peer, _)| Some(*peer) == download.sender) {
+        if let Some(at) = self
+            .holders
+            .iter()
+            .position(|(peer, _)| Some(*peer) == download.sender)
+        {
             self.holders[..=at].rotate_right(1);
         }
         Ok(download.length)
@@ -220,13 +270,21 @@ impl Connection {
 fn fetch_failed(address: FileAddress, error: FetchError) -> ClientError {
     match error {
         FetchError::FileUnknown(address) => {
-            let detail = format!("no storage node has file {}: it was lost or deleted", address.file);
-            ClientError::Refused { code: ErrorCode::FileUnknown, detail }
+            let detail = format!(
+                "no storage node has file {}: it was lost or deleted",
+                address.file
+            );
+            ClientError::Refused {
+                code: ErrorCode::FileUnknown,
+                detail,
+            }
         }
         // A range beyond the end of the file is the only invalid request that a caller can cause.
-        FetchError::Refused { code: ErrorCode::InvalidRequest, .. } | FetchError::OutOfRange { .. } => {
-            ClientError::OutOfRange { address }
+        FetchError::Refused {
+            code: ErrorCode::InvalidRequest,
+            ..
         }
+        | FetchError::OutOfRange { .. } => ClientError::OutOfRange { address },
         FetchError::Refused { code, detail } => ClientError::Refused { code, detail },
         FetchError::Local { what, why } => ClientError::Local { what, why },
         error @ (FetchError::Protocol { .. }

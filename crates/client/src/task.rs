@@ -12,7 +12,14 @@ use wire::{Cause, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId}
 use crate::{ClientError, Connection};
 
 /// The statuses of results and details.
-pub const STATUSES: [&str; 6] = ["QUEUED", "RUNNING", "COMPLETE", "ERROR", "CANCELLED", "KILLED"];
+pub const STATUSES: [&str; 6] = [
+    "QUEUED",
+    "RUNNING",
+    "COMPLETE",
+    "ERROR",
+    "CANCELLED",
+    "KILLED",
+];
 
 /// Selects results. The default selects all.
 #[derive(Clone, Copy, Default, Debug)]
@@ -46,13 +53,25 @@ impl Progress {
         let [finished, failed, canceled, killed] =
             ["finished", "failed", "canceled", "killed"].map(|name| number(&end[name]));
         let counts = [0, 0, finished, failed, canceled, killed];
-        Self { counts, started_us: number(&end["started_us"]), ended_us: number(&end["ended_us"]), job }
+        Self {
+            counts,
+            started_us: number(&end["started_us"]),
+            ended_us: number(&end["ended_us"]),
+            job,
+        }
     }
 
     fn of_job(job: &JobRecord) -> Self {
         let counts = job.counts;
         let canceled = (counts.canceled + counts.aborted).saturating_sub(counts.killed);
-        let counts = [counts.waiting, counts.running, counts.finished, counts.failed, canceled, counts.killed];
+        let counts = [
+            counts.waiting,
+            counts.running,
+            counts.finished,
+            counts.failed,
+            canceled,
+            counts.killed,
+        ];
         Self {
             counts,
             started_us: job.started_at.map_or(0, |at| at.0),
@@ -91,13 +110,25 @@ impl Connection {
         after: Option<&str>,
         limit: u32,
     ) -> Result<(Vec<Value>, Option<String>), ClientError> {
-        let task = filter.task.map(|task| format!("&task_id={task}")).unwrap_or_default();
-        let job = filter.job.map(|job| format!("&job={job}")).unwrap_or_default();
-        let after = after.map(|after| format!("&after={after}")).unwrap_or_default();
-        let page = self.view(&format!("results?last={is_newest_first}&limit={limit}{task}{job}{after}"))?;
+        let task = filter
+            .task
+            .map(|task| format!("&task_id={task}"))
+            .unwrap_or_default();
+        let job = filter
+            .job
+            .map(|job| format!("&job={job}"))
+            .unwrap_or_default();
+        let after = after
+            .map(|after| format!("&after={after}"))
+            .unwrap_or_default();
+        let page = self.view(&format!(
+            "results?last={is_newest_first}&limit={limit}{task}{job}{after}"
+        ))?;
         let runs = page.body.as_array().cloned().unwrap_or_default();
         let mut live = None;
-        let results = runs.iter().map(|run| Ok(result_json(run, &self.progress_among(run, &mut live)?)));
+        let results = runs
+            .iter()
+            .map(|run| Ok(result_json(run, &self.progress_among(run, &mut live)?)));
         Ok((results.collect::<Result<_, ClientError>>()?, page.next))
     }
 
@@ -107,27 +138,45 @@ impl Connection {
     }
 
     /// Returns a page of details after the detail `after`, and the key after which the next page begins.
-    pub fn details(&mut self, id: &str, after: u64, limit: u32) -> Result<(Vec<Value>, Option<u64>), ClientError> {
+    pub fn details(
+        &mut self,
+        id: &str,
+        after: u64,
+        limit: u32,
+    ) -> Result<(Vec<Value>, Option<u64>), ClientError> {
         let run = self.run_of(id)?;
         let first_detail = number(&run["first_detail_id"]);
-        let first = u32::try_from(after.saturating_add(1).saturating_sub(first_detail)).unwrap_or(u32::MAX);
+        let first =
+            u32::try_from(after.saturating_add(1).saturating_sub(first_detail)).unwrap_or(u32::MAX);
         let job = self.job_of(&run)?;
         let chunks = self.chunks_from(job.job, first, limit)?;
-        let last = chunks.last().map(|chunk| u64::from(chunk.chunk)).filter(|last| last + 1 < job.counts.total());
+        let last = chunks
+            .last()
+            .map(|chunk| u64::from(chunk.chunk))
+            .filter(|last| last + 1 < job.counts.total());
         let digests = self.output_digests(&chunks)?;
-        let details = chunks.iter().zip(digests).map(|(chunk, digest)| detail_json(&run, &job, chunk, digest));
+        let details = chunks
+            .iter()
+            .zip(digests)
+            .map(|(chunk, digest)| detail_json(&run, &job, chunk, digest));
         Ok((details.collect(), last.map(|last| first_detail + last)))
     }
 
     pub fn detail(&mut self, id: &str, detail: &str) -> Result<Value, ClientError> {
         let (run, job, chunk) = self.find_detail(id, detail)?;
-        let digest = self.output_digests(std::slice::from_ref(&chunk))?.pop().flatten();
+        let digest = self
+            .output_digests(std::slice::from_ref(&chunk))?
+            .pop()
+            .flatten();
         Ok(detail_json(&run, &job, &chunk, digest))
     }
 
     /// Returns the hexadecimal digests that identify the outputs of chunks. `None` for a chunk that has not finished,
     /// and for all chunks if storage does not answer.
-    fn output_digests(&mut self, chunks: &[ChunkRecord]) -> Result<Vec<Option<String>>, ClientError> {
+    fn output_digests(
+        &mut self,
+        chunks: &[ChunkRecord],
+    ) -> Result<Vec<Option<String>>, ClientError> {
         let bundle = |chunk: &ChunkRecord| chunk.result.and_then(|result| result.bundle);
         let finished = |chunk: &&ChunkRecord| chunk.state == ChunkState::Finished;
         let bundles: Vec<Bundle> = chunks.iter().filter(finished).filter_map(bundle).collect();
@@ -150,8 +199,11 @@ impl Connection {
                 EntryKind::Directory => None,
             };
             let outputs = index.iter().flat_map(|index| &index.outputs);
-            let outputs = outputs.filter_map(|output| Some((&output.name[..], content(output)?))).collect();
-            let digest = ledger::output_digest(result.exit_code.unwrap_or(0).into(), &stdout.0, &outputs);
+            let outputs = outputs
+                .filter_map(|output| Some((&output.name[..], content(output)?)))
+                .collect();
+            let digest =
+                ledger::output_digest(result.exit_code.unwrap_or(0).into(), &stdout.0, &outputs);
             Some(wire::hex(&digest))
         };
         Ok(chunks.iter().map(digest).collect())
@@ -162,7 +214,10 @@ impl Connection {
         let run = self.run_of(id)?;
         let progress = self.progress(&run)?;
         if progress.ended_us != 0 {
-            return refused("result_finished", format!("result {id} is {}", progress.status()));
+            return refused(
+                "result_finished",
+                format!("result {id} is {}", progress.status()),
+            );
         }
         let job = self.job_of(&run)?;
         let mut affected = 0;
@@ -183,9 +238,17 @@ impl Connection {
     }
 
     /// Stops one detail. `Cancel` is for a waiting detail, `Kill` for a running one.
-    pub fn stop_detail(&mut self, id: &str, detail: &str, how: TaskStop) -> Result<Value, ClientError> {
+    pub fn stop_detail(
+        &mut self,
+        id: &str,
+        detail: &str,
+        how: TaskStop,
+    ) -> Result<Value, ClientError> {
         let (run, job, chunk) = self.find_detail(id, detail)?;
-        let status = detail_json(&run, &job, &chunk, None)["status"].as_str().unwrap_or_default().to_owned();
+        let status = detail_json(&run, &job, &chunk, None)["status"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let (needed, code) = match how {
             TaskStop::Cancel => ("QUEUED", "detail_not_queued"),
             TaskStop::Kill => ("RUNNING", "detail_not_running"),
@@ -213,17 +276,30 @@ impl Connection {
 
     fn job_of(&mut self, run: &Value) -> Result<JobRecord, ClientError> {
         match self.job(run["job"].as_str().unwrap_or_default()) {
-            Err(ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => refused(
+            Err(ClientError::Refused {
+                code: ErrorCode::UnknownJob,
+                ..
+            }) => refused(
                 "result_unknown",
-                format!("the details of result {} were deleted, or belong to another account", run["result_id"]),
+                format!(
+                    "the details of result {} were deleted, or belong to another account",
+                    run["result_id"]
+                ),
             ),
             job => job,
         }
     }
 
-    fn find_detail(&mut self, id: &str, detail: &str) -> Result<(Value, JobRecord, ChunkRecord), ClientError> {
+    fn find_detail(
+        &mut self,
+        id: &str,
+        detail: &str,
+    ) -> Result<(Value, JobRecord, ChunkRecord), ClientError> {
         let run = self.run_of(id)?;
-        let chunk = detail.parse::<u64>().ok().and_then(|id| id.checked_sub(number(&run["first_detail_id"])));
+        let chunk = detail
+            .parse::<u64>()
+            .ok()
+            .and_then(|id| id.checked_sub(number(&run["first_detail_id"])));
         let Some(chunk) = chunk.filter(|chunk| *chunk < number(&run["times"])) else {
             return refused("detail_unknown", format!("no detail {detail}"));
         };
@@ -240,7 +316,11 @@ impl Connection {
 
     /// The progress of a run. `live` caches the list of all unfinished jobs, because the jobs of other accounts can be
     /// listed but not looked up.
-    fn progress_among(&mut self, run: &Value, live: &mut Option<Vec<JobRecord>>) -> Result<Progress, ClientError> {
+    fn progress_among(
+        &mut self,
+        run: &Value,
+        live: &mut Option<Vec<JobRecord>>,
+    ) -> Result<Progress, ClientError> {
         match self.job_of(run) {
             Ok(job) => return Ok(Progress::of_job(&job)),
             Err(ClientError::Ledger(_)) => {}
@@ -257,7 +337,10 @@ impl Connection {
         match jobs.iter().find(|job| run["job"] == job.job.to_string()) {
             Some(job) => Ok(Progress::of_job(job)),
             // It has ended meanwhile.
-            None => Ok(Progress::of_end(&self.run_of(&run["result_id"].to_string())?["end"], None)),
+            None => Ok(Progress::of_end(
+                &self.run_of(&run["result_id"].to_string())?["end"],
+                None,
+            )),
         }
     }
 }
@@ -274,7 +357,10 @@ fn duration(start: Option<u64>, end: Option<u64>) -> Option<u64> {
 
 fn result_json(run: &Value, progress: &Progress) -> Value {
     let (start, end) = (seconds(progress.started_us), seconds(progress.ended_us));
-    let counts = STATUSES.iter().zip(progress.counts).map(|(name, count)| ((*name).to_owned(), count.into()));
+    let counts = STATUSES
+        .iter()
+        .zip(progress.counts)
+        .map(|(name, count)| ((*name).to_owned(), count.into()));
     json!({
         "id": run["result_id"],
         "result_id": run["result_id"],
@@ -292,7 +378,12 @@ fn result_json(run: &Value, progress: &Progress) -> Value {
     })
 }
 
-fn detail_json(run: &Value, job: &JobRecord, chunk: &ChunkRecord, output_digest: Option<String>) -> Value {
+fn detail_json(
+    run: &Value,
+    job: &JobRecord,
+    chunk: &ChunkRecord,
+    output_digest: Option<String>,
+) -> Value {
     let id = number(&run["first_detail_id"]) + u64::from(chunk.chunk);
     let has_started = chunk.started_at.is_some();
     let status = match chunk.state {
@@ -304,16 +395,21 @@ fn detail_json(run: &Value, job: &JobRecord, chunk: &ChunkRecord, output_digest:
         ChunkState::Canceled | ChunkState::Aborted => 4,
     };
     let result = chunk.result.as_ref();
-    let exit_code =
-        result.and_then(|result| result.exit_code.or(result.signal.map(|signal| signal.saturating_add(128))));
+    let exit_code = result.and_then(|result| {
+        result
+            .exit_code
+            .or(result.signal.map(|signal| signal.saturating_add(128)))
+    });
     let error = match (status, result.map(|result| result.cause)) {
         (3, None | Some(Cause::None)) => Some("worker_lost".to_owned()),
         (3, Some(Cause::Exit | Cause::Signal)) => exit_code.map(|code| format!("exit code {code}")),
         (3, Some(cause)) => Some(cause.word().to_owned()),
         _ => None,
     };
-    let (start, end) =
-        (seconds(chunk.started_at.map_or(0, |at| at.0)), seconds(chunk.finished_at.map_or(0, |at| at.0)));
+    let (start, end) = (
+        seconds(chunk.started_at.map_or(0, |at| at.0)),
+        seconds(chunk.finished_at.map_or(0, |at| at.0)),
+    );
     json!({
         "id": id,
         "result_id": run["result_id"],
@@ -342,7 +438,15 @@ mod tests {
 
     #[test]
     fn e8_and_e55_the_status_of_a_result_follows_from_its_details() {
-        let status = |counts| Progress { counts, started_us: 0, ended_us: 0, job: None }.status();
+        let status = |counts| {
+            Progress {
+                counts,
+                started_us: 0,
+                ended_us: 0,
+                job: None,
+            }
+            .status()
+        };
         for (counts, expected) in [
             ([3, 0, 0, 0, 0, 0], "QUEUED"),
             ([1, 0, 0, 1, 0, 0], "RUNNING"),
@@ -354,8 +458,16 @@ mod tests {
         ] {
             assert_eq!(status(counts), expected, "{counts:?}");
         }
-        let progress = Progress { counts: [0, 0, 2, 1, 0, 0], started_us: 10_000_000, ended_us: 25_900_000, job: None };
+        let progress = Progress {
+            counts: [0, 0, 2, 1, 0, 0],
+            started_us: 10_000_000,
+            ended_us: 25_900_000,
+            job: None,
+        };
         let result = result_json(&json!({}), &progress);
-        assert_eq!((&result["start"], &result["end"], &result["duration"]), (&json!(10), &json!(25), &json!(15)));
+        assert_eq!(
+            (&result["start"], &result["end"], &result["duration"]),
+            (&json!(10), &json!(25), &json!(15))
+        );
     }
 }

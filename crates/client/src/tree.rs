@@ -9,7 +9,10 @@ mod walk;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use content::{DirectoryEntry, DirectoryHandle, Source, WriteTree, finish_entry, hash_bytes, write_entry, write_tree};
+use content::{
+    DirectoryEntry, DirectoryHandle, Source, WriteTree, finish_entry, hash_bytes, write_entry,
+    write_tree,
+};
 use wire::tree::{Entry, SIZE_MAX, Tree, TreeFile};
 use wire::{FileAddress, FileId, Hash};
 
@@ -38,13 +41,23 @@ impl LocalTree {
         index.save();
         let hash = hash_bytes(&bytes);
         let tree = Tree::decode(bytes).map_err(|error| not_storable(root, error.to_string()))?;
-        Ok(Self { root: root.to_owned(), tree, hash, contents, index: index.file().map(Path::to_owned) })
+        Ok(Self {
+            root: root.to_owned(),
+            tree,
+            hash,
+            contents,
+            index: index.file().map(Path::to_owned),
+        })
     }
 
     /// The tree as a file to store.
     pub fn staged(&self) -> Staged {
         let parts_length = Some(self.tree.parts_length());
-        Staged { is_tree: true, parts_length, ..whole(self.hash, self.tree.bytes().len() as u64) }
+        Staged {
+            is_tree: true,
+            parts_length,
+            ..whole(self.hash, self.tree.bytes().len() as u64)
+        }
     }
 
     pub fn tree(&self) -> &Tree<Vec<u8>> {
@@ -53,7 +66,11 @@ impl LocalTree {
 
     /// Bytes to store if nothing is stored yet, including the tree.
     pub fn stored_length(&self) -> u64 {
-        self.contents.iter().map(|content| content.length).sum::<u64>() + self.staged().length
+        self.contents
+            .iter()
+            .map(|content| content.length)
+            .sum::<u64>()
+            + self.staged().length
     }
 }
 
@@ -62,16 +79,25 @@ impl Connection {
     pub fn put_tree(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
         let staged = tree.staged();
         self.begin_transfer(tree.stored_length());
-        let parts: Vec<Staged> = tree.contents.iter().map(|content| whole(content.hash, content.length)).collect();
+        let parts: Vec<Staged> = tree
+            .contents
+            .iter()
+            .map(|content| whole(content.hash, content.length))
+            .collect();
         let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.contents[at].source()));
         let stored = stored.and_then(|_| {
             // Store the tree last, so that a stored tree implies that all its files are stored.
             let listed: Vec<FileId> = parts.iter().map(|part| part.file).collect();
-            self.store_each(&[staged], &listed, trust, |_| Ok(Source::of_bytes(tree.tree.bytes().clone())))
+            self.store_each(&[staged], &listed, trust, |_| {
+                Ok(Source::of_bytes(tree.tree.bytes().clone()))
+            })
         });
         self.end_transfer();
         stored.map(|is_new| is_new[0]).map_err(|error| match error {
-            ClientError::Refused { code: wire::ErrorCode::HashMismatch, .. } => {
+            ClientError::Refused {
+                code: wire::ErrorCode::HashMismatch,
+                ..
+            } => {
                 // A file may have changed without getting another time.
                 let _ = tree.index.as_ref().map(std::fs::remove_file);
                 changed(&tree.root)
@@ -83,7 +109,9 @@ impl Connection {
     /// Reads a stored tree.
     pub fn tree(&mut self, file: FileId, length: u64) -> Result<Tree<Vec<u8>>, ClientError> {
         if length > SIZE_MAX {
-            return Err(ClientError::Protocol(format!("a tree has {length} bytes, the limit is {SIZE_MAX}")));
+            return Err(ClientError::Protocol(format!(
+                "a tree has {length} bytes, the limit is {SIZE_MAX}"
+            )));
         }
         let bytes = self.read_bytes(FileAddress { file, piece: None })?;
         Tree::decode(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
@@ -95,7 +123,12 @@ impl Connection {
         let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
         let directory = created.map_err(|error| ClientError::local(root.display(), error))?;
         self.begin_transfer(total);
-        let written = write_tree(tree, &directory, root, &mut EntryFetcher { connection: self });
+        let written = write_tree(
+            tree,
+            &directory,
+            root,
+            &mut EntryFetcher { connection: self },
+        );
         self.end_transfer();
         written
     }
@@ -108,7 +141,8 @@ struct EntryFetcher<'a> {
 
 impl EntryFetcher<'_> {
     fn fetch(&mut self, file: &TreeFile, into: &mut dyn Write) -> Result<(), ReadError> {
-        self.connection.read_whole(file.hash, file.length.get(), into)?;
+        self.connection
+            .read_whole(file.hash, file.length.get(), into)?;
         self.connection.add_transferred(file.length.get());
         Ok(())
     }
@@ -130,12 +164,23 @@ impl WriteTree for EntryFetcher<'_> {
         to: &DirectoryEntry,
         path: &Path,
     ) -> Result<(), ReadError> {
-        let mut to = to.create_file(0o600).map_err(|error| self.failed(path, error))?;
+        let mut to = to
+            .create_file(0o600)
+            .map_err(|error| self.failed(path, error))?;
         if entry.length() == file.length.get() {
             self.fetch(file, &mut to)?;
         } else {
-            let piece = Some((entry.place().map_or(0, |(_, offset)| offset), entry.length()));
-            self.connection.read_to(FileAddress { file: file.file(), piece }, &mut to)?;
+            let piece = Some((
+                entry.place().map_or(0, |(_, offset)| offset),
+                entry.length(),
+            ));
+            self.connection.read_to(
+                FileAddress {
+                    file: file.file(),
+                    piece,
+                },
+                &mut to,
+            )?;
             self.connection.add_transferred(entry.length());
         }
         finish_entry(&to, entry).map_err(|error| self.failed(path, error))
@@ -151,11 +196,17 @@ impl WriteTree for EntryFetcher<'_> {
 }
 
 fn not_storable(path: &Path, why: String) -> ClientError {
-    ClientError::NotStorable { path: path.to_owned(), why }
+    ClientError::NotStorable {
+        path: path.to_owned(),
+        why,
+    }
 }
 
 fn changed(path: &Path) -> ClientError {
-    not_storable(path, "the content changed while it was read; try again".into())
+    not_storable(
+        path,
+        "the content changed while it was read; try again".into(),
+    )
 }
 
 #[cfg(test)]

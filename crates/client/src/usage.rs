@@ -6,7 +6,8 @@ use wire::AccountId;
 use wire::change::AccessChange;
 use wire::query::{ListProjects, ListUsage, Paging};
 use wire::usage::{
-    Budget, BudgetUnit, DAY_US, HOUR_US, MeteredUse, ProjectRecord, ProjectStep, UsageGroup, UsageRecord,
+    Budget, BudgetUnit, DAY_US, HOUR_US, MeteredUse, ProjectRecord, ProjectStep, UsageGroup,
+    UsageRecord,
 };
 
 use crate::{ClientError, Connection};
@@ -16,9 +17,19 @@ pub const DAYS_DEFAULT: u32 = 30;
 
 impl Connection {
     /// The usage of the last `days` days, with today. `of` selects an account or a project.
-    pub fn usage(&mut self, by: UsageGroup, days: u32, of: Option<AccountId>) -> Result<Vec<UsageRecord>, ClientError> {
+    pub fn usage(
+        &mut self,
+        by: UsageGroup,
+        days: u32,
+        of: Option<AccountId>,
+    ) -> Result<Vec<UsageRecord>, ClientError> {
         let since = ((self.clock().wall().0 / DAY_US) as u32 + 1).saturating_sub(days);
-        self.list(ListUsage { by, since, of, page: Paging::default() })
+        self.list(ListUsage {
+            by,
+            since,
+            of,
+            page: Paging::default(),
+        })
     }
 
     /// Sets a budget, or removes it. Returns false if nothing was new.
@@ -28,27 +39,48 @@ impl Connection {
         unit: BudgetUnit,
         budget: Option<Budget>,
     ) -> Result<bool, ClientError> {
-        self.change_access(&AccessChange::SetBudget { holder, unit, budget })
+        self.change_access(&AccessChange::SetBudget {
+            holder,
+            unit,
+            budget,
+        })
     }
 
     /// Returns false if nothing was new.
-    pub fn change_project(&mut self, name: AccountId, step: ProjectStep) -> Result<bool, ClientError> {
+    pub fn change_project(
+        &mut self,
+        name: AccountId,
+        step: ProjectStep,
+    ) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::ChangeProject { name, step })
     }
 
     pub fn project(&mut self, name: AccountId) -> Result<Option<ProjectRecord>, ClientError> {
-        Ok(self.list(ListProjects::default())?.into_iter().find(|project| project.name == name))
+        Ok(self
+            .list(ListProjects::default())?
+            .into_iter()
+            .find(|project| project.name == name))
     }
 
     /// The ledger's view of the protocol that is the fund of a project. `None` if there is no such project or fund.
     pub fn fund_of(&mut self, name: AccountId) -> Result<Option<Value>, ClientError> {
-        let Some(project) = self.project(name)? else { return Ok(None) };
-        match self.view(&format!("protocols/{}/{}", name_in_ledger(project.owner), Name::of(name))) {
+        let Some(project) = self.project(name)? else {
+            return Ok(None);
+        };
+        match self.view(&format!(
+            "protocols/{}/{}",
+            name_in_ledger(project.owner),
+            Name::of(name)
+        )) {
             Ok(view) => Ok(Some(view.body)),
             // The second means that the cluster has no ledger.
-            Err(ClientError::Ledger(_) | ClientError::Refused { code: wire::ErrorCode::InvalidRequest, .. }) => {
-                Ok(None)
-            }
+            Err(
+                ClientError::Ledger(_)
+                | ClientError::Refused {
+                    code: wire::ErrorCode::InvalidRequest,
+                    ..
+                },
+            ) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -56,7 +88,11 @@ impl Connection {
 
 /// The name under which an account of the cluster signs.
 pub fn name_in_ledger(account: AccountId) -> Name {
-    if account.is_operators() { ledger::OPERATOR_ACCOUNT.parse().expect("a valid name") } else { Name::of(account) }
+    if account.is_operators() {
+        ledger::OPERATOR_ACCOUNT.parse().expect("a valid name")
+    } else {
+        Name::of(account)
+    }
 }
 
 pub fn hours(microseconds: u64) -> f64 {
@@ -95,7 +131,11 @@ pub fn summary(used: &MeteredUse) -> Option<String> {
 
 /// Formats billionths of a ZIG with the ledger's four decimals, or with more if it would look like nothing.
 pub fn cost_text(nanos: u64) -> String {
-    let decimals = if (1..1_000_000).contains(&nanos) { 7 } else { 4 };
+    let decimals = if (1..1_000_000).contains(&nanos) {
+        7
+    } else {
+        4
+    };
     let fraction = format!("{:09}", nanos % 1_000_000_000);
     format!("{}.{} ZIG", nanos / 1_000_000_000, &fraction[..decimals])
 }

@@ -22,15 +22,33 @@ pub struct Change {
 
 impl Connection {
     /// Waits for changes of `job` after log index `after`, for two seconds at most and not beyond `end`.
-    pub fn watch_job(&mut self, job: JobId, after: u64, end: Option<Instant>) -> Result<Change, ClientError> {
+    pub fn watch_job(
+        &mut self,
+        job: JobId,
+        after: u64,
+        end: Option<Instant>,
+    ) -> Result<Change, ClientError> {
         let sender = self.cluster.node;
         let frame = self.request_until(end, WATCH_RESEND_INTERVAL, self.timeout, |request| {
-            Watch { request, after, job_uuid: job, ..Watch::DEFAULT }.frame(sender, &[])
+            Watch {
+                request,
+                after,
+                job_uuid: job,
+                ..Watch::DEFAULT
+            }
+            .frame(sender, &[])
         })?;
-        let mut change = Change { index: after, ..Change::default() };
-        let Some(frame) = frame else { return Ok(change) };
+        let mut change = Change {
+            index: after,
+            ..Change::default()
+        };
+        let Some(frame) = frame else {
+            return Ok(change);
+        };
         let ToClient::WatchBatch(batch, body) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a watch".into()));
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a watch".into(),
+            ));
         };
         change.index = batch.index.max(after);
         // Only the first part of a large answer is read. The caller queries the state instead.
@@ -38,12 +56,19 @@ impl Connection {
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
             match LogEvent::decode(&mut from) {
-                Ok(LogEvent::ChunksEnded { job: of, ranges, .. }) if of == job => change.ended.extend(ranges),
+                Ok(LogEvent::ChunksEnded {
+                    job: of, ranges, ..
+                }) if of == job => change.ended.extend(ranges),
                 Ok(LogEvent::JobEnded { job: of, .. }) if of == job => change.job_ended = true,
                 // Other jobs, and events that end nothing.
                 Ok(_) => {}
                 // Newer masters may send events that this version cannot read.
-                Err(_) => return Ok(Change { is_gap: true, ..change }),
+                Err(_) => {
+                    return Ok(Change {
+                        is_gap: true,
+                        ..change
+                    });
+                }
             }
         }
         Ok(change)
@@ -71,7 +96,10 @@ impl Connection {
                 let now = self.clock.now();
                 if deadline.is_some_and(|deadline| now >= deadline) {
                     let what = format!("job {} has not ended", record.number);
-                    return Err(ClientError::TimedOut { what, waited: now.since(begun) });
+                    return Err(ClientError::TimedOut {
+                        what,
+                        waited: now.since(begun),
+                    });
                 }
                 let change = self.watch_job(job, after, deadline)?;
                 after = change.index;

@@ -13,8 +13,8 @@ use wire::event::LogEvent;
 use wire::query::{AnyQuestion, GetFile, Page};
 use wire::record::{ChunkCounts, FileRecord, JobRecord};
 use wire::{
-    Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId, JobState, Kind, Message,
-    NodeId, Record, WallTime, WatchBatch, Writer, error_frame,
+    Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId,
+    JobState, Kind, Message, NodeId, Record, WallTime, WatchBatch, Writer, error_frame,
 };
 
 /// Returns the frames that answer a message. The second argument counts the messages received before it.
@@ -38,11 +38,20 @@ impl ScriptedMaster {
         let own = Certificate::new();
         let key = own.public;
         let mut config = EndpointConfig::new(MASTER, BootNonce::new(1, 1), own);
-        config.binds = vec![Bind { address: "tcp://127.0.0.1:*".into(), class: PeerClass::Control }];
+        config.binds = vec![Bind {
+            address: "tcp://127.0.0.1:*".into(),
+            class: PeerClass::Control,
+        }];
         config.certificates_dir = Some(certificates.to_owned());
         let mut endpoint = Endpoint::open(config).expect("it opens");
-        let server = Server { endpoint: endpoint.bound().remove(0), key };
-        let (received, is_over) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let server = Server {
+            endpoint: endpoint.bound().remove(0),
+            key,
+        };
+        let (received, is_over) = (
+            Arc::new(Mutex::new(Vec::new())),
+            Arc::new(AtomicBool::new(false)),
+        );
         let bell = endpoint.bell();
         let thread = std::thread::spawn({
             let (received, is_over) = (received.clone(), is_over.clone());
@@ -53,7 +62,11 @@ impl ScriptedMaster {
                     endpoint.drain(64, &mut |peer, _, frames| {
                         let mut received = received.lock().expect("no panic");
                         let message = Message::decode(&frames[0]).expect("it is a message");
-                        answers.extend(script(message, received.len()).into_iter().map(|answer| (peer, answer)));
+                        answers.extend(
+                            script(message, received.len())
+                                .into_iter()
+                                .map(|answer| (peer, answer)),
+                        );
                         received.push(frames[0].to_vec());
                     });
                     for (peer, answer) in answers {
@@ -62,7 +75,13 @@ impl ScriptedMaster {
                 }
             }
         });
-        ScriptedMaster { server, received, is_over, bell, thread: Some(thread) }
+        ScriptedMaster {
+            server,
+            received,
+            is_over,
+            bell,
+            thread: Some(thread),
+        }
     }
 
     /// This master's address, as a follower sends it in a `NotLeader` error.
@@ -90,14 +109,23 @@ impl Drop for ScriptedMaster {
 /// A folder that holds the client's certificate, and that certificate.
 fn certificates() -> (tempfile::TempDir, Certificate) {
     let folder = tempfile::tempdir().expect("a folder");
-    let own = Certificate::new().with("role", "client").with("node", CLIENT);
-    own.save_public(folder.path().join("client.key")).expect("written");
+    let own = Certificate::new()
+        .with("role", "client")
+        .with("node", CLIENT);
+    own.save_public(folder.path().join("client.key"))
+        .expect("written");
     (folder, own)
 }
 
 fn connect(own: Certificate, masters: &[&ScriptedMaster]) -> Connection {
     let masters = masters.iter().map(|master| master.server.clone()).collect();
-    Connection::open(Cluster { dir: "/test".into(), masters, certificate: own, node: CLIENT }).expect("it opens")
+    Connection::open(Cluster {
+        dir: "/test".into(),
+        masters,
+        certificate: own,
+        node: CLIENT,
+    })
+    .expect("it opens")
 }
 
 fn request_of(message: Message<'_>) -> u64 {
@@ -110,8 +138,17 @@ fn request_of(message: Message<'_>) -> u64 {
 }
 
 fn accepted(request: u64) -> Vec<u8> {
-    let fixed = JobAccepted { request, number: 7, ..JobAccepted::DEFAULT };
-    JobAccepted { job_uuid: JOB, index: 5, ..fixed }.frame(MASTER, &[])
+    let fixed = JobAccepted {
+        request,
+        number: 7,
+        ..JobAccepted::DEFAULT
+    };
+    JobAccepted {
+        job_uuid: JOB,
+        index: 5,
+        ..fixed
+    }
+    .frame(MASTER, &[])
 }
 
 fn refused(request: u64, code: ErrorCode, detail: &str) -> Vec<u8> {
@@ -119,13 +156,27 @@ fn refused(request: u64, code: ErrorCode, detail: &str) -> Vec<u8> {
 }
 
 fn a_job(number: u64, state: JobState) -> JobRecord {
-    let counts = ChunkCounts { waiting: 1, ..ChunkCounts::default() };
-    JobRecord { state, ..JobRecord::new(JOB, number, counts) }
+    let counts = ChunkCounts {
+        waiting: 1,
+        ..ChunkCounts::default()
+    };
+    JobRecord {
+        state,
+        ..JobRecord::new(JOB, number, counts)
+    }
 }
 
 fn jobs(request: u64, next: u64, jobs: &[JobRecord]) -> Vec<u8> {
-    let page = Page { items: jobs.to_vec(), next: (next > 0).then_some(next) };
-    Answer { request, index: 5, ..Answer::DEFAULT }.frame(MASTER, &page.to_record())
+    let page = Page {
+        items: jobs.to_vec(),
+        next: (next > 0).then_some(next),
+    };
+    Answer {
+        request,
+        index: 5,
+        ..Answer::DEFAULT
+    }
+    .frame(MASTER, &page.to_record())
 }
 
 /// A leader without jobs.
@@ -142,20 +193,45 @@ fn follows(leader: &ScriptedMaster) -> Script {
 #[test]
 fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
     let (folder, own) = certificates();
-    let files: Vec<std::path::PathBuf> = (0..4).map(|number| folder.path().join(number.to_string())).collect();
-    files.iter().for_each(|path| std::fs::write(path, path.to_string_lossy().as_bytes()).expect("written"));
+    let files: Vec<std::path::PathBuf> = (0..4)
+        .map(|number| folder.path().join(number.to_string()))
+        .collect();
+    files
+        .iter()
+        .for_each(|path| std::fs::write(path, path.to_string_lossy().as_bytes()).expect("written"));
     let paths = files.clone();
     let script = move |message: Message<'_>, before| {
-        let Message::Query(query, body) = message else { panic!("{:?} was not expected", message.kind()) };
-        let Ok(AnyQuestion::GetFile(GetFile { file: asked })) = AnyQuestion::from_record(body) else {
-            // After the queries about the files, the client asks for the list of storage nodes.
-            return vec![Answer { request: query.request, index: 5, ..Answer::DEFAULT }.frame(MASTER, b"")];
+        let Message::Query(query, body) = message else {
+            panic!("{:?} was not expected", message.kind())
         };
-        let content = |path: &std::path::PathBuf| content::hash_bytes(path.to_string_lossy().as_bytes());
-        let hash = paths.iter().map(content).find(|hash| FileId::of(*hash) == asked).expect("it is one of ours");
+        let Ok(AnyQuestion::GetFile(GetFile { file: asked })) = AnyQuestion::from_record(body)
+        else {
+            // After the queries about the files, the client asks for the list of storage nodes.
+            return vec![
+                Answer {
+                    request: query.request,
+                    index: 5,
+                    ..Answer::DEFAULT
+                }
+                .frame(MASTER, b""),
+            ];
+        };
+        let content =
+            |path: &std::path::PathBuf| content::hash_bytes(path.to_string_lossy().as_bytes());
+        let hash = paths
+            .iter()
+            .map(content)
+            .find(|hash| FileId::of(*hash) == asked)
+            .expect("it is one of ours");
         match before {
             // The second query is refused as busy, and the third is lost.
-            1 => return vec![refused(query.request, ErrorCode::Busy, "the backlog is full")],
+            1 => {
+                return vec![refused(
+                    query.request,
+                    ErrorCode::Busy,
+                    "the backlog is full",
+                )];
+            }
             2 => return vec![],
             _ => {}
         }
@@ -171,7 +247,11 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
             pinned_until: None,
             name: Vec::new(),
         };
-        let fixed = Answer { request: query.request, index: 5, ..Answer::DEFAULT };
+        let fixed = Answer {
+            request: query.request,
+            index: 5,
+            ..Answer::DEFAULT
+        };
         vec![fixed.frame(MASTER, &record.to_record())]
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
@@ -180,21 +260,41 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         .iter()
         .map(|path| {
             let source = client::InputSource::Local(path.clone());
-            (path.as_path(), connection.describe(&source).expect("it is read"))
+            (
+                path.as_path(),
+                connection.describe(&source).expect("it is read"),
+            )
         })
         .collect();
-    let without_storage = connection.upload_each(&described).expect_err("there is no storage node");
-    assert!(without_storage.to_string().contains("storage"), "{without_storage}");
+    let without_storage = connection
+        .upload_each(&described)
+        .expect_err("there is no storage node");
+    assert!(
+        without_storage.to_string().contains("storage"),
+        "{without_storage}"
+    );
     let is_of_file = |frame: &&Vec<u8>| matches!(Message::decode(frame), Ok(Message::Query(_, body)) if matches!(AnyQuestion::from_record(body), Ok(AnyQuestion::GetFile(_))));
-    assert_eq!(master.received().iter().filter(is_of_file).count(), 6, "two queries are repeated");
+    assert_eq!(
+        master.received().iter().filter(is_of_file).count(),
+        6,
+        "two queries are repeated"
+    );
 }
 
 #[test]
 fn a_lost_request_is_sent_again_unchanged() {
     let (folder, own) = certificates();
-    let script = |message: Message<'_>, before| if before == 0 { vec![] } else { vec![accepted(request_of(message))] };
+    let script = |message: Message<'_>, before| {
+        if before == 0 {
+            vec![]
+        } else {
+            vec![accepted(request_of(message))]
+        }
+    };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
-    let submitted = connect(own, &[&master]).submit(&JobDraft::new(vec![b"true".to_vec()])).expect("accepted");
+    let submitted = connect(own, &[&master])
+        .submit(&JobDraft::new(vec![b"true".to_vec()]))
+        .expect("accepted");
     assert_eq!((submitted.number, submitted.index), (7, 5));
     let received = master.received();
     assert_eq!(received.len(), 2);
@@ -211,7 +311,10 @@ fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!((follower.received().len(), leader.received().len()), (1, 2));
-    assert!(connection.clock().now().since(begun) < Duration::from_millis(900), "a request was repeated");
+    assert!(
+        connection.clock().now().since(begun) < Duration::from_millis(900),
+        "a request was repeated"
+    );
 }
 
 #[test]
@@ -227,7 +330,11 @@ fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
     let new = ScriptedMaster::start(folder.path(), leads());
     let named = [stopped.address(), String::new(), new.address()];
     let script = move |message: Message<'_>, before: usize| {
-        vec![refused(request_of(message), ErrorCode::NotLeader, &named[before.min(2)])]
+        vec![refused(
+            request_of(message),
+            ErrorCode::NotLeader,
+            &named[before.min(2)],
+        )]
     };
     let follower = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&stopped, &follower]);
@@ -237,7 +344,11 @@ fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
     assert_eq!(connection.jobs(true).expect("answered"), []);
     let waited = connection.clock().now().since(begun);
     assert!(waited < Duration::from_millis(800), "{waited:?}");
-    assert_eq!((stopped.received().len(), new.received().len()), (2, 1), "the stopped leader is asked once");
+    assert_eq!(
+        (stopped.received().len(), new.received().len()),
+        (2, 1),
+        "the stopped leader is asked once"
+    );
 }
 
 #[test]
@@ -252,13 +363,17 @@ fn a_follower_that_names_a_silent_leader_is_asked_again() {
     let follower = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&follower, &stopped]);
     assert_eq!(connection.jobs(true).expect("answered"), []);
-    assert!(!stopped.received().is_empty(), "the named leader is asked first");
+    assert!(
+        !stopped.received().is_empty(),
+        "the named leader is asked first"
+    );
 }
 
 #[test]
 fn when_the_connection_to_the_leader_breaks_another_master_is_asked_at_once() {
     let (folder, own) = certificates();
-    let [leader, next] = [leads(), leads()].map(|script| ScriptedMaster::start(folder.path(), script));
+    let [leader, next] =
+        [leads(), leads()].map(|script| ScriptedMaster::start(folder.path(), script));
     let mut connection = connect(own, &[&leader, &next]);
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!(leader.received().len(), 1);
@@ -266,30 +381,59 @@ fn when_the_connection_to_the_leader_breaks_another_master_is_asked_at_once() {
     let begun = connection.clock().now();
     assert_eq!(connection.jobs(true).expect("answered"), []);
     let waited = connection.clock().now().since(begun);
-    assert!(waited < Duration::from_millis(900), "{waited:?}, as long as for a silent master");
+    assert!(
+        waited < Duration::from_millis(900),
+        "{waited:?}, as long as for a silent master"
+    );
 }
 
 #[test]
 fn a_busy_master_is_asked_again_until_the_deadline() {
     let (folder, own) = certificates();
     let script = |message: Message<'_>, before| match before {
-        0..3 => vec![refused(request_of(message), ErrorCode::Busy, "the backlog is full")],
+        0..3 => vec![refused(
+            request_of(message),
+            ErrorCode::Busy,
+            "the backlog is full",
+        )],
         3 => vec![jobs(request_of(message), 0, &[])],
-        _ => vec![refused(request_of(message), ErrorCode::Busy, "the backlog is full")],
+        _ => vec![refused(
+            request_of(message),
+            ErrorCode::Busy,
+            "the backlog is full",
+        )],
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     assert_eq!(connection.jobs(true).expect("answered"), []);
     connection.timeout = Duration::from_millis(100);
     let error = connection.jobs(true).expect_err("it stays busy");
-    assert!(matches!(error, ClientError::Refused { code: ErrorCode::Busy, .. }), "{error:?}");
+    assert!(
+        matches!(
+            error,
+            ClientError::Refused {
+                code: ErrorCode::Busy,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
 }
 
 #[test]
 fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
     let (folder, own) = certificates();
-    let busy = |message: Message<'_>, _| vec![refused(request_of(message), ErrorCode::Busy, "the disk is full")];
-    for (script, reason) in [(Box::new(busy) as Script, "the disk is full"), (Box::new(|_, _| vec![]), "tcp://")] {
+    let busy = |message: Message<'_>, _| {
+        vec![refused(
+            request_of(message),
+            ErrorCode::Busy,
+            "the disk is full",
+        )]
+    };
+    for (script, reason) in [
+        (Box::new(busy) as Script, "the disk is full"),
+        (Box::new(|_, _| vec![]), "tcp://"),
+    ] {
         let master = ScriptedMaster::start(folder.path(), script);
         let mut connection = connect(own.clone(), &[&master]);
         connection.query_timeout = Duration::from_millis(2500);
@@ -300,9 +444,15 @@ fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
         }));
         let begun = connection.clock().now();
         let error = connection.jobs(true).expect_err("it stays so");
-        assert!(connection.clock().now().since(begun) < Duration::from_secs(5), "a query ends at its timeout");
+        assert!(
+            connection.clock().now().since(begun) < Duration::from_secs(5),
+            "a query ends at its timeout"
+        );
         let reported = reported.lock().expect("no panic");
-        assert!(reported.len() == 1 && reported[0].contains(reason), "{reported:?}");
+        assert!(
+            reported.len() == 1 && reported[0].contains(reason),
+            "{reported:?}"
+        );
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
@@ -310,10 +460,21 @@ fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
 #[test]
 fn a_refusal_is_returned_at_once_with_the_masters_message() {
     let (folder, own) = certificates();
-    let script = |message: Message<'_>, _| vec![refused(request_of(message), ErrorCode::UnknownJob, "no job '9'")];
+    let script = |message: Message<'_>, _| {
+        vec![refused(
+            request_of(message),
+            ErrorCode::UnknownJob,
+            "no job '9'",
+        )]
+    };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
-    let error = connect(own, &[&master]).job("9").expect_err("there is none");
-    assert_eq!((error.word(), error.to_string().as_str()), ("unknown_job", "no job '9'"));
+    let error = connect(own, &[&master])
+        .job("9")
+        .expect_err("there is none");
+    assert_eq!(
+        (error.word(), error.to_string().as_str()),
+        ("unknown_job", "no job '9'")
+    );
     assert_eq!(master.received().len(), 1);
 }
 
@@ -321,17 +482,27 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
 fn lists_are_read_page_by_page() {
     let (folder, own) = certificates();
     let script = |message: Message<'_>, before: usize| {
-        let Message::Query(query, body) = message else { panic!("a query is expected") };
-        let Ok(AnyQuestion::ListJobs(question)) = AnyQuestion::from_record(body) else { panic!("jobs are listed") };
+        let Message::Query(query, body) = message else {
+            panic!("a query is expected")
+        };
+        let Ok(AnyQuestion::ListJobs(question)) = AnyQuestion::from_record(body) else {
+            panic!("jobs are listed")
+        };
         assert_eq!(question.page.start.unwrap_or(0), before as u64);
         let next = if before == 2 { 0 } else { before as u64 + 1 };
         // The client ignores an answer to another request.
         let request = query.request;
-        vec![jobs(request ^ 1, 0, &[]), jobs(request, next, &[a_job(before as u64, JobState::Waiting)])]
+        vec![
+            jobs(request ^ 1, 0, &[]),
+            jobs(request, next, &[a_job(before as u64, JobState::Waiting)]),
+        ]
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let listed = connect(own, &[&master]).jobs(false).expect("answered");
-    assert_eq!(listed.iter().map(|job| job.number).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(
+        listed.iter().map(|job| job.number).collect::<Vec<_>>(),
+        [0, 1, 2]
+    );
 }
 
 #[test]
@@ -340,10 +511,18 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
     let mut has_ended = false;
     let script = move |message: Message<'_>, before| match message {
         Message::Query(query, _) => {
-            let state = if has_ended { JobState::Finished } else { JobState::Running };
+            let state = if has_ended {
+                JobState::Finished
+            } else {
+                JobState::Running
+            };
             vec![
-                Answer { request: query.request, index: 5, ..Answer::DEFAULT }
-                    .frame(MASTER, &a_job(1, state).to_record()),
+                Answer {
+                    request: query.request,
+                    index: 5,
+                    ..Answer::DEFAULT
+                }
+                .frame(MASTER, &a_job(1, state).to_record()),
             ]
         }
         // During the first wait nothing happens.
@@ -351,16 +530,34 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
         Message::Watch(watch, _) => {
             has_ended = true;
             let mut body = Writer::new();
-            LogEvent::JobEnded { job: JOB, state: JobState::Finished, at: WallTime(9) }.encode(&mut body);
-            let fixed = WatchBatch { request: watch.request, after: watch.after, ..WatchBatch::DEFAULT };
-            vec![WatchBatch { index: 6, num_events: 1, ..fixed }.frame(MASTER, &body.bytes)]
+            LogEvent::JobEnded {
+                job: JOB,
+                state: JobState::Finished,
+                at: WallTime(9),
+            }
+            .encode(&mut body);
+            let fixed = WatchBatch {
+                request: watch.request,
+                after: watch.after,
+                ..WatchBatch::DEFAULT
+            };
+            vec![
+                WatchBatch {
+                    index: 6,
+                    num_events: 1,
+                    ..fixed
+                }
+                .frame(MASTER, &body.bytes),
+            ]
         }
         other => panic!("{:?} was not expected", other.kind()),
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     let deadline = Clock::new().now() + Duration::from_millis(100);
-    let error = connection.wait_job(JOB, Some(deadline), |_, _| ()).expect_err("it does not end");
+    let error = connection
+        .wait_job(JOB, Some(deadline), |_, _| ())
+        .expect_err("it does not end");
     assert!(matches!(error, ClientError::TimedOut { .. }), "{error:?}");
     let record = connection.wait_job(JOB, None, |_, _| ()).expect("it ends");
     assert_eq!(record.state, JobState::Finished);

@@ -18,7 +18,10 @@ const FILE: &str = "07070707-0707-0707-0707-070707070707";
 
 /// Values of each option, valid or not. `FILE` stands for a stored file.
 const OPTIONS: &[(&str, &[&str])] = &[
-    ("array", &["1-3", "0", "1-3:2,7%2", "2-2:5", "3-1", "1,1", "1%0", ""]),
+    (
+        "array",
+        &["1-3", "0", "1-3:2,7%2", "2-2:5", "3-1", "1,1", "1%0", ""],
+    ),
     (
         "input",
         &[
@@ -32,12 +35,25 @@ const OPTIONS: &[(&str, &[&str])] = &[
             "a.csv",
         ],
     ),
-    ("output", &["*.txt", "{a,b}/**", "/etc/passwd", "../x", "[", "{a", ""]),
+    (
+        "output",
+        &["*.txt", "{a,b}/**", "/etc/passwd", "../x", "[", "{a", ""],
+    ),
     ("cpus", &["1", "0.5", "0", "-1", "many"]),
     ("mem", &["4GiB", "4194305", "4", "0", "1.5G", "x"]),
     ("time_limit", &["90s", "1500ms", "1-00:00:00", "0s", "5"]),
     ("name", &["a b", "", "ü"]),
-    ("param", &["lr=0.1,0.01", "seed=1-10,a\\,b", "x=01-03", "x", "=1", "{=1"]),
+    (
+        "param",
+        &[
+            "lr=0.1,0.01",
+            "seed=1-10,a\\,b",
+            "x=01-03",
+            "x",
+            "=1",
+            "{=1",
+        ],
+    ),
     ("jobs", &["2", "0", "x"]),
     ("replace", &["{}", "_", ""]),
     ("env", &["A=1", "A=", "B=x=y", "=1", "HOME"]),
@@ -46,15 +62,55 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("image", &["FILE", "FILE@0+1"]),
     ("retries", &["0", "3", "-1", "4294967296"]),
     ("retry_wait", &["0s", "1s", "2m", "9999d"]),
-    ("retry_on", &["exit=1,signal,exit=75", "exit=1,exit", "input_missing", "exit=0", "worker_lost"]),
+    (
+        "retry_on",
+        &[
+            "exit=1,signal,exit=75",
+            "exit=1,exit",
+            "input_missing",
+            "exit=0",
+            "worker_lost",
+        ],
+    ),
     ("crash_limit", &["1", "3", "0"]),
     ("max_fails", &["0", "x"]),
-    ("signal", &["USR1", "children:sigterm@90", "2@1500ms", "KILL", "USR1@soon"]),
+    (
+        "signal",
+        &[
+            "USR1",
+            "children:sigterm@90",
+            "2@1500ms",
+            "KILL",
+            "USR1@soon",
+        ],
+    ),
     ("grace", &["0s", "30s", "x"]),
     ("save_every", &["10m", "0s"]),
     ("keep", &["all", "none", "some"]),
-    ("after", &["1", "ok:1,any:2", "fail:1", "singleton", "last", "soon:1", "1-2"]),
-    ("begin", &["8h", "0s", "2027-01-31T08:00:00Z", "2027-01-31T08:00+01:00", "16:00", "2027-01-31", "soon"]),
+    (
+        "after",
+        &[
+            "1",
+            "ok:1,any:2",
+            "fail:1",
+            "singleton",
+            "last",
+            "soon:1",
+            "1-2",
+        ],
+    ),
+    (
+        "begin",
+        &[
+            "8h",
+            "0s",
+            "2027-01-31T08:00:00Z",
+            "2027-01-31T08:00+01:00",
+            "16:00",
+            "2027-01-31",
+            "soon",
+        ],
+    ),
     ("priority", &["-5", "0", "2147483648"]),
     ("cwd", &["/a/%{CHUNK}", "a"]),
     ("stdout", &["/log", "log"]),
@@ -67,7 +123,10 @@ const SWITCHES: [&str; 5] = ["prefetch", "noop", "hold", "host_tmp", "no_sandbox
 
 /// A cluster with one file, and jobs 1 and 2, of which the first has ended.
 fn referents() -> Referents {
-    let mut referents = Referents { now: WallTime(1_795_513_666_000_001), ..Referents::default() };
+    let mut referents = Referents {
+        now: WallTime(1_795_513_666_000_001),
+        ..Referents::default()
+    };
     let file: FileId = FILE.parse().unwrap();
     for piece in [None, Some((1, 2)), Some((0, 1))] {
         let staged = Staged {
@@ -83,8 +142,12 @@ fn referents() -> Referents {
     }
     for number in 1..=2 {
         let array = ArraySpec::parse("0-9").unwrap();
-        let parent =
-            ParentJob { job: JobId([number; 16]), directory: vec![b'a' + number], array, has_ended: number == 1 };
+        let parent = ParentJob {
+            job: JobId([number; 16]),
+            directory: vec![b'a' + number],
+            array,
+            has_ended: number == 1,
+        };
         referents.jobs.insert(number.to_string(), vec![parent]);
     }
     referents.namesakes = vec![JobId([2; 16])];
@@ -96,8 +159,12 @@ fn object(value: Value) -> Map<String, Value> {
 }
 
 fn from_flags(options: &[(&str, String)]) -> Result<JobRequest, String> {
-    let words = options.iter().map(|(name, value)| format!("--{}={value}", name.replace('_', "-")));
-    Line::try_parse_from(words).map(|line| line.request).map_err(|error| error.to_string())
+    let words = options
+        .iter()
+        .map(|(name, value)| format!("--{}={value}", name.replace('_', "-")));
+    Line::try_parse_from(words)
+        .map(|line| line.request)
+        .map_err(|error| error.to_string())
 }
 
 fn draft(mut request: JobRequest) -> Result<JobDraft, ClientError> {
@@ -111,10 +178,16 @@ fn flags_and_json_accept_the_same_values_and_refuse_the_others_with_the_same_tex
     let mut refused = Vec::new();
     for (name, values) in OPTIONS {
         for value in values.iter().map(|value| value.replace("FILE", FILE)) {
-            match (from_flags(&[(name, value.clone())]), JobRequest::from_json(object(json!({ *name: value })))) {
+            match (
+                from_flags(&[(name, value.clone())]),
+                JobRequest::from_json(object(json!({ *name: value }))),
+            ) {
                 (Ok(of_flags), Ok(of_json)) => assert_eq!(of_flags, of_json),
                 (Err(of_flags), Err(ClientError::Field { field, why })) => {
-                    assert!(field == *name && of_flags.contains(&why), "{of_flags} lacks: {field}: {why}");
+                    assert!(
+                        field == *name && of_flags.contains(&why),
+                        "{of_flags} lacks: {field}: {why}"
+                    );
                     refused.push(format!("{name}={value}"));
                 }
                 different => panic!("{name}={value}: {different:?}"),
@@ -144,16 +217,25 @@ fn local_forms_are_refused_by_name() {
         ("cwd", "a"),
     ];
     for (name, value) in local {
-        let error = draft(from_flags(&[(name, value.into())]).unwrap()).unwrap_err().to_string();
-        assert!(error.starts_with(name) && error.contains("known only to zg"), "{error}");
+        let error = draft(from_flags(&[(name, value.into())]).unwrap())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with(name) && error.contains("known only to zg"),
+            "{error}"
+        );
     }
 }
 
 #[test]
 fn the_command_line_takes_precedence_and_lists_add_up() {
     let request = |value| JobRequest::from_json(object(value)).unwrap();
-    let base = request(json!({ "command": ["a"], "cpus": 2, "retries": 1, "input": "x", "env": { "A": 1, "B": 1 } }));
-    let own = request(json!({ "command": ["b"], "cpus": 3, "hold": true, "input": "y", "env": ["B=2", "C"] }));
+    let base = request(
+        json!({ "command": ["a"], "cpus": 2, "retries": 1, "input": "x", "env": { "A": 1, "B": 1 } }),
+    );
+    let own = request(
+        json!({ "command": ["b"], "cpus": 3, "hold": true, "input": "y", "env": ["B=2", "C"] }),
+    );
     let both = json!({
         "command": ["b"], "cpus": "3", "retries": 1, "hold": true, "input": ["x", "y"],
         "env": { "A": "1", "B": "2", "C": null },
@@ -169,23 +251,33 @@ fn the_jobs_of_a_graph_are_sorted_and_its_own_names_come_first() {
     };
     let jobs = json!([{ "name": "b", "after": "any:1,2", "input": "job:a.b/x", "hold": false }, { "name": "a.b" }, { "name": "1" }]);
     let jobs = ordered(jobs).unwrap();
-    assert_eq!(jobs.iter().map(|job| &job.place).collect::<Vec<_>>(), ["job 'a.b'", "job '1'", "job 'b'"]);
+    assert_eq!(
+        jobs.iter().map(|job| &job.place).collect::<Vec<_>>(),
+        ["job 'a.b'", "job '1'", "job 'b'"]
+    );
     let id = |position: usize| jobs[position].request.idempotency_key.clone().unwrap();
     let last = jobs[2].request.to_json();
     assert_eq!(last["after"], json!([format!("any:{}", id(1)), "ok:2"]));
     assert_eq!(last["input"], json!([format!("job:{}/x", id(0))]));
     assert!(jobs[0].request.hold && !jobs[2].request.hold);
     let cycle = ordered(json!([{ "name": "a", "after": "b" }, { "name": "b", "after": "a" }, {}]));
-    assert!(cycle.is_err_and(|error| error.to_string().ends_with("wait for each other: job 'a', job 'b'")));
+    assert!(cycle.is_err_and(|error| {
+        error
+            .to_string()
+            .ends_with("wait for each other: job 'a', job 'b'")
+    }));
 }
 
 /// Some options, with values that are valid by themselves.
 fn options() -> impl Strategy<Value = Vec<(&'static str, String)>> {
     let mut valid = Vec::new();
     for (name, values) in OPTIONS {
-        let values = values.iter().map(|value| (*name, value.replace("FILE", FILE)));
-        valid
-            .extend(values.filter(|option| from_flags(std::slice::from_ref(option)).is_ok_and(|it| draft(it).is_ok())));
+        let values = values
+            .iter()
+            .map(|value| (*name, value.replace("FILE", FILE)));
+        valid.extend(values.filter(|option| {
+            from_flags(std::slice::from_ref(option)).is_ok_and(|it| draft(it).is_ok())
+        }));
     }
     proptest::collection::vec(proptest::sample::select(valid), 0..12)
 }

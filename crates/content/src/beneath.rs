@@ -28,12 +28,23 @@ pub struct DirectoryEntry {
 impl DirectoryHandle {
     /// Opens a directory that the caller has chosen, so links in `path` are followed.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self(rustix::fs::openat(CWD, path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?))
+        Ok(Self(rustix::fs::openat(
+            CWD,
+            path,
+            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?))
     }
 
     /// Opens the directory itself, to change its mode or times.
     pub fn as_file(&self) -> io::Result<File> {
-        Ok(rustix::fs::openat(&self.0, c".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?.into())
+        Ok(rustix::fs::openat(
+            &self.0,
+            c".",
+            OFlags::RDONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?
+        .into())
     }
 
     /// Returns the place of a relative path, and creates the directories above it. Fails if one of them is a link or a
@@ -42,13 +53,19 @@ impl DirectoryHandle {
         let mut entry: Option<DirectoryEntry> = None;
         for name in path.split(|byte| *byte == b'/') {
             if matches!(name, b"" | b"." | b"..") {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a plain relative path"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "it is not a plain relative path",
+                ));
             }
             let directory = match entry {
                 Some(parent) => parent.create_directory()?.0,
                 None => self.0.try_clone()?,
             };
-            entry = Some(DirectoryEntry { directory, name: name.to_vec() });
+            entry = Some(DirectoryEntry {
+                directory,
+                name: name.to_vec(),
+            });
         }
         Ok(entry.expect("every path has a component"))
     }
@@ -61,7 +78,10 @@ impl DirectoryEntry {
 
     /// Another name in the same directory.
     pub fn sibling(&self, name: &[u8]) -> io::Result<Self> {
-        Ok(Self { directory: self.directory.try_clone()?, name: name.to_vec() })
+        Ok(Self {
+            directory: self.directory.try_clone()?,
+            name: name.to_vec(),
+        })
     }
 
     /// The metadata of what has this name, even if it is a link. `None` if nothing has.
@@ -77,15 +97,21 @@ impl DirectoryEntry {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let open = || rustix::fs::openat(&self.directory, self.name(), flags, Mode::empty());
         let opened = match open() {
-            Err(Errno::NOENT) => match rustix::fs::mkdirat(&self.directory, self.name(), Mode::from_raw_mode(0o777)) {
-                Ok(()) | Err(Errno::EXIST) => open(),
-                Err(errno) => Err(errno),
-            },
+            Err(Errno::NOENT) => {
+                match rustix::fs::mkdirat(&self.directory, self.name(), Mode::from_raw_mode(0o777))
+                {
+                    Ok(()) | Err(Errno::EXIST) => open(),
+                    Err(errno) => Err(errno),
+                }
+            }
             opened => opened,
         };
         match opened {
             Err(Errno::NOTDIR | Errno::LOOP) => {
-                let why = format!("'{}' is a link or a file, not a directory", self.name().display());
+                let why = format!(
+                    "'{}' is a link or a file, not a directory",
+                    self.name().display()
+                );
                 Err(io::Error::new(io::ErrorKind::NotADirectory, why))
             }
             opened => Ok(DirectoryHandle(opened?)),
@@ -104,15 +130,32 @@ impl DirectoryEntry {
 
     fn open_with(&self, flags: OFlags, mode: u32) -> io::Result<File> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&self.directory, self.name(), flags, Mode::from_raw_mode(mode))?.into())
+        Ok(rustix::fs::openat(
+            &self.directory,
+            self.name(),
+            flags,
+            Mode::from_raw_mode(mode),
+        )?
+        .into())
     }
 
     /// Creates a symbolic link with this modification time.
     pub fn create_link(&self, target: &[u8], modified: EntryTime) -> io::Result<()> {
         rustix::fs::symlinkat(OsStr::from_bytes(target), &self.directory, self.name())?;
-        let time = Timespec { tv_sec: modified.s, tv_nsec: modified.ns.into() };
-        let times = Timestamps { last_access: time, last_modification: time };
-        Ok(rustix::fs::utimensat(&self.directory, self.name(), &times, AtFlags::SYMLINK_NOFOLLOW)?)
+        let time = Timespec {
+            tv_sec: modified.s,
+            tv_nsec: modified.ns.into(),
+        };
+        let times = Timestamps {
+            last_access: time,
+            last_modification: time,
+        };
+        Ok(rustix::fs::utimensat(
+            &self.directory,
+            self.name(),
+            &times,
+            AtFlags::SYMLINK_NOFOLLOW,
+        )?)
     }
 
     /// The target of the link with this name.
@@ -130,7 +173,12 @@ impl DirectoryEntry {
 
     /// Gives this file the name of `other`, and replaces the file or link that has it.
     pub fn rename_to(&self, other: &Self) -> io::Result<()> {
-        Ok(rustix::fs::renameat(&self.directory, self.name(), &other.directory, other.name())?)
+        Ok(rustix::fs::renameat(
+            &self.directory,
+            self.name(),
+            &other.directory,
+            other.name(),
+        )?)
     }
 }
 
@@ -147,14 +195,31 @@ mod tests {
         }
         let handle = DirectoryHandle::open(&inside).expect("it exists");
         let never = EntryTime { s: 0, ns: 0 };
-        handle.entry(b"a/link").and_then(|entry| entry.create_link(b"../../outside", never)).expect("created");
-        handle.entry(b"file").and_then(|entry| entry.create_link(b"../outside/file", never)).expect("created");
-        for path in ["a/link/file", "../outside/file", "/etc/file", "a//file", "file"] {
-            let created = handle.entry(path.as_bytes()).and_then(|entry| entry.create_file(0o644));
+        handle
+            .entry(b"a/link")
+            .and_then(|entry| entry.create_link(b"../../outside", never))
+            .expect("created");
+        handle
+            .entry(b"file")
+            .and_then(|entry| entry.create_link(b"../outside/file", never))
+            .expect("created");
+        for path in [
+            "a/link/file",
+            "../outside/file",
+            "/etc/file",
+            "a//file",
+            "file",
+        ] {
+            let created = handle
+                .entry(path.as_bytes())
+                .and_then(|entry| entry.create_file(0o644));
             assert!(created.is_err(), "{path}");
         }
         assert_eq!(std::fs::read_dir(&outside).expect("readable").count(), 0);
-        handle.entry(b"a/b/file").and_then(|entry| entry.create_file(0o644)).expect("created");
+        handle
+            .entry(b"a/b/file")
+            .and_then(|entry| entry.create_file(0o644))
+            .expect("created");
         assert!(inside.join("a/b/file").is_file());
     }
 }

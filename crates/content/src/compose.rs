@@ -44,8 +44,15 @@ pub fn compose_tree<C: ComposeTree>(
     files: &mut C,
 ) -> Result<(Vec<u8>, Vec<FileId>), C::Error> {
     let mut root = BTreeMap::new();
-    results.iter().enumerate().for_each(|(at, result)| insert(&mut root, result.path, at, *result));
-    let mut composer = Composer { files, to: TreeWriter::new(0), stored: BTreeMap::new() };
+    results
+        .iter()
+        .enumerate()
+        .for_each(|(at, result)| insert(&mut root, result.path, at, *result));
+    let mut composer = Composer {
+        files,
+        to: TreeWriter::new(0),
+        stored: BTreeMap::new(),
+    };
     let mut level = vec![(0, &root)];
     while !level.is_empty() {
         let mut below = Vec::new();
@@ -72,14 +79,22 @@ struct Composer<'c, C> {
 
 impl<C: ComposeTree> Composer<'_, C> {
     /// Adds an entry. For a directory, returns its position and its children, which the caller adds later.
-    fn add<'a, 'b>(&mut self, name: &[u8], node: &'b Node<'a>) -> Result<Option<(usize, &'b Children<'a>)>, C::Error> {
+    fn add<'a, 'b>(
+        &mut self,
+        name: &[u8],
+        node: &'b Node<'a>,
+    ) -> Result<Option<(usize, &'b Children<'a>)>, C::Error> {
         let time = |entry: &OutputEntry| {
             let ns = entry.modified_ns;
-            EntryTime { s: (ns / 1_000_000_000) as i64, ns: (ns % 1_000_000_000) as u32 }
+            EntryTime {
+                s: (ns / 1_000_000_000) as i64,
+                ns: (ns % 1_000_000_000) as u32,
+            }
         };
         let (position, PlacedResult { entry, place, .. }) = match node {
             Node::Directory(entry, children) => {
-                let (time, mode) = entry.map_or((0.into(), 0o755), |entry| (time(entry), entry.mode));
+                let (time, mode) =
+                    entry.map_or((0.into(), 0o755), |entry| (time(entry), entry.mode));
                 return Ok(Some((self.to.add_directory(name, time, mode), children)));
             }
             Node::Leaf(position, result) => (*position, *result),
@@ -88,12 +103,16 @@ impl<C: ComposeTree> Composer<'_, C> {
             self.to.add_symlink(name, time(entry), &entry.target);
             return Ok(None);
         }
-        let at = self.to.add_file(name, time(entry), entry.mode, entry.length);
+        let at = self
+            .to
+            .add_file(name, time(entry), entry.mode, entry.length);
         let place = match place.and_then(|place| Some((place.file, place.piece?.0))) {
             Some((file, offset)) if entry.holes.is_empty() => match self.stored.entry(file) {
                 Entry::Occupied(known) => Some((*known.get(), offset)),
                 Entry::Vacant(new) => match self.files.describe(file)? {
-                    Some((hash, length)) => Some((*new.insert(self.to.add_stored(hash, length)), offset)),
+                    Some((hash, length)) => {
+                        Some((*new.insert(self.to.add_stored(hash, length)), offset))
+                    }
                     None => Some((self.store_again(position)?, 0)),
                 },
             },
@@ -107,17 +126,28 @@ impl<C: ComposeTree> Composer<'_, C> {
     /// Returns the position of the new file.
     fn store_again(&mut self, position: usize) -> Result<u32, C::Error> {
         let (hash, length) = self.files.store_again(position)?;
-        Ok(*self.stored.entry(FileId::of(hash)).or_insert_with(|| self.to.add_stored(hash, length)))
+        Ok(*self
+            .stored
+            .entry(FileId::of(hash))
+            .or_insert_with(|| self.to.add_stored(hash, length)))
     }
 }
 
-fn insert<'a>(directory: &mut Children<'a>, path: &'a [u8], position: usize, result: PlacedResult<'a>) {
+fn insert<'a>(
+    directory: &mut Children<'a>,
+    path: &'a [u8],
+    position: usize,
+    result: PlacedResult<'a>,
+) {
     let Some(at) = path.iter().position(|byte| *byte == b'/') else {
         if result.entry.kind != EntryKind::Directory {
             directory.insert(path, Node::Leaf(position, result));
             return;
         }
-        match directory.entry(path).or_insert_with(|| Node::Directory(None, BTreeMap::new())) {
+        match directory
+            .entry(path)
+            .or_insert_with(|| Node::Directory(None, BTreeMap::new()))
+        {
             Node::Directory(own, _) => *own = Some(result.entry),
             Node::Leaf(..) => {}
         }
@@ -125,8 +155,9 @@ fn insert<'a>(directory: &mut Children<'a>, path: &'a [u8], position: usize, res
     };
     let (name, rest) = (&path[..at], &path[at + 1..]);
     // A file cannot have entries below it. A worker's index that lists some is invalid.
-    if let Node::Directory(_, children) =
-        directory.entry(name).or_insert_with(|| Node::Directory(None, BTreeMap::new()))
+    if let Node::Directory(_, children) = directory
+        .entry(name)
+        .or_insert_with(|| Node::Directory(None, BTreeMap::new()))
     {
         insert(children, rest, position, result);
     }

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use node::{Clock, Endpoint, Frame};
 use wire::limit::BLOCK_SIZE;
-use wire::{Duration, FileAddress, FileId, FilePart, FileRequest, FixedPart, Hash, Instant, NodeId, PeerId, ToClient};
+use wire::{
+    Duration, FileAddress, FileId, FilePart, FileRequest, FixedPart, Hash, Instant, NodeId, PeerId,
+    ToClient,
+};
 
 use crate::{
-    BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTicket, Wanted, blocks,
+    BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction,
+    SupplyEvent, SupplySettings, SupplyTask, SupplyTicket, Wanted, blocks,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -49,19 +52,52 @@ impl Download {
     /// Creates the download of a whole file. Its requests carry the node id `node`, and are numbered from
     /// `first_request`.
     pub fn of_file(node: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
-        Self::new(node, first_request, FileAddress { file: FileId::of(hash), piece: None }, Some(hash), length)
+        Self::new(
+            node,
+            first_request,
+            FileAddress {
+                file: FileId::of(hash),
+                piece: None,
+            },
+            Some(hash),
+            length,
+        )
     }
 
     /// Like `of_file`, for `length` bytes of a file from `offset` on.
-    pub fn of_piece(node: NodeId, first_request: u64, file: FileId, (offset, length): (u64, u64)) -> Self {
-        Self::new(node, first_request, FileAddress { file, piece: Some((offset, length)) }, None, length)
+    pub fn of_piece(
+        node: NodeId,
+        first_request: u64,
+        file: FileId,
+        (offset, length): (u64, u64),
+    ) -> Self {
+        Self::new(
+            node,
+            first_request,
+            FileAddress {
+                file,
+                piece: Some((offset, length)),
+            },
+            None,
+            length,
+        )
     }
 
-    fn new(node: NodeId, first_request: u64, address: FileAddress, hash: Option<Hash>, length: u64) -> Self {
+    fn new(
+        node: NodeId,
+        first_request: u64,
+        address: FileAddress,
+        hash: Option<Hash>,
+        length: u64,
+    ) -> Self {
         Self {
             node,
             address,
-            wanted: Wanted { file: address.file, hash, length: Some(length) },
+            wanted: Wanted {
+                file: address.file,
+                hash,
+                length: Some(length),
+            },
             length,
             supply: Supply::new(first_request, SupplySettings::default()),
             outline: None,
@@ -91,7 +127,13 @@ impl Download {
     pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
         self.step(SupplyEvent::Holders(holders), None, now);
         if self.outline.is_none() {
-            self.ask(NeededData::Range { offset: 0, length: 0 }, now);
+            self.ask(
+                NeededData::Range {
+                    offset: 0,
+                    length: 0,
+                },
+                now,
+            );
         }
     }
 
@@ -102,7 +144,13 @@ impl Download {
         }
         if self.requested != Some(self.next) {
             self.requested = Some(self.next);
-            self.ask(NeededData::Range { offset: self.next * BLOCK, length: BLOCK }, now);
+            self.ask(
+                NeededData::Range {
+                    offset: self.next * BLOCK,
+                    length: BLOCK,
+                },
+                now,
+            );
         }
         let block = self.blocks.remove(&self.next)?;
         self.next += 1;
@@ -117,21 +165,33 @@ impl Download {
     /// Skips the next block if the caller already has it, that is, if `block` is its correct content. Returns whether
     /// it was skipped.
     pub fn skip(&mut self, block: &[u8]) -> bool {
-        let is_right = self.outline.as_ref().is_some_and(|outline| outline.holds(self.next, block));
+        let is_right = self
+            .outline
+            .as_ref()
+            .is_some_and(|outline| outline.holds(self.next, block));
         self.next += u64::from(is_right);
         is_right
     }
 
     /// Sends requests, and handles the messages that arrive until `deadline`. Returns false if no data arrived.
-    pub fn turn(&mut self, endpoint: &mut Endpoint, clock: Clock, deadline: Instant) -> Result<bool, FetchError> {
+    pub fn turn(
+        &mut self,
+        endpoint: &mut Endpoint,
+        clock: Clock,
+        deadline: Instant,
+    ) -> Result<bool, FetchError> {
         self.check()?;
         for (to, frame) in self.take_requests() {
             // A lost request is repeated.
             let _ = endpoint.send(to, frame);
         }
-        endpoint.wait(Some(self.next_deadline().map_or(deadline, |at| at.min(deadline))));
+        endpoint.wait(Some(
+            self.next_deadline().map_or(deadline, |at| at.min(deadline)),
+        ));
         let mut messages = Vec::new();
-        endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| messages.push((from, frames)));
+        endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
+            messages.push((from, frames))
+        });
         let mut moving = endpoint.moving();
         moving.retain(|peer| messages.iter().all(|(from, _)| from != peer));
         let is_silent = messages.is_empty() && moving.is_empty();
@@ -160,18 +220,35 @@ impl Download {
     }
 
     /// Handles a decoded message and the content that followed it.
-    pub fn on_message(&mut self, from: PeerId, mut message: ToClient<'_>, payload: Frame, now: Instant) {
-        if let (ToClient::FileResponse(response, _), Some((offset, length))) = (&mut message, self.address.piece) {
+    pub fn on_message(
+        &mut self,
+        from: PeerId,
+        mut message: ToClient<'_>,
+        payload: Frame,
+        now: Instant,
+    ) {
+        if let (ToClient::FileResponse(response, _), Some((offset, length))) =
+            (&mut message, self.address.piece)
+        {
             let (file, file_length) = (response.file_uuid, response.file_length);
-            let is_within = offset.checked_add(length).is_some_and(|end| end <= file_length);
+            let is_within = offset
+                .checked_add(length)
+                .is_some_and(|end| end <= file_length);
             if file == self.address.file && response.status == 0 && !is_within {
-                self.failure = Some(FetchError::OutOfRange { address: self.address, file_length });
+                self.failure = Some(FetchError::OutOfRange {
+                    address: self.address,
+                    file_length,
+                });
                 return;
             }
             response.offset = response.offset.wrapping_sub(offset);
             response.file_length = length;
         }
-        let event = SupplyEvent::Received { from, message: &message, payload_length: payload.len() as u64 };
+        let event = SupplyEvent::Received {
+            from,
+            message: &message,
+            payload_length: payload.len() as u64,
+        };
         self.step(event, Some(payload), now);
     }
 
@@ -192,7 +269,16 @@ impl Download {
     fn ask(&mut self, need: NeededData, now: Instant) {
         self.tickets += 1;
         let (ticket, wanted) = (SupplyTicket(self.tickets), self.wanted);
-        self.step(SupplyEvent::Asked { ticket, wanted, need, timeout: Duration::MAX }, None, now);
+        self.step(
+            SupplyEvent::Asked {
+                ticket,
+                wanted,
+                need,
+                timeout: Duration::MAX,
+            },
+            None,
+            now,
+        );
     }
 
     fn step(&mut self, event: SupplyEvent<'_>, mut payload: Option<Frame>, now: Instant) {
@@ -202,8 +288,16 @@ impl Download {
             match action {
                 SupplyAction::Send { to, request } => {
                     let begin = self.address.piece.map_or(0, |(offset, _)| offset);
-                    let part = if self.allows_damage { FilePart::Damaged as u32 } else { request.part };
-                    let request = FileRequest { offset: request.offset.saturating_add(begin), part, ..request };
+                    let part = if self.allows_damage {
+                        FilePart::Damaged as u32
+                    } else {
+                        request.part
+                    };
+                    let request = FileRequest {
+                        offset: request.offset.saturating_add(begin),
+                        part,
+                        ..request
+                    };
                     self.outgoing.push((to, request.frame(self.node, &[])));
                 }
                 SupplyAction::Start { work, task, .. } => {
@@ -212,7 +306,8 @@ impl Download {
                 }
                 SupplyAction::Append { offset, .. } => {
                     self.outline_bytes.truncate(offset as usize);
-                    self.outline_bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
+                    self.outline_bytes
+                        .extend_from_slice(payload.as_deref().unwrap_or_default());
                 }
                 SupplyAction::Fail { why, .. } => {
                     self.failure = Some(why);
@@ -227,7 +322,8 @@ impl Download {
     }
 
     fn perform(&mut self, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
-        let decode = |bytes| Outline::decode(bytes, self.length, Expected::Hash(self.wanted.hash?)).ok();
+        let decode =
+            |bytes| Outline::decode(bytes, self.length, Expected::Hash(self.wanted.hash?)).ok();
         let is_right = match task {
             SupplyTask::Open(_) => {
                 // A file of one block has an empty outline.
@@ -237,7 +333,10 @@ impl Download {
                     false => BlockState::Absent,
                 };
                 let has_outline = self.outline.is_some() || self.address.piece.is_some();
-                return Outcome::Opened { blocks: (0..blocks(self.length)).map(state).collect(), has_outline };
+                return Outcome::Opened {
+                    blocks: (0..blocks(self.length)).map(state).collect(),
+                    has_outline,
+                };
             }
             SupplyTask::Outline { .. } => {
                 self.outline = decode(&self.outline_bytes);
@@ -245,7 +344,10 @@ impl Download {
             }
             SupplyTask::Fill { block, from } => {
                 let bytes = payload.take().expect("a fill follows a received block");
-                let is_right = self.outline.as_ref().is_none_or(|outline| outline.holds(block, &bytes));
+                let is_right = self
+                    .outline
+                    .as_ref()
+                    .is_none_or(|outline| outline.holds(block, &bytes));
                 if is_right {
                     self.blocks.insert(block, bytes);
                     self.sender = Some(from);
@@ -254,7 +356,11 @@ impl Download {
             }
             SupplyTask::Check { .. } | SupplyTask::Seal => true,
         };
-        if is_right { Outcome::Right } else { Outcome::Wrong }
+        if is_right {
+            Outcome::Right
+        } else {
+            Outcome::Wrong
+        }
     }
 }
 
@@ -264,5 +370,10 @@ pub fn take_payload(frames: &mut Vec<Frame>) -> Frame {
         return frames.pop().expect("there are two");
     }
     // An empty answer may omit its payload frame.
-    Frame::from(frames.drain(1..).flat_map(|frame| frame.to_vec()).collect::<Vec<u8>>())
+    Frame::from(
+        frames
+            .drain(1..)
+            .flat_map(|frame| frame.to_vec())
+            .collect::<Vec<u8>>(),
+    )
 }

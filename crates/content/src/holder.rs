@@ -10,8 +10,8 @@ use std::path::Path;
 use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, Frames, PeerClass};
 use wire::record::{NodeRecord, StoredFile};
 use wire::{
-    BootNonce, ClientKey, Duration, FileAddress, FileClass, FileId, FixedPart, Hash, HaveRequest, Instant, NodeId,
-    NodeState, PeerId, Role, ToClient,
+    BootNonce, ClientKey, Duration, FileAddress, FileClass, FileId, FixedPart, Hash, HaveRequest,
+    Instant, NodeId, NodeState, PeerId, Role, ToClient,
 };
 
 use crate::{Download, FetchError, Put, PutAction, PutContent, PutError, Source, upload_number};
@@ -45,23 +45,47 @@ impl HolderAddress {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
         let is_drained = node.state == NodeState::Draining;
         let exists = |path| Path::new(path).exists();
-        if node.bulk_endpoint.is_empty() || node.bulk_endpoint.strip_prefix("ipc://").is_some_and(|path| !exists(path))
+        if node.bulk_endpoint.is_empty()
+            || node
+                .bulk_endpoint
+                .strip_prefix("ipc://")
+                .is_some_and(|path| !exists(path))
         {
-            return Self { is_drained, ..Self::control(&node.endpoint, key) };
+            return Self {
+                is_drained,
+                ..Self::control(&node.endpoint, key)
+            };
         }
-        Self { endpoint: node.bulk_endpoint.clone(), key, role: Role::Storage, class: PeerClass::Bulk, is_drained }
+        Self {
+            endpoint: node.bulk_endpoint.clone(),
+            key,
+            role: Role::Storage,
+            class: PeerClass::Bulk,
+            is_drained,
+        }
     }
 
     /// The endpoint for logs and error messages: without the access token.
     pub fn shown(&self) -> &str {
-        let token = self.endpoint.strip_prefix("plain://").and_then(|rest| rest.split_once('/'));
-        token.map_or(&self.endpoint, |(_, token)| &self.endpoint[..self.endpoint.len() - token.len() - 1])
+        let token = self
+            .endpoint
+            .strip_prefix("plain://")
+            .and_then(|rest| rest.split_once('/'));
+        token.map_or(&self.endpoint, |(_, token)| {
+            &self.endpoint[..self.endpoint.len() - token.len() - 1]
+        })
     }
 
     /// The control socket of a storage node.
     pub fn control(endpoint: &str, key: Option<ClientKey>) -> Self {
         let (role, class) = (Role::Storage, PeerClass::Control);
-        Self { endpoint: endpoint.to_owned(), key, role, class, is_drained: false }
+        Self {
+            endpoint: endpoint.to_owned(),
+            key,
+            role,
+            class,
+            is_drained: false,
+        }
     }
 }
 
@@ -110,9 +134,15 @@ impl Holder {
         while !download.is_complete() {
             if let Some(bytes) = download.next_block(self.clock.now()) {
                 let what = download.address.to_string();
-                to(&bytes).map_err(|error| FetchError::Local { what, why: error.to_string() })?;
+                to(&bytes).map_err(|error| FetchError::Local {
+                    what,
+                    why: error.to_string(),
+                })?;
             } else if deadline <= self.clock.now() {
-                return Err(FetchError::Deadline { address: download.address, held: download.position() });
+                return Err(FetchError::Deadline {
+                    address: download.address,
+                    held: download.position(),
+                });
             } else {
                 download.turn(&mut self.endpoint, self.clock, deadline)?;
             }
@@ -123,11 +153,19 @@ impl Holder {
     /// Returns, for each of `files`, whether the holder has it. Takes at most 100,000 files per call. The query is
     /// repeated until it is answered or refused.
     pub fn have(&mut self, files: &[FileId], timeout: Duration) -> Result<Vec<bool>, FetchError> {
-        let address = FileAddress { file: files.first().copied().unwrap_or(FileId::NIL), piece: None };
+        let address = FileAddress {
+            file: files.first().copied().unwrap_or(FileId::NIL),
+            piece: None,
+        };
         let request = self.number();
         let num_files = u32::try_from(files.len()).unwrap_or(u32::MAX);
         let body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
-        let frame = HaveRequest { request, num_files, ..HaveRequest::DEFAULT }.frame(self.endpoint.node(), &body);
+        let frame = HaveRequest {
+            request,
+            num_files,
+            ..HaveRequest::DEFAULT
+        }
+        .frame(self.endpoint.node(), &body);
         let mut next_send = self.clock.now();
         let deadline = next_send + timeout;
         loop {
@@ -161,7 +199,12 @@ impl Holder {
     /// Stores content of this class and returns it with its receipts for the masters.
     /// Nothing is sent if the holder already has the content, and an interrupted upload is resumed. Fails after
     /// `timeout` without progress.
-    pub fn put(&mut self, source: &mut Source, class: FileClass, timeout: Duration) -> Result<StoredFile, PutError> {
+    pub fn put(
+        &mut self,
+        source: &mut Source,
+        class: FileClass,
+        timeout: Duration,
+    ) -> Result<StoredFile, PutError> {
         let hash = source.hash()?;
         self.put_hashed(source, hash, class, timeout)
     }
@@ -178,7 +221,12 @@ impl Holder {
     }
 
     /// Copies a file from one storage node to another, which makes no further copies.
-    pub fn copy(&mut self, source: &mut Source, hash: Hash, timeout: Duration) -> Result<StoredFile, PutError> {
+    pub fn copy(
+        &mut self,
+        source: &mut Source,
+        hash: Hash,
+        timeout: Duration,
+    ) -> Result<StoredFile, PutError> {
         self.put_content(source, hash, FileClass::Input, true, timeout)
     }
 
@@ -191,7 +239,13 @@ impl Holder {
         timeout: Duration,
     ) -> Result<StoredFile, PutError> {
         let start = self.clock.now();
-        let content = PutContent { hash, length: source.length(), class, is_checked: false, is_copy };
+        let content = PutContent {
+            hash,
+            length: source.length(),
+            class,
+            is_checked: false,
+            is_copy,
+        };
         // A storage node may copy one file over several connections at once: each needs a distinct upload number.
         let number = upload_number(hash) ^ if is_copy { self.salt } else { 0 };
         let mut put = Put::new(self.endpoint.node(), number, content);
@@ -201,17 +255,31 @@ impl Holder {
             for action in put.actions(now) {
                 let frames = match action {
                     PutAction::Send { frame } => Frames::from(frame),
-                    PutAction::SendBlock { frame, offset, length } => [frame, source.read(offset, length)?].into(),
+                    PutAction::SendBlock {
+                        frame,
+                        offset,
+                        length,
+                    } => [frame, source.read(offset, length)?].into(),
                 };
                 // A message that cannot be sent is repeated after its timeout.
                 let _ = self.endpoint.send(self.peer, frames);
             }
             if let Some(receipts) = put.receipts() {
                 let (file, length) = (FileId::of(hash), content.length);
-                return Ok(StoredFile { file, hash, length, class, receipts: receipts.to_vec() });
+                return Ok(StoredFile {
+                    file,
+                    hash,
+                    length,
+                    class,
+                    receipts: receipts.to_vec(),
+                });
             }
             if deadline <= now {
-                return Err(PutError::Deadline { file: FileId::of(hash), held: put.held(), length: content.length });
+                return Err(PutError::Deadline {
+                    file: FileId::of(hash),
+                    held: put.held(),
+                    length: content.length,
+                });
             }
             let received = self.receive(put.next_deadline().map_or(now, |at| at.min(deadline)));
             if received.is_empty() && !self.endpoint.moving().is_empty() {
@@ -229,7 +297,10 @@ impl Holder {
     fn receive(&mut self, deadline: Instant) -> Vec<Vec<Frame>> {
         self.endpoint.wait(Some(deadline));
         let mut messages = Vec::new();
-        self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |_, _, frames| messages.push(frames));
+        self.endpoint
+            .drain(MESSAGES_PER_TURN_MAX, &mut |_, _, frames| {
+                messages.push(frames)
+            });
         messages
     }
 
@@ -256,13 +327,20 @@ pub struct Holders {
 
 impl Holders {
     pub fn new(ourselves: LocalIdentity) -> Self {
-        Self { ourselves, open: BTreeMap::new() }
+        Self {
+            ourselves,
+            open: BTreeMap::new(),
+        }
     }
 
     pub fn to(&mut self, address: &HolderAddress) -> Result<&mut Holder, EndpointError> {
         let place = (address.endpoint.clone(), address.key);
         if !self.open.contains_key(&place) {
-            let LocalIdentity { node, boot, certificate } = self.ourselves.clone();
+            let LocalIdentity {
+                node,
+                boot,
+                certificate,
+            } = self.ourselves.clone();
             let holder = Holder::connect(node, boot, certificate, address)?;
             self.open.insert(place.clone(), holder);
         }
@@ -271,6 +349,10 @@ impl Holders {
 
     /// Closes the connections to all holders that are not in `addresses`.
     pub fn keep_only(&mut self, addresses: &[HolderAddress]) {
-        self.open.retain(|(endpoint, key), _| addresses.iter().any(|it| it.endpoint == *endpoint && it.key == *key));
+        self.open.retain(|(endpoint, key), _| {
+            addresses
+                .iter()
+                .any(|it| it.endpoint == *endpoint && it.key == *key)
+        });
     }
 }

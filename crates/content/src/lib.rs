@@ -24,16 +24,20 @@ pub use hash::{Expected, Hasher, hash_bytes, hash_file};
 pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
 pub use pattern::{PathPattern, PatternError};
-pub use put::{Put, PutAction, PutContent, PutError, Source, SourcePart, temporary_file, upload_number};
+pub use put::{
+    Put, PutAction, PutContent, PutError, Source, SourcePart, temporary_file, upload_number,
+};
 pub use quota::Quota;
 pub use receipt::{
-    SealedRange, bulk_address, gateway_key, load_receipt_key, new_receipt_key, receipt, save_receipt_key, seal,
-    seal_key, verify_bulk_token, verify_receipt,
+    SealedRange, bulk_address, gateway_key, load_receipt_key, new_receipt_key, receipt,
+    save_receipt_key, seal, seal_key, verify_bulk_token, verify_receipt,
 };
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
-pub use store::{BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError};
+pub use store::{
+    BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError,
+};
 pub use supply::{
-    FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
-    SupplyTaskId, SupplyTicket, Wanted,
+    FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
+    SupplyTask, SupplyTaskId, SupplyTicket, Wanted,
 };
 pub use tree::{WriteTree, entry_path, finish_entry, time as entry_time, write_entry, write_tree};

@@ -42,10 +42,22 @@ impl Outline {
         }
         let values: Vec<_> = bytes.as_chunks().0.to_vec();
         if values.is_empty() {
-            return Ok(Self { length, whole: expected, values });
+            return Ok(Self {
+                length,
+                whole: expected,
+                values,
+            });
         }
         let root = root_of(&values);
-        if expected.is_met_by(root) { Ok(Self { length, whole: Expected::Hash(root), values }) } else { Err(wrong) }
+        if expected.is_met_by(root) {
+            Ok(Self {
+                length,
+                whole: Expected::Hash(root),
+                values,
+            })
+        } else {
+            Err(wrong)
+        }
     }
 
     /// The bytes that are sent and stored; none for a file of one block.
@@ -68,7 +80,12 @@ impl Outline {
 
     /// Whether `bytes` are the complete and correct content of a block.
     pub fn holds(&self, block: u64, bytes: &[u8]) -> bool {
-        let Some(start) = block.checked_mul(BLOCK).filter(|_| block < blocks(self.length)) else { return false };
+        let Some(start) = block
+            .checked_mul(BLOCK)
+            .filter(|_| block < blocks(self.length))
+        else {
+            return false;
+        };
         if bytes.len() as u64 != (self.length - start).min(BLOCK) {
             return false;
         }
@@ -86,7 +103,11 @@ pub fn blocks(length: u64) -> u64 {
 
 /// Size in bytes of the outline of a file of `length` bytes.
 pub fn outline_size(length: u64) -> u64 {
-    if length <= BLOCK { 0 } else { blocks(length) * VALUE_SIZE as u64 }
+    if length <= BLOCK {
+        0
+    } else {
+        blocks(length) * VALUE_SIZE as u64
+    }
 }
 
 /// Computes the hash and the outline of a file in one pass.
@@ -104,7 +125,8 @@ impl OutlineHasher {
             if self.block.count() == BLOCK {
                 self.values.push(self.block.finalize_non_root());
                 self.block = blake3::Hasher::new();
-                self.block.set_input_offset(self.values.len() as u64 * BLOCK);
+                self.block
+                    .set_input_offset(self.values.len() as u64 * BLOCK);
             }
             let room = (BLOCK - self.block.count()) as usize;
             let (now, later) = bytes.split_at(room.min(bytes.len()));
@@ -115,14 +137,26 @@ impl OutlineHasher {
 
     /// The hash of all bytes so far.
     pub fn hash(&self) -> Hash {
-        if self.values.is_empty() { Hash(*self.block.finalize().as_bytes()) } else { root_of(&self.all_values()) }
+        if self.values.is_empty() {
+            Hash(*self.block.finalize().as_bytes())
+        } else {
+            root_of(&self.all_values())
+        }
     }
 
     /// The outline of all bytes so far.
     pub fn finish(&self) -> Outline {
         let length = self.values.len() as u64 * BLOCK + self.block.count();
-        let values = if self.values.is_empty() { Vec::new() } else { self.all_values() };
-        Outline { length, whole: Expected::Hash(self.hash()), values }
+        let values = if self.values.is_empty() {
+            Vec::new()
+        } else {
+            self.all_values()
+        };
+        Outline {
+            length,
+            whole: Expected::Hash(self.hash()),
+            values,
+        }
     }
 
     fn all_values(&self) -> Vec<[u8; VALUE_SIZE]> {
@@ -179,7 +213,9 @@ mod tests {
     use wire::limit::MIB;
 
     fn bytes(length: usize) -> Vec<u8> {
-        (0..length as u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect()
+        (0..length as u64)
+            .map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
+            .collect()
     }
 
     fn outline(content: &[u8], piece: usize) -> Outline {
@@ -190,8 +226,24 @@ mod tests {
 
     #[test]
     fn files_of_every_size_around_a_block_have_their_hash_as_root() {
-        let edges = [0, 1, MIB - 1, MIB, MIB + 1, 2 * MIB, 2 * MIB + 1, 3 * MIB + 7, 4 * MIB - 1, 4 * MIB, 4 * MIB + 1];
-        for length in edges.into_iter().chain([7 * MIB, 8 * MIB, 8 * MIB + 1, 9 * MIB, 17 * MIB - 1]) {
+        let edges = [
+            0,
+            1,
+            MIB - 1,
+            MIB,
+            MIB + 1,
+            2 * MIB,
+            2 * MIB + 1,
+            3 * MIB + 7,
+            4 * MIB - 1,
+            4 * MIB,
+            4 * MIB + 1,
+        ];
+        for length in
+            edges
+                .into_iter()
+                .chain([7 * MIB, 8 * MIB, 8 * MIB + 1, 9 * MIB, 17 * MIB - 1])
+        {
             let content = bytes(length);
             let hash = Hash(*blake3::hash(&content).as_bytes());
             let whole = outline(&content, 300_007);
@@ -215,14 +267,23 @@ mod tests {
         let block = &content[MIB..2 * MIB];
         assert!(whole.holds(1, block));
         assert!(
-            !whole.holds(0, block) && !whole.holds(2, block) && !whole.holds(4, block) && !whole.holds(u64::MAX, block)
+            !whole.holds(0, block)
+                && !whole.holds(2, block)
+                && !whole.holds(4, block)
+                && !whole.holds(u64::MAX, block)
         );
         assert!(!whole.holds(1, &block[1..]));
         let mut flipped = block.to_vec();
         flipped[MIB - 1] ^= 1;
         assert!(!whole.holds(1, &flipped));
-        let small = Outline::decode(&[], 3, Expected::Id(FileId::of(hash_bytes(b"abc")))).expect("valid");
-        assert!(small.holds(0, b"abc") && !small.holds(0, b"abd") && !small.holds(0, b"ab") && !small.holds(1, b"abc"));
+        let small =
+            Outline::decode(&[], 3, Expected::Id(FileId::of(hash_bytes(b"abc")))).expect("valid");
+        assert!(
+            small.holds(0, b"abc")
+                && !small.holds(0, b"abd")
+                && !small.holds(0, b"ab")
+                && !small.holds(1, b"abc")
+        );
         assert!(outline(b"", 1).holds(0, b""));
     }
 
@@ -236,13 +297,19 @@ mod tests {
         for at in [0, 40, 95] {
             let mut flipped = encoded.clone();
             flipped[at] ^= 0x80;
-            assert_eq!(Outline::decode(&flipped, length, expected), Err(OutlineError { length }));
+            assert_eq!(
+                Outline::decode(&flipped, length, expected),
+                Err(OutlineError { length })
+            );
         }
         for cut in [0, 1, 32, 95] {
             assert!(Outline::decode(&encoded[..cut], length, expected).is_err());
         }
         assert!(Outline::decode(&encoded, u64::MAX, expected).is_err());
-        assert!(Outline::decode(&encoded, length + 1, expected).is_err(), "it would have another block");
+        assert!(
+            Outline::decode(&encoded, length + 1, expected).is_err(),
+            "it would have another block"
+        );
         assert!(Outline::decode(&encoded, 3, expected).is_err());
         assert!(Outline::decode(&encoded, length, Expected::Hash(hash_bytes(b"other"))).is_err());
     }

@@ -11,7 +11,9 @@ pub struct PathPattern(GlobMatcher);
 
 /// A text that is not a valid pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{pattern}' is not a valid pattern: {why}. To match such a character itself, write \\ before it")]
+#[error(
+    "'{pattern}' is not a valid pattern: {why}. To match such a character itself, write \\ before it"
+)]
 pub struct PatternError {
     pattern: String,
     why: String,
@@ -21,9 +23,17 @@ const SPECIAL: [char; 5] = ['*', '?', '[', '{', '\\'];
 
 impl PathPattern {
     pub fn new(text: &str) -> Result<Self, PatternError> {
-        match GlobBuilder::new(text).literal_separator(true).backslash_escape(true).empty_alternates(true).build() {
+        match GlobBuilder::new(text)
+            .literal_separator(true)
+            .backslash_escape(true)
+            .empty_alternates(true)
+            .build()
+        {
             Ok(glob) => Ok(Self(glob.compile_matcher())),
-            Err(error) => Err(PatternError { pattern: text.into(), why: error.kind().to_string() }),
+            Err(error) => Err(PatternError {
+                pattern: text.into(),
+                why: error.kind().to_string(),
+            }),
         }
     }
 
@@ -55,7 +65,14 @@ impl PathPattern {
                 continue;
             };
             for pair in marks.windows(2).rev() {
-                open.push([&text[..*start], &text[pair[0] + 1..pair[1]], &text[end + 1..]].concat());
+                open.push(
+                    [
+                        &text[..*start],
+                        &text[pair[0] + 1..pair[1]],
+                        &text[end + 1..],
+                    ]
+                    .concat(),
+                );
             }
         }
         done

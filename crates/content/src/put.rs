@@ -7,8 +7,8 @@
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock, PutCommit, Reader,
-    ToClient,
+    Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock,
+    PutCommit, Reader, ToClient,
 };
 
 mod error;
@@ -44,7 +44,11 @@ pub enum PutAction {
     /// Send `frame`.
     Send { frame: Vec<u8> },
     /// Send `frame` with `length` bytes of the file from `offset` as its payload.
-    SendBlock { frame: Vec<u8>, offset: u64, length: usize },
+    SendBlock {
+        frame: Vec<u8>,
+        offset: u64,
+        length: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +134,9 @@ impl Put {
     /// Restarts the timeouts, because data is moving to the receiver.
     pub fn on_moving(&mut self, now: Instant) {
         if matches!(self.state, PutState::Sending | PutState::Committing) {
-            self.deadline = self.deadline.map(|deadline| deadline.max(now + ANSWER_TIMEOUT));
+            self.deadline = self
+                .deadline
+                .map(|deadline| deadline.max(now + ANSWER_TIMEOUT));
             // Blocks that are sent again do not count as progress: the receiver may have lost them because its disk
             // hangs.
             if !self.is_repeating {
@@ -152,12 +158,16 @@ impl Put {
         match self.state {
             PutState::Beginning if self.deadline.is_none() => {
                 self.deadline = Some(now + ANSWER_TIMEOUT);
-                vec![PutAction::Send { frame: self.begin() }]
+                vec![PutAction::Send {
+                    frame: self.begin(),
+                }]
             }
             PutState::Sending => self.blocks(now),
             PutState::Committing if self.deadline.is_none() => {
                 self.deadline = Some(now + ANSWER_TIMEOUT);
-                vec![PutAction::Send { frame: self.commit() }]
+                vec![PutAction::Send {
+                    frame: self.commit(),
+                }]
             }
             PutState::Beginning | PutState::Committing | PutState::Done => Vec::new(),
         }
@@ -166,7 +176,9 @@ impl Put {
     /// Processes one message; those of other transfers are ignored.
     pub fn receive(&mut self, message: &ToClient<'_>, now: Instant) -> Result<(), PutError> {
         match message {
-            ToClient::PutGrant(grant, _) if grant.upload == self.upload && self.state == PutState::Beginning => {
+            ToClient::PutGrant(grant, _)
+                if grant.upload == self.upload && self.state == PutState::Beginning =>
+            {
                 self.has_response = true;
                 if grant.exists {
                     self.held = self.content.length;
@@ -182,9 +194,12 @@ impl Put {
                 }
                 Ok(())
             }
-            ToClient::PutAck(ack, _) if ack.upload == self.upload && self.state == PutState::Sending => {
+            ToClient::PutAck(ack, _)
+                if ack.upload == self.upload && self.state == PutState::Sending =>
+            {
                 // An ack that reports no progress is ignored: if blocks were lost, the timeout starts the upload again.
-                let more_credit = ack.contiguous == self.held && u64::from(ack.credit.min(CREDIT_MAX)) != self.credit;
+                let more_credit = ack.contiguous == self.held
+                    && u64::from(ack.credit.min(CREDIT_MAX)) != self.credit;
                 if ack.contiguous > self.held || more_credit {
                     self.on_progress(ack.contiguous, ack.credit, now)?;
                 }
@@ -194,7 +209,9 @@ impl Put {
                 self.on_done(done.hash, done.file_length, body)
             }
             ToClient::Error(error, detail)
-                if error.request == self.upload && is_about_a_put(error.regarding) && self.state != PutState::Done =>
+                if error.request == self.upload
+                    && is_about_a_put(error.regarding)
+                    && self.state != PutState::Done =>
             {
                 self.on_error(error.code, error.regarding, detail, now)
             }
@@ -205,7 +222,9 @@ impl Put {
 
     fn on_progress(&mut self, contiguous: u64, credit: u32, now: Instant) -> Result<(), PutError> {
         if contiguous > self.content.length {
-            return Err(PutError::Protocol { what: "the receiver reports more bytes than the file has" });
+            return Err(PutError::Protocol {
+                what: "the receiver reports more bytes than the file has",
+            });
         }
         if contiguous > self.held {
             self.progressed_at = Some(now);
@@ -229,23 +248,39 @@ impl Put {
 
     fn on_done(&mut self, hash: Hash, length: u64, body: &[u8]) -> Result<(), PutError> {
         if hash != self.content.hash || length != self.content.length {
-            return Err(PutError::Protocol { what: "the receiver stored a different file" });
+            return Err(PutError::Protocol {
+                what: "the receiver stored a different file",
+            });
         }
         let receipts = Reader::new(body).slice::<Receipt>(body.len() / size_of::<Receipt>());
-        self.receipts = receipts.map_err(|_| PutError::Protocol { what: "incomplete receipts" })?.to_vec();
+        self.receipts = receipts
+            .map_err(|_| PutError::Protocol {
+                what: "incomplete receipts",
+            })?
+            .to_vec();
         self.go_to(PutState::Done);
         Ok(())
     }
 
-    fn on_error(&mut self, code: u16, regarding: u8, detail: &[u8], now: Instant) -> Result<(), PutError> {
+    fn on_error(
+        &mut self,
+        code: u16,
+        regarding: u8,
+        detail: &[u8],
+        now: Instant,
+    ) -> Result<(), PutError> {
         self.has_response = true;
         let Some(code) = ErrorCode::from_number(code) else {
-            return Err(PutError::Protocol { what: "unknown error code" });
+            return Err(PutError::Protocol {
+                what: "unknown error code",
+            });
         };
         match code {
             ErrorCode::Busy | ErrorCode::NotReady => {
                 let pause = match self.state {
-                    PutState::Committing if code == ErrorCode::Busy && regarding == Kind::PutCommit as u8 => {
+                    PutState::Committing
+                        if code == ErrorCode::Busy && regarding == Kind::PutCommit as u8 =>
+                    {
                         // The receiver is writing to disk, and sends the receipt when it is done.
                         self.progressed_at = Some(now);
                         ANSWER_TIMEOUT
@@ -268,7 +303,9 @@ impl Put {
                 Ok(())
             }
             // The response to a repeated commit; the upload has started over already.
-            ErrorCode::HashMismatch if regarding == Kind::PutCommit as u8 && self.state == PutState::Beginning => {
+            ErrorCode::HashMismatch
+                if regarding == Kind::PutCommit as u8 && self.state == PutState::Beginning =>
+            {
                 Ok(())
             }
             // A receiver that restarted may have only part of the upload when the commit arrives, and drops it. So
@@ -279,21 +316,34 @@ impl Put {
                 Ok(())
             }
             // Any other refusal is final.
-            _ => Err(PutError::Refused { code, detail: wire::bytes_text(detail) }),
+            _ => Err(PutError::Refused {
+                code,
+                detail: wire::bytes_text(detail),
+            }),
         }
     }
 
     fn blocks(&mut self, now: Instant) -> Vec<PutAction> {
         let mut actions = Vec::new();
-        let window_end = self.held.saturating_add(self.credit.saturating_mul(BLOCK_SIZE as u64));
+        let window_end = self
+            .held
+            .saturating_add(self.credit.saturating_mul(BLOCK_SIZE as u64));
         while self.sent < self.content.length {
             let length = (self.content.length - self.sent).min(BLOCK_SIZE as u64);
             if self.sent + length > window_end {
                 break;
             }
-            let fixed = PutBlock { upload: self.upload, offset: self.sent, ..PutBlock::DEFAULT };
+            let fixed = PutBlock {
+                upload: self.upload,
+                offset: self.sent,
+                ..PutBlock::DEFAULT
+            };
             let frame = fixed.frame(self.sender, &[]);
-            actions.push(PutAction::SendBlock { frame, offset: self.sent, length: length as usize });
+            actions.push(PutAction::SendBlock {
+                frame,
+                offset: self.sent,
+                length: length as usize,
+            });
             self.sent += length;
         }
         if !actions.is_empty() {
@@ -336,5 +386,7 @@ pub fn upload_number(hash: Hash) -> u64 {
 
 /// Errors about an upload have the upload number as their request number.
 fn is_about_a_put(kind: u8) -> bool {
-    [Kind::PutBegin, Kind::PutBlock, Kind::PutCommit].iter().any(|put| *put as u8 == kind)
+    [Kind::PutBegin, Kind::PutBlock, Kind::PutCommit]
+        .iter()
+        .any(|put| *put as u8 == kind)
 }

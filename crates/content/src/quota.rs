@@ -30,7 +30,14 @@ impl Quota {
     /// Creates the quota of a cache that is reduced to `low` bytes when it exceeds `high`.
     pub fn new(high: u64, low: u64) -> Self {
         assert!(low <= high, "the lower limit is above the upper one");
-        Self { high, low, used: 0, files: BTreeMap::new(), idle: BTreeSet::new(), uses: 0 }
+        Self {
+            high,
+            low,
+            used: 0,
+            files: BTreeMap::new(),
+            idle: BTreeSet::new(),
+            uses: 0,
+        }
     }
 
     /// Total size of all files in bytes.
@@ -40,7 +47,10 @@ impl Quota {
 
     /// The files that use disk space.
     pub fn files(&self) -> impl Iterator<Item = FileId> {
-        self.files.iter().filter(|(_, entry)| entry.bytes > 0).map(|(file, _)| *file)
+        self.files
+            .iter()
+            .filter(|(_, entry)| entry.bytes > 0)
+            .map(|(file, _)| *file)
     }
 
     /// Whether the cache is above its upper limit. After `evict` this means that pins prevent a reduction.
@@ -74,7 +84,11 @@ impl Quota {
     }
 
     pub fn unpin(&mut self, file: FileId) {
-        let entry = self.files.get_mut(&file).filter(|entry| entry.pins > 0).expect("only pinned files are unpinned");
+        let entry = self
+            .files
+            .get_mut(&file)
+            .filter(|entry| entry.pins > 0)
+            .expect("only pinned files are unpinned");
         entry.pins -= 1;
         if entry.pins == 0 {
             self.idle.insert((entry.used_at, file));
@@ -83,7 +97,9 @@ impl Quota {
 
     /// Records that a file was deleted from disk. Its pins stay.
     pub fn remove(&mut self, file: FileId) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
         self.used -= std::mem::take(&mut entry.bytes);
         if entry.pins == 0 {
             self.idle.remove(&(entry.used_at, file));
@@ -93,7 +109,11 @@ impl Quota {
 
     /// Returns the files to delete if the cache is above its upper limit, and removes them from the quota.
     pub fn evict(&mut self) -> Vec<FileId> {
-        if self.is_full() { self.reduce_to(self.low) } else { Vec::new() }
+        if self.is_full() {
+            self.reduce_to(self.low)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns files to delete to free `bytes` on disk, as far as pins allow, and removes them from the quota.

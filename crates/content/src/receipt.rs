@@ -21,7 +21,11 @@ pub fn new_receipt_key() -> io::Result<[u8; 32]> {
 
 /// Writes a receipt key to a new file with mode 0600, as 64 hexadecimal digits and a newline.
 pub fn save_receipt_key(path: &Path, key: &[u8; 32]) -> io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
     file.write_all(format!("{}\n", wire::hex(key)).as_bytes())?;
     file.sync_all()
 }
@@ -37,7 +41,10 @@ pub fn load_receipt_key(path: &Path) -> io::Result<[u8; 32]> {
 /// little-endian) with the cluster's receipt key.
 pub fn receipt(key: &[u8; 32], storage: NodeId, file: FileId, hash: Hash, length: u64) -> [u8; 32] {
     let mut mac = blake3::Hasher::new_keyed(key);
-    mac.update(&storage.0).update(&file.0).update(&hash.0).update(&length.to_le_bytes());
+    mac.update(&storage.0)
+        .update(&file.0)
+        .update(&hash.0)
+        .update(&length.to_le_bytes());
     *mac.finalize().as_bytes()
 }
 
@@ -51,17 +58,28 @@ pub fn verify_receipt(
     claimed: &[u8; 32],
 ) -> bool {
     // blake3::Hash compares in constant time.
-    blake3::Hash::from_bytes(receipt(key, storage, file, hash, length)) == blake3::Hash::from_bytes(*claimed)
+    blake3::Hash::from_bytes(receipt(key, storage, file, hash, length))
+        == blake3::Hash::from_bytes(*claimed)
 }
 
 /// The key with which load balancers seal assignments. They cannot create receipts with it.
 pub fn seal_key(key: &[u8; 32]) -> Hash {
-    Hash(*blake3::Hasher::new_keyed(key).update(b"seal").finalize().as_bytes())
+    Hash(
+        *blake3::Hasher::new_keyed(key)
+            .update(b"seal")
+            .finalize()
+            .as_bytes(),
+    )
 }
 
 /// Derives the secret key of the gateways' ledger account, so that masters can give it to a gateway that joins.
 pub fn gateway_key(key: &[u8; 32]) -> Hash {
-    Hash(*blake3::Hasher::new_keyed(key).update(b"gateway account").finalize().as_bytes())
+    Hash(
+        *blake3::Hasher::new_keyed(key)
+            .update(b"gateway account")
+            .finalize()
+            .as_bytes(),
+    )
 }
 
 /// The assignment of a range of chunks to a worker, which `seal` authenticates.
@@ -76,14 +94,30 @@ pub struct SealedRange {
 
 /// Returns the proof that the range was assigned to the worker.
 pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
-    let SealedRange { job, range: ChunkRange { first, count }, attempt, epoch, worker } = *sealed;
+    let SealedRange {
+        job,
+        range: ChunkRange { first, count },
+        attempt,
+        epoch,
+        worker,
+    } = *sealed;
     let mut mac = blake3::Hasher::new_keyed(&key.0);
-    mac.update(&job.0).update(&worker.0).update(&epoch.to_le_bytes());
+    mac.update(&job.0)
+        .update(&worker.0)
+        .update(&epoch.to_le_bytes());
     [first, count, attempt].iter().for_each(|number| {
         mac.update(&number.to_le_bytes());
     });
-    let mac = *mac.finalize().as_bytes().first_chunk().expect("32 bytes begin with 16");
-    Seal { first: first.into(), count: count.into(), mac }
+    let mac = *mac
+        .finalize()
+        .as_bytes()
+        .first_chunk()
+        .expect("32 bytes begin with 16");
+    Seal {
+        first: first.into(),
+        count: count.into(),
+        mac,
+    }
 }
 
 /// The token that admits a node to the plain bulk sockets of storage nodes: a MAC over its uuid and eight zeros
@@ -93,7 +127,10 @@ fn bulk_token(key: &[u8; 32], node: NodeId) -> [u8; 16] {
     let mut mac = blake3::Hasher::new_keyed(key);
     // Shorter than the input of any receipt, so that a token is never a valid receipt or vice versa.
     mac.update(&node.0).update(&[0; 8]);
-    *mac.finalize().as_bytes().first_chunk().expect("32 bytes begin with 16")
+    *mac.finalize()
+        .as_bytes()
+        .first_chunk()
+        .expect("32 bytes begin with 16")
 }
 
 /// The address of a bulk socket with the token of this node.
@@ -125,7 +162,14 @@ mod tests {
         assert!(!verify_receipt(&[8; 32], node, file, hash, 1, &good));
         assert!(!verify_receipt(&key, NodeId([2; 16]), file, hash, 1, &good));
         assert!(!verify_receipt(&key, node, FileId([0; 16]), hash, 1, &good));
-        assert!(!verify_receipt(&key, node, file, hash_bytes(b"y"), 1, &good));
+        assert!(!verify_receipt(
+            &key,
+            node,
+            file,
+            hash_bytes(b"y"),
+            1,
+            &good
+        ));
         assert!(!verify_receipt(&key, node, file, hash, 2, &good));
     }
 
@@ -133,15 +177,33 @@ mod tests {
     fn a_seal_is_valid_for_one_range_attempt_epoch_and_worker() {
         let key = seal_key(&[7; 32]);
         let range = ChunkRange::new(3, 5);
-        let sealed = SealedRange { job: JobId([1; 16]), range, attempt: 1, epoch: 2, worker: NodeId([3; 16]) };
+        let sealed = SealedRange {
+            job: JobId([1; 16]),
+            range,
+            attempt: 1,
+            epoch: 2,
+            worker: NodeId([3; 16]),
+        };
         let good = seal(key, &sealed);
         assert_eq!(good.range(), range);
         for other in [
-            SealedRange { job: JobId([9; 16]), ..sealed },
-            SealedRange { range: ChunkRange::new(3, 6), ..sealed },
-            SealedRange { attempt: 2, ..sealed },
+            SealedRange {
+                job: JobId([9; 16]),
+                ..sealed
+            },
+            SealedRange {
+                range: ChunkRange::new(3, 6),
+                ..sealed
+            },
+            SealedRange {
+                attempt: 2,
+                ..sealed
+            },
             SealedRange { epoch: 3, ..sealed },
-            SealedRange { worker: NodeId([9; 16]), ..sealed },
+            SealedRange {
+                worker: NodeId([9; 16]),
+                ..sealed
+            },
         ] {
             assert_ne!(seal(key, &other).mac, good.mac);
         }

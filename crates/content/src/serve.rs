@@ -11,7 +11,9 @@ use std::sync::Arc;
 use memmap2::{Advice, Mmap};
 use node::{Frame, Frames};
 use wire::limit::{BLOCK_SIZE, WHOLE_FILE_SIZE_MAX};
-use wire::{ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId};
+use wire::{
+    ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId,
+};
 
 use crate::{Outline, Store, StoreError, outline_size};
 
@@ -51,7 +53,10 @@ pub struct ServeRefusal {
 
 impl From<StoreError> for ServeRefusal {
     fn from(error: StoreError) -> Self {
-        Self { code: error.code(), detail: error.to_string() }
+        Self {
+            code: error.code(),
+            detail: error.to_string(),
+        }
     }
 }
 
@@ -64,7 +69,12 @@ pub struct Served {
 
 impl Ask {
     pub fn of(request: &FileRequest) -> Self {
-        let FileRequest { offset, length, part, .. } = *request;
+        let FileRequest {
+            offset,
+            length,
+            part,
+            ..
+        } = *request;
         let range = match FilePart::from_number(part) {
             _ if request.header.length < RANGED_HEADER_SIZE_MIN => AskRange::Whole,
             Some(FilePart::Content | FilePart::Damaged) => AskRange::Part { offset, length },
@@ -83,7 +93,9 @@ impl Ask {
     pub fn size_max(&self) -> u64 {
         match self.range {
             AskRange::Whole => WHOLE_FILE_SIZE_MAX,
-            AskRange::Part { length, .. } | AskRange::Outline { length, .. } => length.min(BLOCK_SIZE as u64),
+            AskRange::Part { length, .. } | AskRange::Outline { length, .. } => {
+                length.min(BLOCK_SIZE as u64)
+            }
             AskRange::Unknown { .. } => 0,
         }
     }
@@ -91,18 +103,35 @@ impl Ask {
     /// Builds the `file_response` header. The bare form gets the 49 bytes of the original protocol; other requests get
     /// all fields.
     pub fn response(&self, sender: NodeId, file_length: u64) -> Vec<u8> {
-        let fixed = FileResponse { file_uuid: self.file, file_length, request: self.request, ..FileResponse::DEFAULT };
+        let fixed = FileResponse {
+            file_uuid: self.file,
+            file_length,
+            request: self.request,
+            ..FileResponse::DEFAULT
+        };
         match self.range {
             AskRange::Whole => fixed.seed_frame(sender, &[]),
             AskRange::Part { offset, .. } => FileResponse { offset, ..fixed }.frame(sender, &[]),
-            AskRange::Outline { offset, .. } => FileResponse { offset, is_outline: true, ..fixed }.frame(sender, &[]),
+            AskRange::Outline { offset, .. } => FileResponse {
+                offset,
+                is_outline: true,
+                ..fixed
+            }
+            .frame(sender, &[]),
             AskRange::Unknown { .. } => unreachable!("requests for unknown parts are refused"),
         }
     }
 
     /// The `error` message that refuses the request.
     pub fn refusal(&self, sender: NodeId, refusal: &ServeRefusal) -> Vec<u8> {
-        wire::error_frame(sender, refusal.code, Some(Kind::FileRequest), self.request, JobId::NIL, &refusal.detail)
+        wire::error_frame(
+            sender,
+            refusal.code,
+            Some(Kind::FileRequest),
+            self.request,
+            JobId::NIL,
+            &refusal.detail,
+        )
     }
 
     /// Returns an error if the file has to be verified, or its outline computed, before the request can be answered.
@@ -121,7 +150,9 @@ impl Ask {
     /// of the sockets would delay all peers.
     pub fn read(&self, store: &Store) -> Result<Served, ServeRefusal> {
         let file_length = match store.length(self.file) {
-            Err(StoreError::FileUnknown(_)) if self.allows_damage => return self.read_damaged(store),
+            Err(StoreError::FileUnknown(_)) if self.allows_damage => {
+                return self.read_damaged(store);
+            }
             length => length?,
         };
         let range = match self.range {
@@ -131,23 +162,44 @@ impl Ask {
                      (a file_request with offset and length, 65 bytes)",
                     self.file
                 );
-                return Err(ServeRefusal { code: ErrorCode::TooLarge, detail });
+                return Err(ServeRefusal {
+                    code: ErrorCode::TooLarge,
+                    detail,
+                });
             }
             AskRange::Whole => 0..file_length,
             AskRange::Part { offset, length } => self.range(offset, length, file_length, "file")?,
             AskRange::Outline { offset, length } => {
-                let range = self.range(offset, length, outline_size(file_length), "the outline of file")?;
+                let range = self.range(
+                    offset,
+                    length,
+                    outline_size(file_length),
+                    "the outline of file",
+                )?;
                 let outline = store.outline(self.file)?.encode();
-                let frames = vec![Frame::Bytes(outline[range.start as usize..range.end as usize].to_vec())];
-                return Ok(Served { file_length, frames });
+                let frames = vec![Frame::Bytes(
+                    outline[range.start as usize..range.end as usize].to_vec(),
+                )];
+                return Ok(Served {
+                    file_length,
+                    frames,
+                });
             }
             AskRange::Unknown { part } => {
-                let detail =
-                    format!("unknown part {part} of file {}: use 0 for the content or 1 for the outline", self.file);
-                return Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail });
+                let detail = format!(
+                    "unknown part {part} of file {}: use 0 for the content or 1 for the outline",
+                    self.file
+                );
+                return Err(ServeRefusal {
+                    code: ErrorCode::InvalidRequest,
+                    detail,
+                });
             }
         };
-        Ok(Served { file_length, frames: frames(store.map(self.file)?, range.start, range.end - range.start) })
+        Ok(Served {
+            file_length,
+            frames: frames(store.map(self.file)?, range.start, range.end - range.start),
+        })
     }
 
     /// Reads the requested range of a file that is held in memory. The bare form is refused.
@@ -158,10 +210,15 @@ impl Ask {
         };
         match self.range {
             AskRange::Part { offset, length } => cut(bytes, offset, length, "file"),
-            AskRange::Outline { offset, length } => cut(&outline.encode(), offset, length, "the outline of file"),
+            AskRange::Outline { offset, length } => {
+                cut(&outline.encode(), offset, length, "the outline of file")
+            }
             AskRange::Whole | AskRange::Unknown { .. } => {
                 let detail = format!("request a range of file {} or of its outline", self.file);
-                Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail })
+                Err(ServeRefusal {
+                    code: ErrorCode::InvalidRequest,
+                    detail,
+                })
             }
         }
     }
@@ -174,19 +231,32 @@ impl Ask {
         };
         let range = self.range(offset, length, file_length, "file")?;
         let mut bytes = vec![0; (range.end - range.start) as usize];
-        file.read_exact_at(&mut bytes, range.start).map_err(StoreError::from)?;
-        Ok(Served { file_length, frames: vec![Frame::Bytes(bytes)] })
+        file.read_exact_at(&mut bytes, range.start)
+            .map_err(StoreError::from)?;
+        Ok(Served {
+            file_length,
+            frames: vec![Frame::Bytes(bytes)],
+        })
     }
 
     /// The requested range, cut at `size`.
-    fn range(&self, offset: u64, length: u64, size: u64, of: &str) -> Result<Range<u64>, ServeRefusal> {
+    fn range(
+        &self,
+        offset: u64,
+        length: u64,
+        size: u64,
+        of: &str,
+    ) -> Result<Range<u64>, ServeRefusal> {
         if length > BLOCK_SIZE as u64 || offset > size {
             let detail = format!(
                 "invalid range {offset}+{length} of {of} {} with {size} bytes: a range must begin within it and have at \
                  most {BLOCK_SIZE} bytes",
                 self.file
             );
-            return Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail });
+            return Err(ServeRefusal {
+                code: ErrorCode::InvalidRequest,
+                detail,
+            });
         }
         Ok(offset..offset + length.min(size - offset))
     }
@@ -212,8 +282,10 @@ fn frames(map: Arc<Mmap>, offset: u64, length: u64) -> Vec<Frame> {
         let _ = map.advise_range(Advice::PopulateRead, start, end - start);
     }
     let owner: Arc<dyn AsRef<[u8]> + Send + Sync> = map;
-    let mut frames: Vec<Frame> =
-        (start..end).step_by(BLOCK_SIZE).map(|at| Frame::shared(owner.clone(), at..end.min(at + BLOCK_SIZE))).collect();
+    let mut frames: Vec<Frame> = (start..end)
+        .step_by(BLOCK_SIZE)
+        .map(|at| Frame::shared(owner.clone(), at..end.min(at + BLOCK_SIZE)))
+        .collect();
     if frames.is_empty() {
         frames.push(Frame::Bytes(Vec::new()));
     }

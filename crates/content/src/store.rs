@@ -101,7 +101,10 @@ impl Store {
     /// Opens the store of `node` in `dir`, or creates it. Unfinished uploads are deleted.
     pub fn open(dir: &Path, node: NodeId) -> Result<Self, StoreError> {
         let (layout, lock) = StoreLayout::open(dir, node)?;
-        let unusable = |error: io::Error| StoreError::Unusable { path: dir.to_path_buf(), why: error.to_string() };
+        let unusable = |error: io::Error| StoreError::Unusable {
+            path: dir.to_path_buf(),
+            why: error.to_string(),
+        };
         layout.sweep_staging().map_err(unusable)?;
         layout.sync_all().map_err(unusable)?;
         let files = Mutex::new(layout.scan().map_err(unusable)?);
@@ -134,7 +137,10 @@ impl Store {
     /// The length of a stored file.
     pub fn length(&self, file: FileId) -> Result<u64, StoreError> {
         self.check_disk()?;
-        lock(&self.files).get(&file).copied().ok_or(StoreError::FileUnknown(file))
+        lock(&self.files)
+            .get(&file)
+            .copied()
+            .ok_or(StoreError::FileUnknown(file))
     }
 
     /// Length and hash of a stored file. The hash is computed if the filesystem did not store it.
@@ -150,15 +156,23 @@ impl Store {
     /// its hash has to be computed: then `check` it first.
     pub fn sealed(&self, file: FileId) -> Result<Stat, StoreError> {
         let length = self.length(file)?;
-        let kept = if self.looks_sealed(file) { self.kept_hash(file, length) } else { None };
-        kept.map(|hash| Stat { length, hash }).ok_or(StoreError::Unchecked(file))
+        let kept = if self.looks_sealed(file) {
+            self.kept_hash(file, length)
+        } else {
+            None
+        };
+        kept.map(|hash| Stat { length, hash })
+            .ok_or(StoreError::Unchecked(file))
     }
 
     /// Whether the store has the file and its metadata shows no modification.
     pub fn looks_sealed(&self, file: FileId) -> bool {
-        let Ok(length) = self.length(file) else { return false };
+        let Ok(length) = self.length(file) else {
+            return false;
+        };
         let found = fs::symlink_metadata(self.layout.of(file).1);
-        let is_unmodified = found.is_ok_and(|found| found.len() == length && disk::is_sealed(&found));
+        let is_unmodified =
+            found.is_ok_and(|found| found.len() == length && disk::is_sealed(&found));
         if !is_unmodified {
             lock(&self.hashes).remove(&file);
         }
@@ -176,8 +190,14 @@ impl Store {
     /// The stored outline of a file, if it is correct.
     pub fn kept_outline(&self, file: FileId) -> Result<Outline, StoreError> {
         let Stat { length, hash } = self.stat(file)?;
-        let kept = if outline_size(length) == 0 { Ok(Vec::new()) } else { fs::read(self.layout.outline(file)) };
-        let outline = kept.ok().and_then(|kept| Outline::decode(&kept, length, Expected::Hash(hash)).ok());
+        let kept = if outline_size(length) == 0 {
+            Ok(Vec::new())
+        } else {
+            fs::read(self.layout.outline(file))
+        };
+        let outline = kept
+            .ok()
+            .and_then(|kept| Outline::decode(&kept, length, Expected::Hash(hash)).ok());
         outline.ok_or(StoreError::OutlineUnknown(file))
     }
 
@@ -189,7 +209,10 @@ impl Store {
 
     /// All stored files with their lengths, ordered by id.
     pub fn list(&self) -> Vec<(FileId, u64)> {
-        lock(&self.files).iter().map(|(file, length)| (*file, *length)).collect()
+        lock(&self.files)
+            .iter()
+            .map(|(file, length)| (*file, *length))
+            .collect()
     }
 
     /// Number of stored files, and their total length in bytes.
@@ -224,7 +247,14 @@ impl Store {
             let _ = self.disk.remove(&path);
             return Err(error.into());
         }
-        let new = StoreUpload { file, path, length, held: 0, hasher: OutlineHasher::default(), is_ending: false };
+        let new = StoreUpload {
+            file,
+            path,
+            length,
+            held: 0,
+            hasher: OutlineHasher::default(),
+            is_ending: false,
+        };
         lock(&self.uploads).insert(upload, Arc::new(Mutex::new(new)));
         Ok(0)
     }
@@ -234,7 +264,10 @@ impl Store {
     /// 256 KiB avoid fragmentation. The upload is aborted if the disk is full or the announced length is exceeded.
     pub fn write(&self, upload: u64, offset: u64, bytes: &[u8]) -> Result<u64, StoreError> {
         self.check_disk()?;
-        let shared = lock(&self.uploads).get(&upload).cloned().ok_or(StoreError::UploadUnknown(upload))?;
+        let shared = lock(&self.uploads)
+            .get(&upload)
+            .cloned()
+            .ok_or(StoreError::UploadUnknown(upload))?;
         let mut state = lock(&shared);
         let new_part = state.new_part(offset, bytes);
         if new_part.is_empty() || state.is_ending {
@@ -244,7 +277,9 @@ impl Store {
         if let Some(length) = state.length.filter(|length| *length < end) {
             drop(state);
             self.abort(upload);
-            return Err(StoreError::Mismatch(format!("received {end} bytes, {length} were announced")));
+            return Err(StoreError::Mismatch(format!(
+                "received {end} bytes, {length} were announced"
+            )));
         }
         if let Err(error) = self.disk.write(&state.file, new_part, state.held) {
             drop(state);
@@ -258,7 +293,9 @@ impl Store {
 
     /// Aborts an upload, if it exists.
     pub fn abort(&self, upload: u64) {
-        let Some(state) = lock(&self.uploads).remove(&upload) else { return };
+        let Some(state) = lock(&self.uploads).remove(&upload) else {
+            return;
+        };
         if let Err(error) = self.disk.remove(&lock(&state).path) {
             tracing::warn!(%error, upload, "cannot delete an aborted upload; it will be deleted at the next start");
         }
@@ -294,8 +331,8 @@ impl Store {
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             // The rename to this directory set the change time.
-            let changed_at =
-                SystemTime::UNIX_EPOCH + Duration::from_secs(path.symlink_metadata()?.ctime().max(0) as u64);
+            let changed_at = SystemTime::UNIX_EPOCH
+                + Duration::from_secs(path.symlink_metadata()?.ctime().max(0) as u64);
             if changed_at.elapsed().unwrap_or_default() >= age {
                 self.disk.remove(&path)?;
             }
@@ -306,7 +343,10 @@ impl Store {
     /// Whether the store belongs to this group of masters. A new store is bound to the first group passed to this
     /// method.
     pub fn is_of(&self, group: u64) -> Result<bool, StoreError> {
-        match self.layout.check("GROUP", &format!("{group:016x}\n"), "the group of masters") {
+        match self
+            .layout
+            .check("GROUP", &format!("{group:016x}\n"), "the group of masters")
+        {
             Ok(()) => Ok(true),
             Err(StoreError::Unusable { path, .. }) if path.exists() => Ok(false),
             Err(error) => Err(error),
@@ -315,19 +355,31 @@ impl Store {
 
     /// The file with the next higher id.
     pub fn next_after(&self, after: FileId) -> Option<FileId> {
-        lock(&self.files).range((Bound::Excluded(after), Bound::Unbounded)).next().map(|(file, _)| *file)
+        lock(&self.files)
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .next()
+            .map(|(file, _)| *file)
     }
 
     /// The files with ids above `after` and up to `last`.
     pub fn between(&self, after: FileId, last: FileId) -> Vec<FileId> {
         let range = (Bound::Excluded(after), Bound::Included(last));
-        if after >= last { Vec::new() } else { lock(&self.files).range(range).map(|(file, _)| *file).collect() }
+        if after >= last {
+            Vec::new()
+        } else {
+            lock(&self.files)
+                .range(range)
+                .map(|(file, _)| *file)
+                .collect()
+        }
     }
 
     /// Opens a copy that was found damaged, and returns its length. Parts of it may be right.
     pub fn damaged(&self, file: FileId) -> Result<(File, u64), StoreError> {
         match File::open(self.layout.damaged(file)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(StoreError::FileUnknown(file)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(StoreError::FileUnknown(file))
+            }
             open => {
                 let open = open?;
                 let length = open.metadata()?.len();
@@ -348,7 +400,10 @@ impl Store {
     }
 
     fn rename_to_trash(&self, file: FileId) -> io::Result<()> {
-        match self.disk.rename(&self.layout.of(file).1, &self.layout.trash().join(format!("{file}.dat"))) {
+        match self.disk.rename(
+            &self.layout.of(file).1,
+            &self.layout.trash().join(format!("{file}.dat")),
+        ) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -361,19 +416,30 @@ impl Store {
     }
 
     fn check_disk(&self) -> Result<(), StoreError> {
-        if self.disk.is_bad() { Err(StoreError::Bad) } else { Ok(()) }
+        if self.disk.is_bad() {
+            Err(StoreError::Bad)
+        } else {
+            Ok(())
+        }
     }
 
     /// The stored file with this hash, if it is unmodified. Fails if other content has the same id.
     fn find(&self, hash: Hash) -> Result<Option<CommittedFile>, StoreError> {
         let file = FileId::of(hash);
         match self.sealed(file) {
-            Ok(stat) if stat.hash == hash => {
-                Ok(Some(CommittedFile { file, hash, length: stat.length, already_there: true }))
-            }
+            Ok(stat) if stat.hash == hash => Ok(Some(CommittedFile {
+                file,
+                hash,
+                length: stat.length,
+                already_there: true,
+            })),
             Ok(stat) => {
                 tracing::error!(%file, here = %stat.hash, asked = %hash, "two files with the same id: possibly an attack");
-                Err(StoreError::ExistsDifferent { file, here: stat.hash, asked: hash })
+                Err(StoreError::ExistsDifferent {
+                    file,
+                    here: stat.hash,
+                    asked: hash,
+                })
             }
             // The new upload replaces a file that may be damaged.
             Err(StoreError::FileUnknown(_) | StoreError::Unchecked(_)) => Ok(None),
@@ -395,7 +461,9 @@ impl Store {
         }
         let hash = if outline_size(length) > 0 {
             let kept = fs::read(self.layout.outline(file)).ok()?;
-            Outline::decode(&kept, length, Expected::Id(file)).ok()?.root()?
+            Outline::decode(&kept, length, Expected::Id(file))
+                .ok()?
+                .root()?
         } else {
             let (hash, _) = File::open(&path).and_then(hash_file).ok()?;
             Some(hash).filter(|hash| file.names(*hash))?
@@ -411,7 +479,10 @@ impl Store {
             return;
         }
         let temporary = self.layout.staging().join(format!("{file}.out"));
-        if let Err(error) = self.disk.replace(&temporary, &self.layout.outline(file), &bytes) {
+        if let Err(error) = self
+            .disk
+            .replace(&temporary, &self.layout.outline(file), &bytes)
+        {
             tracing::warn!(%error, %file, "cannot store the outline");
         }
     }
@@ -422,20 +493,32 @@ impl Store {
         let read = File::open(&path).and_then(|open| {
             let before = fingerprint(&open)?;
             let outline = outline_file(&open)?;
-            Ok((fingerprint(&open)?.has_content_of(&before), before.inode, open, outline))
+            Ok((
+                fingerprint(&open)?.has_content_of(&before),
+                before.inode,
+                open,
+                outline,
+            ))
         });
         let (inode, wrong) = match read {
             // Another process is writing to it.
             Ok((false, ..)) => return Err(StoreError::Unchecked(file)),
-            Ok((true, inode, open, outline)) => match outline.root().filter(|hash| file.names(*hash)) {
-                Some(hash) => {
-                    let stat = Stat { length: outline.length(), hash };
-                    self.on_verified(file, stat, &open, &outline)?;
-                    return Ok((stat, outline));
+            Ok((true, inode, open, outline)) => {
+                match outline.root().filter(|hash| file.names(*hash)) {
+                    Some(hash) => {
+                        let stat = Stat {
+                            length: outline.length(),
+                            hash,
+                        };
+                        self.on_verified(file, stat, &open, &outline)?;
+                        return Ok((stat, outline));
+                    }
+                    None => (Some(inode), "a stored file is damaged"),
                 }
-                None => (Some(inode), "a stored file is damaged"),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, "a stored file is missing"),
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (None, "a stored file is missing")
+            }
             Err(error) => return Err(error.into()),
         };
         let _publishing = lock(&self.publishing);
@@ -455,7 +538,13 @@ impl Store {
     }
 
     /// Restores the metadata and the outline of a correct file.
-    fn on_verified(&self, file: FileId, stat: Stat, open: &File, outline: &Outline) -> Result<(), StoreError> {
+    fn on_verified(
+        &self,
+        file: FileId,
+        stat: Stat,
+        open: &File,
+        outline: &Outline,
+    ) -> Result<(), StoreError> {
         if !disk::is_sealed(&open.metadata()?) {
             self.disk.set_hash(open, stat.hash)?;
             self.disk.seal(open)?;

@@ -12,7 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use wire::{Duration, ErrorCode, FileAddress, FileId, FilePart, FileRequest, FileResponse, Instant, PeerId, ToClient};
+use wire::{
+    Duration, ErrorCode, FileAddress, FileId, FilePart, FileRequest, FileResponse, Instant, PeerId,
+    ToClient,
+};
 
 use crate::outline_size;
 
@@ -30,8 +33,8 @@ mod work;
 
 pub use error::FetchError;
 pub use event::{
-    Fetching, NeededData, Outcome, SupplyAction, SupplyEvent, SupplySettings, SupplyTask, SupplyTaskId, SupplyTicket,
-    Wanted,
+    Fetching, NeededData, Outcome, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
+    SupplyTaskId, SupplyTicket, Wanted,
 };
 use exclusion::{Exclusions, Part, Reason};
 use holders::HolderViews;
@@ -53,9 +56,25 @@ struct SentRequest {
 
 impl SentRequest {
     fn message(&self, number: u64) -> FileRequest {
-        let Self { file, offset, length, .. } = *self;
-        let part = if self.part == Part::Outline { FilePart::Outline } else { FilePart::Content } as u32;
-        FileRequest { file_uuid: file, offset, length, request: number, part, ..FileRequest::DEFAULT }
+        let Self {
+            file,
+            offset,
+            length,
+            ..
+        } = *self;
+        let part = if self.part == Part::Outline {
+            FilePart::Outline
+        } else {
+            FilePart::Content
+        } as u32;
+        FileRequest {
+            file_uuid: file,
+            offset,
+            length,
+            request: number,
+            part,
+            ..FileRequest::DEFAULT
+        }
     }
 }
 
@@ -151,10 +170,19 @@ impl Supply {
         self.now = now;
         match event {
             SupplyEvent::Holders(peers) => self.on_holders(peers),
-            SupplyEvent::Asked { ticket, wanted, need, timeout } => {
+            SupplyEvent::Asked {
+                ticket,
+                wanted,
+                need,
+                timeout,
+            } => {
                 self.on_asked(ticket, wanted, need, timeout);
             }
-            SupplyEvent::Touched { file, offset, length } => self.read_ahead(file, offset, length),
+            SupplyEvent::Touched {
+                file,
+                offset,
+                length,
+            } => self.read_ahead(file, offset, length),
             SupplyEvent::Wanted { wanted, how } => {
                 if self.add_file(wanted, false).is_ok() {
                     self.raise_fetching(wanted.file, how);
@@ -175,7 +203,11 @@ impl Supply {
                 }
             }
             SupplyEvent::Dropped { file, block } => self.on_dropped(file, block),
-            SupplyEvent::Received { from, message, payload_length } => {
+            SupplyEvent::Received {
+                from,
+                message,
+                payload_length,
+            } => {
                 self.on_received(from, message, payload_length);
             }
             SupplyEvent::Moving { from } => self.on_moving(from),
@@ -190,22 +222,32 @@ impl Supply {
     /// When `step` needs a `Tick`, if no other event comes first.
     pub fn next_deadline(&self) -> Option<Instant> {
         let tickets = self.tickets.values().map(|pending| pending.deadline);
-        let requests = self.requests.values().map(|request| self.timeout_of(request));
+        let requests = self
+            .requests
+            .values()
+            .map(|request| self.timeout_of(request));
         let is_anything_queued = !(self.metadata_queue.is_empty()
             && self.block_queues.iter().all(VecDeque::is_empty)
             && self.whole.is_empty());
-        let holders = is_anything_queued.then(|| self.holders.next_deadline()).flatten();
+        let holders = is_anything_queued
+            .then(|| self.holders.next_deadline())
+            .flatten();
         tickets.chain(requests).chain(holders).min()
     }
 
     /// Whether the outcome of a task is still needed.
     pub fn is_wanted(&self, work: SupplyTaskId) -> bool {
-        self.works.get(&work).is_some_and(|pending| pending.file.is_some())
+        self.works
+            .get(&work)
+            .is_some_and(|pending| pending.file.is_some())
     }
 
     /// The unanswered requests to a holder for this file.
     pub fn open_requests(&self, to: PeerId, file: FileId) -> Vec<FileRequest> {
-        let open = self.requests.iter().filter(|(_, sent)| sent.to == to && sent.file == file);
+        let open = self
+            .requests
+            .iter()
+            .filter(|(_, sent)| sent.to == to && sent.file == file);
         open.map(|(number, sent)| sent.message(*number)).collect()
     }
 
@@ -220,19 +262,32 @@ impl Supply {
 
     fn time_out(&mut self) {
         let is_over = |(_, pending): &(&SupplyTicket, &PendingTicket)| pending.deadline <= self.now;
-        let over: Vec<SupplyTicket> = self.tickets.iter().filter(is_over).map(|(ticket, _)| *ticket).collect();
+        let over: Vec<SupplyTicket> = self
+            .tickets
+            .iter()
+            .filter(is_over)
+            .map(|(ticket, _)| *ticket)
+            .collect();
         for ticket in over {
             let PendingTicket { file, need, .. } = self.tickets[&ticket];
             let entry = self.files.get_mut(&file).expect("a ticket's file exists");
             let held = (entry.held * BLOCK).min(entry.length().unwrap_or(0));
-            let error = FetchError::Deadline { address: FileAddress { file, piece: None }, held };
+            let error = FetchError::Deadline {
+                address: FileAddress { file, piece: None },
+                held,
+            };
             if let NeededData::Range { .. } = need {
                 entry.muted = Some((self.now + MUTE_TIME, error.clone()));
             }
             self.fail(ticket, error);
         }
         let is_late = |(_, request): &(&u64, &SentRequest)| self.timeout_of(request) <= self.now;
-        let late: Vec<u64> = self.requests.iter().filter(is_late).map(|(number, _)| *number).collect();
+        let late: Vec<u64> = self
+            .requests
+            .iter()
+            .filter(is_late)
+            .map(|(number, _)| *number)
+            .collect();
         for number in late {
             let request = self.requests.remove(&number).expect("found above");
             let holder = self.holders.get_mut(request.to);
@@ -247,10 +302,15 @@ impl Supply {
     fn timeout_of(&self, request: &SentRequest) -> Instant {
         let holder = self.holders.get(request.to);
         let silent = request.at.max(holder.silent_since) + ANSWER_TIMEOUT;
-        request.overtaken_at.map_or(silent, |at| silent.min(at + ANSWER_TIMEOUT.max(holder.response_time)))
+        request.overtaken_at.map_or(silent, |at| {
+            silent.min(at + ANSWER_TIMEOUT.max(holder.response_time))
+        })
     }
 }
 
 fn local_error(file: FileId, why: &str) -> FetchError {
-    FetchError::Local { what: FileAddress { file, piece: None }.to_string(), why: why.to_owned() }
+    FetchError::Local {
+        what: FileAddress { file, piece: None }.to_string(),
+        why: why.to_owned(),
+    }
 }

@@ -47,15 +47,23 @@ pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
 ) -> Result<(), W::Error> {
     let entries = tree.entries();
     let parents = parents(tree);
-    let path_from = |start: &Path, at: usize| entry_path(start, &parents, |entry| tree.name(&entries[entry]), at);
+    let path_from = |start: &Path, at: usize| {
+        entry_path(start, &parents, |entry| tree.name(&entries[entry]), at)
+    };
     let path = |at: usize| path_from(shown, at);
     let place = |at: usize| root.entry(path_from(Path::new(""), at).as_os_str().as_bytes());
     let mut files: Vec<(u32, usize)> = Vec::new();
     for (at, entry) in entries.iter().enumerate().skip(1) {
         let written = match (entry.kind(), entry.place()) {
-            (EntryKind::Directory, _) => place(at).and_then(|place| place.create_directory()).map(drop),
-            (EntryKind::Symlink, _) => place(at).and_then(|it| it.create_link(tree.target(entry), entry.modified())),
-            (EntryKind::File, None) => place(at).and_then(|place| to.write_piece(&[], entry, &place)),
+            (EntryKind::Directory, _) => place(at)
+                .and_then(|place| place.create_directory())
+                .map(drop),
+            (EntryKind::Symlink, _) => {
+                place(at).and_then(|it| it.create_link(tree.target(entry), entry.modified()))
+            }
+            (EntryKind::File, None) => {
+                place(at).and_then(|place| to.write_piece(&[], entry, &place))
+            }
             (EntryKind::File, Some((stored, _))) => {
                 files.push((stored, at));
                 Ok(())
@@ -76,19 +84,40 @@ pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
             pack = (stored, to.read_pack(file)?);
         }
         let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
-        let bytes =
-            pack.1.get(begin..begin + entry.length() as usize).filter(|bytes| hash_bytes(bytes) == entry.hash());
-        let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the content does not match the hash in the tree");
-        let written = bytes.ok_or_else(wrong).and_then(|bytes| to.write_piece(bytes, entry, &place));
+        let bytes = pack
+            .1
+            .get(begin..begin + entry.length() as usize)
+            .filter(|bytes| hash_bytes(bytes) == entry.hash());
+        let wrong = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the content does not match the hash in the tree",
+            )
+        };
+        let written = bytes
+            .ok_or_else(wrong)
+            .and_then(|bytes| to.write_piece(bytes, entry, &place));
         written.map_err(|error| to.failed(&path(at), error))?;
     }
-    for (at, entry) in entries.iter().enumerate().rev().filter(|(_, entry)| entry.kind() == EntryKind::Directory) {
+    for (at, entry) in entries
+        .iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, entry)| entry.kind() == EntryKind::Directory)
+    {
         let times = FileTimes::new().set_modified(time(entry.modified()));
         // Its owner must be able to read it and to delete what it contains.
         let mode = Permissions::from_mode(entry.mode() | 0o700);
-        let directory = if at == 0 { root.as_file() } else { place(at).and_then(|place| place.open()) };
+        let directory = if at == 0 {
+            root.as_file()
+        } else {
+            place(at).and_then(|place| place.open())
+        };
         directory
-            .and_then(|file| file.set_permissions(mode).and_then(|()| file.set_times(times)))
+            .and_then(|file| {
+                file.set_permissions(mode)
+                    .and_then(|()| file.set_times(times))
+            })
             .map_err(|error| to.failed(&path(at), error))?;
     }
     Ok(())
@@ -118,22 +147,36 @@ fn parents<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<u32> {
 
 /// Builds the path of an entry below `root`. `parents` holds the position of each entry's parent directory, and `name`
 /// returns an entry's name.
-pub fn entry_path<'a>(root: &Path, parents: &[u32], name: impl Fn(usize) -> &'a [u8], mut entry: usize) -> PathBuf {
+pub fn entry_path<'a>(
+    root: &Path,
+    parents: &[u32],
+    name: impl Fn(usize) -> &'a [u8],
+    mut entry: usize,
+) -> PathBuf {
     let mut names = Vec::new();
     while entry != 0 {
         names.push(name(entry));
         entry = parents[entry] as usize;
     }
     let mut path = root.to_owned();
-    names.iter().rev().for_each(|name| path.push(std::ffi::OsStr::from_bytes(name)));
+    names
+        .iter()
+        .rev()
+        .for_each(|name| path.push(std::ffi::OsStr::from_bytes(name)));
     path
 }
 
 /// The time as a `SystemTime`, or 1970 if that cannot represent it.
 pub fn time(at: EntryTime) -> SystemTime {
     let distance = Duration::from_secs(at.s.unsigned_abs());
-    let seconds = if at.s >= 0 { UNIX_EPOCH.checked_add(distance) } else { UNIX_EPOCH.checked_sub(distance) };
-    seconds.and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into()))).unwrap_or(UNIX_EPOCH)
+    let seconds = if at.s >= 0 {
+        UNIX_EPOCH.checked_add(distance)
+    } else {
+        UNIX_EPOCH.checked_sub(distance)
+    };
+    seconds
+        .and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into())))
+        .unwrap_or(UNIX_EPOCH)
 }
 
 #[cfg(test)]
@@ -144,9 +187,18 @@ mod tests {
     use wire::Hash;
     use wire::tree::TreeWriter;
 
-    fn write_new<W: WriteTree>(tree: &Tree<Vec<u8>>, root: &Path, to: &mut W) -> Result<(), W::Error> {
+    fn write_new<W: WriteTree>(
+        tree: &Tree<Vec<u8>>,
+        root: &Path,
+        to: &mut W,
+    ) -> Result<(), W::Error> {
         let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
-        write_tree(tree, &created.map_err(|error| to.failed(root, error))?, root, to)
+        write_tree(
+            tree,
+            &created.map_err(|error| to.failed(root, error))?,
+            root,
+            to,
+        )
     }
 
     /// Stored files by position.
@@ -154,7 +206,11 @@ mod tests {
 
     impl Contents {
         fn bytes(&self, file: &TreeFile) -> &[u8] {
-            &self.0[self.1.iter().position(|hash| *hash == file.hash).expect("permitted")]
+            &self.0[self
+                .1
+                .iter()
+                .position(|hash| *hash == file.hash)
+                .expect("permitted")]
         }
     }
 
@@ -177,7 +233,12 @@ mod tests {
             write_entry(self.bytes(file), entry, to).map_err(|error| self.failed(path, error))
         }
 
-        fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
+        fn write_piece(
+            &mut self,
+            bytes: &[u8],
+            entry: &Entry,
+            to: &DirectoryEntry,
+        ) -> io::Result<()> {
             write_entry(bytes, entry, to)
         }
 
@@ -208,12 +269,21 @@ mod tests {
         to.close_directory(sub);
         to.set_content(empty, hash_bytes(b""), None);
         to.set_content(whole, hashes[2], Some((2, 0)));
-        for (at, (bytes, place)) in
-            [(&b"one"[..], (0, 0)), (second, (1, 0)), (b"three", (0, 3)), (b"four", (1, 3))].into_iter().enumerate()
+        for (at, (bytes, place)) in [
+            (&b"one"[..], (0, 0)),
+            (second, (1, 0)),
+            (b"three", (0, 3)),
+            (b"four", (1, 3)),
+        ]
+        .into_iter()
+        .enumerate()
         {
             to.set_content(pieces[at], hash_bytes(bytes), Some(place));
         }
-        (Tree::decode(to.finish()).expect("valid"), Contents(contents, hashes))
+        (
+            Tree::decode(to.finish()).expect("valid"),
+            Contents(contents, hashes),
+        )
     }
 
     #[test]
@@ -225,23 +295,39 @@ mod tests {
         assert_eq!(contents.0.len(), 5, "each pack is read once");
         let sub = root.join(std::ffi::OsStr::from_bytes(b"a \n\xff"));
         let read = |name: &str| fs::read(sub.join(name)).expect("found");
-        assert_eq!(["1", "2", "3", "4"].map(read), [&b"one"[..], b"two", b"three", b"four"]);
+        assert_eq!(
+            ["1", "2", "3", "4"].map(read),
+            [&b"one"[..], b"two", b"three", b"four"]
+        );
         assert_eq!(fs::read(root.join("link")).expect("found"), b"two");
         assert_eq!(fs::read(root.join("nothing")).expect("found"), b"");
         let mtime = |path: &Path| path.symlink_metadata().expect("found").mtime();
-        let times = [&root, &sub, &root.join("link"), &root.join("tool"), &sub.join("1")].map(|path| mtime(path));
+        let times = [
+            &root,
+            &sub,
+            &root.join("link"),
+            &root.join("tool"),
+            &sub.join("1"),
+        ]
+        .map(|path| mtime(path));
         assert_eq!(times, [1_000_000_000, 7, 8, 10, -5]);
         let mode = |path: &Path| path.metadata().expect("found").mode() & 0o777;
-        assert_eq!([&root.join("tool"), &sub.join("1"), &sub].map(|path| mode(path)), [0o755, 0o444, 0o750]);
+        assert_eq!(
+            [&root.join("tool"), &sub.join("1"), &sub].map(|path| mode(path)),
+            [0o755, 0o444, 0o750]
+        );
         assert_eq!(root.join("tool").metadata().expect("found").mtime_nsec(), 5);
-        assert!(write_new(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists")));
+        assert!(
+            write_new(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists"))
+        );
     }
 
     #[test]
     fn wrong_content_is_an_error_with_the_path() {
         let dir = tempfile::tempdir().expect("a directory");
         let (tree, mut contents) = a_tree(b"TWO");
-        let why = write_new(&tree, &dir.path().join("tree"), &mut contents).expect_err("wrong content");
+        let why =
+            write_new(&tree, &dir.path().join("tree"), &mut contents).expect_err("wrong content");
         assert!(why.contains("/2: the content does not match"), "{why}");
     }
 }

@@ -4,7 +4,8 @@ use content::{Download, FetchError, OutlineHasher, hash_bytes};
 use node::Frame;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{
-    ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, JobId, Kind, Message, NodeId, PeerId, error_frame,
+    ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, JobId, Kind, Message, NodeId,
+    PeerId, error_frame,
 };
 
 const ME: NodeId = NodeId([1; 16]);
@@ -14,7 +15,9 @@ const A: PeerId = PeerId(1);
 const B: PeerId = PeerId(2);
 
 fn bytes(length: usize) -> Vec<u8> {
-    (0..length as u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect()
+    (0..length as u64)
+        .map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
+        .collect()
 }
 
 fn named(peer: PeerId) -> (PeerId, String) {
@@ -38,17 +41,30 @@ enum Holder {
 fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Ranges {
     let mut ranges = Vec::new();
     for (to, frame) in download.take_requests() {
-        let Ok(Message::FileRequest(asked, _)) = Message::decode(&frame) else { panic!("{frame:?}") };
+        let Ok(Message::FileRequest(asked, _)) = Message::decode(&frame) else {
+            panic!("{frame:?}")
+        };
         let holder = holders[to.0 as usize - 1];
         if holder == Holder::Empty {
-            let refusal =
-                error_frame(THEM, ErrorCode::FileUnknown, Some(Kind::FileRequest), asked.request, JobId::NIL, "no");
+            let refusal = error_frame(
+                THEM,
+                ErrorCode::FileUnknown,
+                Some(Kind::FileRequest),
+                asked.request,
+                JobId::NIL,
+                "no",
+            );
             download.receive(to, vec![refusal.into()], NOW);
             continue;
         }
         let (offset, file_length, request) = (asked.offset, content.len() as u64, asked.request);
-        let mut fixed =
-            FileResponse { file_uuid: asked.file_uuid, file_length, offset, request, ..FileResponse::DEFAULT };
+        let mut fixed = FileResponse {
+            file_uuid: asked.file_uuid,
+            file_length,
+            offset,
+            request,
+            ..FileResponse::DEFAULT
+        };
         let mut outline = OutlineHasher::default();
         let mut source = content.to_vec();
         if asked.part == FilePart::Outline as u32 {
@@ -69,7 +85,11 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
 }
 
 /// Reads the rest of the download.
-fn read(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Result<(Vec<u8>, Ranges), FetchError> {
+fn read(
+    download: &mut Download,
+    content: &[u8],
+    holders: [Holder; 2],
+) -> Result<(Vec<u8>, Ranges), FetchError> {
     let (mut read, mut ranges) = (Vec::new(), Vec::new());
     while !download.is_complete() {
         while let Some(block) = download.next_block(NOW) {
@@ -98,7 +118,10 @@ fn files_of_all_sizes_around_a_block_are_read_once_and_in_order() {
         ranges.sort_unstable();
         let blocks = content.len().div_ceil(BLOCK_SIZE).max(1);
         assert_eq!(ranges.len(), blocks, "each block is requested once");
-        assert_eq!(ranges.iter().map(|(_, length)| length).sum::<u64>(), length as u64);
+        assert_eq!(
+            ranges.iter().map(|(_, length)| length).sum::<u64>(),
+            length as u64
+        );
     }
 }
 
@@ -115,32 +138,49 @@ fn only_the_bytes_of_a_piece_are_requested() {
     assert!(read == content[5..MIB + 7]);
     assert_eq!(ranges, [(5, MIB as u64), (5 + MIB as u64, 2)]);
     assert_eq!(piece(7, 0).expect("it is within the file").0, b"");
-    assert!(matches!(piece(3 * MIB - 1, 2), Err(FetchError::OutOfRange { file_length, .. }) if file_length == 3 << 20));
+    assert!(
+        matches!(piece(3 * MIB - 1, 2), Err(FetchError::OutOfRange { file_length, .. }) if file_length == 3 << 20)
+    );
 }
 
 #[test]
 fn a_continued_download_requests_only_what_is_missing_or_wrong() {
     let content = bytes(4 * MIB + 9);
     let mut download = of_file(&content, &[A]);
-    assert!(!download.skip(&content[..MIB]), "the outline has not arrived");
+    assert!(
+        !download.skip(&content[..MIB]),
+        "the outline has not arrived"
+    );
     assert_eq!(answer(&mut download, &content, [Holder::Honest; 2]), []);
     assert!(download.has_outline());
     assert!(download.skip(&content[..MIB]) && download.skip(&content[MIB..2 * MIB]));
     assert!(!download.skip(&content[..MIB]) && !download.skip(&content[2 * MIB..3 * MIB - 1]));
     assert_eq!(download.position(), 2 * MIB as u64);
     let (read, ranges) = read(&mut download, &content, [Holder::Honest; 2]).expect("read");
-    assert!(read == content[2 * MIB..] && ranges.iter().all(|(offset, _)| *offset >= 2 << 20), "{ranges:?}");
+    assert!(
+        read == content[2 * MIB..] && ranges.iter().all(|(offset, _)| *offset >= 2 << 20),
+        "{ranges:?}"
+    );
 }
 
 #[test]
 fn another_holder_is_asked_for_wrong_blocks_and_unknown_files() {
     let content = bytes(3 * MIB);
     for other in [Holder::Wrong, Holder::Empty] {
-        let (read, _) = read(&mut of_file(&content, &[A, B]), &content, [other, Holder::Honest]).expect("B has it");
+        let (read, _) = read(
+            &mut of_file(&content, &[A, B]),
+            &content,
+            [other, Holder::Honest],
+        )
+        .expect("B has it");
         assert!(read == content);
     }
-    let failed = read(&mut of_file(&content, &[A]), &content, [Holder::Wrong; 2]).expect_err("A has it wrong");
-    assert!(matches!(&failed, FetchError::Wrong { holders, .. } if *holders == ["s1"]), "{failed:?}");
+    let failed = read(&mut of_file(&content, &[A]), &content, [Holder::Wrong; 2])
+        .expect_err("A has it wrong");
+    assert!(
+        matches!(&failed, FetchError::Wrong { holders, .. } if *holders == ["s1"]),
+        "{failed:?}"
+    );
 }
 
 #[test]
@@ -157,7 +197,13 @@ fn a_failed_download_continues_with_other_holders() {
 #[test]
 fn an_answer_may_omit_an_empty_payload_or_split_a_long_one() {
     let mut frames: Vec<Frame> = [b"head".to_vec()].map(Frame::from).into();
-    assert_eq!((content::take_payload(&mut frames).len(), frames.len()), (0, 1));
+    assert_eq!(
+        (content::take_payload(&mut frames).len(), frames.len()),
+        (0, 1)
+    );
     frames.extend([b"ab".to_vec(), b"c".to_vec()].map(Frame::from));
-    assert_eq!((&*content::take_payload(&mut frames), frames.len()), (&b"abc"[..], 1));
+    assert_eq!(
+        (&*content::take_payload(&mut frames), frames.len()),
+        (&b"abc"[..], 1)
+    );
 }

@@ -4,8 +4,8 @@ use content::{Put, PutAction, PutContent, PutError, hash_bytes};
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileClass, FileId, FixedPart, Instant, JobId, Kind, Message, NodeId, PutAck, PutDone,
-    PutGrant, ToClient, Writer,
+    Duration, ErrorCode, FileClass, FileId, FixedPart, Instant, JobId, Kind, Message, NodeId,
+    PutAck, PutDone, PutGrant, ToClient, Writer,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -14,7 +14,13 @@ const THEM: NodeId = NodeId([2; 16]);
 const UPLOAD: u64 = 77;
 
 fn content(length: u64) -> PutContent {
-    PutContent { hash: hash_bytes(b"any content"), length, class: FileClass::Result, is_checked: false, is_copy: false }
+    PutContent {
+        hash: hash_bytes(b"any content"),
+        length,
+        class: FileClass::Result,
+        is_checked: false,
+        is_copy: false,
+    }
 }
 
 fn a_put(length: u64) -> Put {
@@ -39,15 +45,29 @@ fn block(number: u64) -> String {
 }
 
 fn grant(put: &mut Put, contiguous: u64, credit: u32, exists: bool, now: Instant) {
-    let fixed = PutGrant { request: UPLOAD, upload: UPLOAD, contiguous, credit, exists, ..PutGrant::DEFAULT };
+    let fixed = PutGrant {
+        request: UPLOAD,
+        upload: UPLOAD,
+        contiguous,
+        credit,
+        exists,
+        ..PutGrant::DEFAULT
+    };
     let frame = fixed.frame(THEM, &[]);
-    put.receive(&ToClient::decode(&frame).expect("valid"), now).expect("valid");
+    put.receive(&ToClient::decode(&frame).expect("valid"), now)
+        .expect("valid");
 }
 
 fn ack(put: &mut Put, contiguous: u64, credit: u32, now: Instant) {
-    let fixed = PutAck { upload: UPLOAD, contiguous, credit, ..PutAck::DEFAULT };
+    let fixed = PutAck {
+        upload: UPLOAD,
+        contiguous,
+        credit,
+        ..PutAck::DEFAULT
+    };
     let frame = fixed.frame(THEM, &[]);
-    put.receive(&ToClient::decode(&frame).expect("valid"), now).expect("valid");
+    put.receive(&ToClient::decode(&frame).expect("valid"), now)
+        .expect("valid");
 }
 
 fn done(put: &mut Put, length: u64) -> Result<(), PutError> {
@@ -61,7 +81,10 @@ fn done(put: &mut Put, length: u64) -> Result<(), PutError> {
         ..PutDone::DEFAULT
     };
     let mut body = Writer::new();
-    body.plain(&Receipt { node: THEM, mac: [9; 32] });
+    body.plain(&Receipt {
+        node: THEM,
+        mac: [9; 32],
+    });
     let frame = fixed.frame(THEM, &body.bytes);
     put.receive(&ToClient::decode(&frame).expect("valid"), Instant(0))
 }
@@ -88,7 +111,15 @@ fn blocks_are_sent_within_the_credit_and_committed_after_the_last_ack() {
     assert_eq!(sent(&mut put, now), ["commit"]);
     assert_eq!(put.receipts(), None);
     done(&mut put, 3 * BLOCK + 5).expect("valid");
-    assert_eq!(put.receipts(), Some(&[Receipt { node: THEM, mac: [9; 32] }][..]));
+    assert_eq!(
+        put.receipts(),
+        Some(
+            &[Receipt {
+                node: THEM,
+                mac: [9; 32]
+            }][..]
+        )
+    );
     assert_eq!((sent(&mut put, now), put.next_deadline()), (vec![], None));
 }
 
@@ -144,7 +175,11 @@ fn an_upload_starts_over_after_the_receiver_restarts() {
         refuse(&mut put, Kind::PutBlock, ErrorCode::UploadUnknown, now).expect("not fatal");
     }
     assert_eq!(sent(&mut put, now), ["begin"]);
-    assert_eq!(sent(&mut put, now), [""; 0], "one restart for all refused blocks");
+    assert_eq!(
+        sent(&mut put, now),
+        [""; 0],
+        "one restart for all refused blocks"
+    );
     grant(&mut put, 0, 3, false, now);
     assert_eq!(sent(&mut put, now), [block(0), block(1), block(2)]);
 }
@@ -161,12 +196,21 @@ fn an_upload_starts_over_once_if_the_receiver_restarted_before_the_commit() {
     assert_eq!(sent(&mut put, now), ["begin"]);
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
     grant(&mut put, 0, 2, false, now);
-    assert_eq!((put.held(), sent(&mut put, now)), (0, vec![block(0), block(1)]));
+    assert_eq!(
+        (put.held(), sent(&mut put, now)),
+        (0, vec![block(0), block(1)])
+    );
     ack(&mut put, 2 * BLOCK, 2, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
     // This time the whole file was sent, so a hash mismatch means that the sender's content is wrong.
-    let refused = PutError::Refused { code: ErrorCode::HashMismatch, detail: "no".into() };
-    assert_eq!(refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now), Err(refused));
+    let refused = PutError::Refused {
+        code: ErrorCode::HashMismatch,
+        detail: "no".into(),
+    };
+    assert_eq!(
+        refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now),
+        Err(refused)
+    );
 }
 
 #[test]
@@ -201,15 +245,29 @@ fn a_busy_receiver_is_asked_again_after_a_pause() {
 #[test]
 fn a_permanent_refusal_fails_with_the_receivers_message() {
     let now = Instant(0);
-    for code in [ErrorCode::DiskFull, ErrorCode::HashMismatch, ErrorCode::ExistsDifferent] {
+    for code in [
+        ErrorCode::DiskFull,
+        ErrorCode::HashMismatch,
+        ErrorCode::ExistsDifferent,
+    ] {
         let mut put = a_put(1);
         sent(&mut put, now);
-        let refused = PutError::Refused { code, detail: "no".into() };
+        let refused = PutError::Refused {
+            code,
+            detail: "no".into(),
+        };
         assert_eq!(refuse(&mut put, Kind::PutBegin, code, now), Err(refused));
     }
     let mut put = a_put(1);
-    assert_eq!(refuse(&mut put, Kind::FileRequest, ErrorCode::DiskFull, now), Ok(()), "not about an upload");
-    assert!(matches!(done(&mut put, 2), Err(PutError::Protocol { .. })), "a receipt for another file");
+    assert_eq!(
+        refuse(&mut put, Kind::FileRequest, ErrorCode::DiskFull, now),
+        Ok(()),
+        "not about an upload"
+    );
+    assert!(
+        matches!(done(&mut put, 2), Err(PutError::Protocol { .. })),
+        "a receipt for another file"
+    );
 }
 
 #[test]
@@ -249,7 +307,13 @@ fn a_busy_response_to_a_commit_counts_as_progress() {
     assert_eq!(sent(&mut put, at(1)), ["commit"]);
     for repetition in 1..60 {
         assert_eq!(sent(&mut put, at(1 + repetition * 2_000)), ["commit"]);
-        refuse(&mut put, Kind::PutCommit, ErrorCode::Busy, at(1 + repetition * 2_000)).expect("not fatal");
+        refuse(
+            &mut put,
+            Kind::PutCommit,
+            ErrorCode::Busy,
+            at(1 + repetition * 2_000),
+        )
+        .expect("not fatal");
         assert_eq!(put.progressed_at(), Some(at(1 + repetition * 2_000)));
         assert_eq!(sent(&mut put, at(2 + repetition * 2_000)), [""; 0]);
     }

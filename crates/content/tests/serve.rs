@@ -11,7 +11,10 @@ fn a_store(content: &[u8]) -> (tempfile::TempDir, Store, FileId) {
     let store = Store::open(dir.path(), NODE).expect("created");
     store.begin(1, None).expect("begun");
     store.write(1, 0, content).expect("written");
-    let file = store.commit(1, Expected::Anything, content.len() as u64).expect("stored").file;
+    let file = store
+        .commit(1, Expected::Anything, content.len() as u64)
+        .expect("stored")
+        .file;
     (dir, store, file)
 }
 
@@ -27,14 +30,26 @@ fn ask(
     offset: u64,
     length: u64,
 ) -> Result<(bool, u64, Vec<u8>), (ErrorCode, String)> {
-    let fixed = FileRequest { file_uuid: file, offset, length, request: 9, part, ..FileRequest::DEFAULT };
+    let fixed = FileRequest {
+        file_uuid: file,
+        offset,
+        length,
+        request: 9,
+        part,
+        ..FileRequest::DEFAULT
+    };
     let frame = fixed.frame(NODE, &[]);
-    let Ok(Message::FileRequest(request, _)) = Message::decode(&frame) else { panic!("not a file_request") };
+    let Ok(Message::FileRequest(request, _)) = Message::decode(&frame) else {
+        panic!("not a file_request")
+    };
     let frames = Ask::of(&request).answer(store, NODE).0;
     match ToClient::decode(&frames[0]).expect("a message") {
         ToClient::FileResponse(response, _) => {
             assert_eq!((response.offset, response.request), (offset, 9));
-            let bytes = frames[1..].iter().flat_map(|frame| frame.to_vec()).collect();
+            let bytes = frames[1..]
+                .iter()
+                .flat_map(|frame| frame.to_vec())
+                .collect();
             Ok((response.is_outline, response.file_length, bytes))
         }
         ToClient::Error(error, detail) => {
@@ -50,12 +65,14 @@ fn an_outline_is_sent_in_ranges_and_verifies_the_blocks() {
     let content = bytes(3 * MIB + 7);
     let (_dir, store, file) = a_store(&content);
     let length = content.len() as u64;
-    let (is_outline, file_length, first) = ask(&store, file, FilePart::Outline as u32, 0, 96).expect("found");
+    let (is_outline, file_length, first) =
+        ask(&store, file, FilePart::Outline as u32, 0, 96).expect("found");
     assert_eq!((is_outline, file_length, first.len()), (true, length, 96));
     let (.., rest) = ask(&store, file, FilePart::Outline as u32, 96, MIB as u64).expect("found");
     let outline = [first, rest].concat();
     assert_eq!(outline.len() as u64, outline_size(length));
-    let outline = Outline::decode(&outline, length, Expected::Hash(hash_bytes(&content))).expect("valid");
+    let outline =
+        Outline::decode(&outline, length, Expected::Hash(hash_bytes(&content))).expect("valid");
     for block in 0..4 {
         let (is_outline, _, bytes) = ask(&store, file, 0, block << 20, MIB as u64).expect("found");
         assert!(!is_outline);
@@ -66,20 +83,40 @@ fn an_outline_is_sent_in_ranges_and_verifies_the_blocks() {
 #[test]
 fn a_file_of_one_block_has_an_empty_outline() {
     let (_dir, store, file) = a_store(b"abc");
-    assert_eq!(ask(&store, file, FilePart::Outline as u32, 0, 64), Ok((true, 3, vec![])));
+    assert_eq!(
+        ask(&store, file, FilePart::Outline as u32, 0, 64),
+        Ok((true, 3, vec![]))
+    );
 }
 
 #[test]
 fn invalid_requests_are_refused_with_a_reason() {
     let (_dir, store, file) = a_store(&bytes(MIB + 1));
-    let refused = |part, offset, length| ask(&store, file, part, offset, length).expect_err("refused");
+    let refused =
+        |part, offset, length| ask(&store, file, part, offset, length).expect_err("refused");
     let (code, detail) = refused(FilePart::Outline as u32, 65, 1);
     assert_eq!(code, ErrorCode::InvalidRequest);
-    assert!(detail.contains("65+1 of the outline of file") && detail.contains("64 bytes"), "{detail}");
+    assert!(
+        detail.contains("65+1 of the outline of file") && detail.contains("64 bytes"),
+        "{detail}"
+    );
     let (code, detail) = refused(0, 0, MIB as u64 + 1);
-    assert_eq!((code, detail.contains("at most 1048576")), (ErrorCode::InvalidRequest, true));
+    assert_eq!(
+        (code, detail.contains("at most 1048576")),
+        (ErrorCode::InvalidRequest, true)
+    );
     let (code, detail) = refused(3, 0, 1);
-    assert_eq!((code, detail.contains("unknown part 3 of file")), (ErrorCode::InvalidRequest, true));
-    let none = ask(&store, FileId::of(hash_bytes(b"none")), FilePart::Outline as u32, 0, 64).expect_err("unknown");
+    assert_eq!(
+        (code, detail.contains("unknown part 3 of file")),
+        (ErrorCode::InvalidRequest, true)
+    );
+    let none = ask(
+        &store,
+        FileId::of(hash_bytes(b"none")),
+        FilePart::Outline as u32,
+        0,
+        64,
+    )
+    .expect_err("unknown");
     assert_eq!(none.0, ErrorCode::FileUnknown);
 }

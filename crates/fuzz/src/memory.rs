@@ -45,6 +45,9 @@ pub fn bounded<T>(size_max: usize, work: impl FnOnce() -> T) -> T {
     LARGEST.with(|largest| largest.set(0));
     let result = work();
     let largest = LARGEST.with(Cell::get);
-    assert!(largest <= size_max, "an allocation of {largest} bytes exceeds the limit of {size_max}");
+    assert!(
+        largest <= size_max,
+        "an allocation of {largest} bytes exceeds the limit of {size_max}"
+    );
     result
 }

@@ -34,7 +34,11 @@ pub struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, opening: &[], is_opening: false }
+        Self {
+            rest: bytes,
+            opening: &[],
+            is_opening: false,
+        }
     }
 
     /// Begins with these messages, which bring a core into a busy state, unless the plan chooses a new core. Until the
@@ -54,7 +58,9 @@ impl<'a> Plan<'a> {
         if self.is_opening {
             return 15;
         }
-        let Some((first, rest)) = self.rest.split_first() else { return 0 };
+        let Some((first, rest)) = self.rest.split_first() else {
+            return 0;
+        };
         self.rest = rest;
         *first
     }
@@ -67,18 +73,29 @@ impl<'a> Plan<'a> {
     /// A number below `end`, which must not be 0.
     pub fn below(&mut self, end: usize) -> usize {
         let low = usize::from(self.byte());
-        let high = if end > 256 { usize::from(self.byte()) << 8 } else { 0 };
+        let high = if end > 256 {
+            usize::from(self.byte()) << 8
+        } else {
+            0
+        };
         (high | low) % end
     }
 
     pub fn pick<'b, T>(&mut self, list: &'b [T]) -> &'b T {
-        &list[if self.is_opening { list.len() - 1 } else { self.below(list.len()) }]
+        &list[if self.is_opening {
+            list.len() - 1
+        } else {
+            self.below(list.len())
+        }]
     }
 
     /// One of `EDGES`, or a small number.
     pub fn number(&mut self) -> u64 {
         let byte = self.byte();
-        EDGES.get(usize::from(byte)).copied().unwrap_or(u64::from(byte))
+        EDGES
+            .get(usize::from(byte))
+            .copied()
+            .unwrap_or(u64::from(byte))
     }
 
     /// One of the samples: unchanged, damaged, or with extreme numbers.
@@ -98,10 +115,18 @@ impl<'a> Plan<'a> {
 
     /// Sets a number of the message to one of `EXTREMES`, if the message stays valid.
     fn make_extreme(&mut self, frame: &mut Vec<u8>) {
-        let Some(row) = KINDS.iter().find(|row| frame.first() == Some(&(row.kind as u8))) else { return };
+        let Some(row) = KINDS
+            .iter()
+            .find(|row| frame.first() == Some(&(row.kind as u8)))
+        else {
+            return;
+        };
         let numbers: Vec<_> = row.fields.iter().filter(|field| field.size <= 8).collect();
         let (number, mut changed) = (*self.pick(&EXTREMES), frame.clone());
-        let body = row.fields.last().map_or(HEADER_SIZE, |last| last.offset + last.size);
+        let body = row
+            .fields
+            .last()
+            .map_or(HEADER_SIZE, |last| last.offset + last.size);
         let (at, size) = match self.byte() % 4 {
             // A body has varints, and records of 32-bit numbers.
             0 if body < frame.len() => (body + self.below(frame.len() - body), 0),
@@ -170,10 +195,18 @@ impl<'a> Plan<'a> {
 
     /// Overwrites a field in the fixed part of a message, or the header field that holds the length of that part.
     fn damage_field(&mut self, bytes: &mut [u8]) {
-        let Some(row) = KINDS.iter().find(|row| bytes.first() == Some(&(row.kind as u8))) else { return };
+        let Some(row) = KINDS
+            .iter()
+            .find(|row| bytes.first() == Some(&(row.kind as u8)))
+        else {
+            return;
+        };
         let number = self.number().to_le_bytes();
         let which = self.below(row.fields.len() + 1);
-        let (offset, size) = row.fields.get(which).map_or((HEADER_SIZE - 8, 8), |field| (field.offset, field.size));
+        let (offset, size) = row
+            .fields
+            .get(which)
+            .map_or((HEADER_SIZE - 8, 8), |field| (field.offset, field.size));
         if let Some(field) = bytes.get_mut(offset..offset + size.min(8)) {
             field.copy_from_slice(&number[..size.min(8)]);
         }
@@ -182,8 +215,15 @@ impl<'a> Plan<'a> {
 
 /// Sets a field of the fixed part, if this kind of message has it.
 pub fn set_field(frame: &mut [u8], name: &str, value: u64) {
-    let Some(row) = KINDS.iter().find(|row| frame.first() == Some(&(row.kind as u8))) else { return };
-    let Some(field) = row.fields.iter().find(|field| field.name == name) else { return };
+    let Some(row) = KINDS
+        .iter()
+        .find(|row| frame.first() == Some(&(row.kind as u8)))
+    else {
+        return;
+    };
+    let Some(field) = row.fields.iter().find(|field| field.name == name) else {
+        return;
+    };
     if let Some(bytes) = frame.get_mut(field.offset..field.offset + field.size) {
         bytes.copy_from_slice(&value.to_le_bytes()[..field.size]);
     }
@@ -191,8 +231,13 @@ pub fn set_field(frame: &mut [u8], name: &str, value: u64) {
 
 /// Reads a field of the fixed part, if this kind of message has it.
 pub fn field(frame: &[u8], name: &str) -> Option<u64> {
-    let row = KINDS.iter().find(|row| frame.first() == Some(&(row.kind as u8)))?;
-    let field = row.fields.iter().find(|field| field.name == name && field.size <= 8)?;
+    let row = KINDS
+        .iter()
+        .find(|row| frame.first() == Some(&(row.kind as u8)))?;
+    let field = row
+        .fields
+        .iter()
+        .find(|field| field.name == name && field.size <= 8)?;
     let mut value = [0; 8];
     value[..field.size].copy_from_slice(frame.get(field.offset..field.offset + field.size)?);
     Some(u64::from_le_bytes(value))

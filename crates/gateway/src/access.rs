@@ -50,14 +50,24 @@ pub struct AccessControl {
 
 impl AccessControl {
     pub fn new(config: &Config, secret: Secret) -> Self {
-        let mut names =
-            vec!["localhost".to_owned(), config.listen.ip().to_string(), format!("[{}]", config.listen.ip())];
+        let mut names = vec![
+            "localhost".to_owned(),
+            config.listen.ip().to_string(),
+            format!("[{}]", config.listen.ip()),
+        ];
         names.extend(config.names.iter().cloned());
         names.extend(config.proxy.iter().map(|proxy| proxy.host.clone()));
         let proxy_origin = config.proxy.as_ref().map(|proxy| proxy.origin.clone());
         let has_tls = config.certificate.is_some();
         let secret = crypto_box::SecretKey::from(secret);
-        Self { clock: Clock::new(), names, secret, has_tls, proxy_origin, cache: Mutex::default() }
+        Self {
+            clock: Clock::new(),
+            names,
+            secret,
+            has_tls,
+            proxy_origin,
+            cache: Mutex::default(),
+        }
     }
 
     /// Refuses cross-site requests from browsers.
@@ -69,17 +79,27 @@ impl AccessControl {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => host,
         };
-        if !self.names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
-            return refuse(format!("unknown host '{name}': add it to `names` in the gateway's settings"));
+        if !self
+            .names
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name))
+        {
+            return refuse(format!(
+                "unknown host '{name}': add it to `names` in the gateway's settings"
+            ));
         }
         if let Some(origin) = text(ORIGIN.as_str())
             && self.proxy_origin.as_deref() != Some(origin)
-            && origin.split_once("://").is_none_or(|(_, origin)| !origin.eq_ignore_ascii_case(host))
+            && origin
+                .split_once("://")
+                .is_none_or(|(_, origin)| !origin.eq_ignore_ascii_case(host))
         {
             return refuse(format!("requests from pages of {origin} are refused"));
         }
         let site = text("sec-fetch-site").unwrap_or("none");
-        if !matches!(*method, Method::GET | Method::HEAD) && !["same-origin", "none"].contains(&site) {
+        if !matches!(*method, Method::GET | Method::HEAD)
+            && !["same-origin", "none"].contains(&site)
+        {
             return refuse("requests from pages of other sites are refused".into());
         }
         Ok(())
@@ -96,15 +116,22 @@ impl AccessControl {
         let token = match bearer(headers) {
             Some(text) => key::parse(text).map(AccessToken).ok_or_else(unknown)?,
             None => {
-                let required =
-                    || Problem::new(ErrorCode::Unauthorized, "token required").hint("Create one with: zg token new");
-                cookie(headers).filter(|_| is_read).and_then(|cookie| self.open(cookie)).ok_or_else(required)?
+                let required = || {
+                    Problem::new(ErrorCode::Unauthorized, "token required")
+                        .hint("Create one with: zg token new")
+                };
+                cookie(headers)
+                    .filter(|_| is_read)
+                    .and_then(|cookie| self.open(cookie))
+                    .ok_or_else(required)?
             }
         };
         let caller = self.caller(pool, token).await?;
         if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
-            return Err(Problem::new(ErrorCode::Unauthorized, "the token has expired")
-                .hint("Create another with: zg token new"));
+            return Err(
+                Problem::new(ErrorCode::Unauthorized, "the token has expired")
+                    .hint("Create another with: zg token new"),
+            );
         }
         if caller.scope < scope {
             let (has, needs) = (caller.scope.word(), scope.word());
@@ -118,37 +145,71 @@ impl AccessControl {
 
     /// Returns a `Set-Cookie` value that stores the request's token, or removes the cookie if there is no token.
     pub fn new_cookie(&self, headers: &HeaderMap) -> String {
-        let sealed = bearer(headers).and_then(key::parse).and_then(|token| self.seal(AccessToken(token)));
-        let (value, end) = sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
-        let is_tls_at_proxy = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
-        let secure = if self.has_tls || is_tls_at_proxy { "; Secure" } else { "" };
+        let sealed = bearer(headers)
+            .and_then(key::parse)
+            .and_then(|token| self.seal(AccessToken(token)));
+        let (value, end) =
+            sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
+        let is_tls_at_proxy = headers
+            .get(ORIGIN)
+            .is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+        let secure = if self.has_tls || is_tls_at_proxy {
+            "; Secure"
+        } else {
+            ""
+        };
         // Without a path, the cookie applies to the directory of the request, which includes the prefix of a proxy.
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
     fn seal(&self, AccessToken(token): AccessToken) -> Option<String> {
-        Some(hex(&self.secret.public_key().seal(&mut OsRng, &token).ok()?))
+        Some(hex(&self
+            .secret
+            .public_key()
+            .seal(&mut OsRng, &token)
+            .ok()?))
     }
 
     /// Decrypts the token in a cookie. Returns `None` unless a gateway of this cluster created the cookie.
     fn open(&self, cookie: &str) -> Option<AccessToken> {
         let sealed: [u8; SEALED_SIZE] = from_hex(cookie)?;
-        Some(AccessToken(self.secret.unseal(&sealed).ok()?.try_into().ok()?))
+        Some(AccessToken(
+            self.secret.unseal(&sealed).ok()?.try_into().ok()?,
+        ))
     }
 
     /// Returns the owner of a token. The masters store only the public key derived from it.
     async fn caller(&self, pool: &Pool, token: AccessToken) -> Result<TokenOwner, Problem> {
-        let cached = self.cache.lock().expect("no panic while locked").get(&token).copied();
-        if let Some((_, caller)) = cached.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TIME) {
+        let cached = self
+            .cache
+            .lock()
+            .expect("no panic while locked")
+            .get(&token)
+            .copied();
+        if let Some((_, caller)) = cached.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TIME)
+        {
             return Ok(caller);
         }
         let key = Certificate::from_secret(token.0).public;
-        let owner = pool.masters.query(move |connection| Ok(connection.token_owner(key)?)).await?;
+        let owner = pool
+            .masters
+            .query(move |connection| Ok(connection.token_owner(key)?))
+            .await?;
         let AccountRecord { account, keys, .. } = owner.ok_or_else(unknown)?;
         let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
         let is_operator = account.is_operators();
-        let account = if is_operator { OPERATOR.parse()? } else { Name::of(account) };
-        let caller = TokenOwner { account, is_operator, scope, ends_at, token };
+        let account = if is_operator {
+            OPERATOR.parse()?
+        } else {
+            Name::of(account)
+        };
+        let caller = TokenOwner {
+            account,
+            is_operator,
+            scope,
+            ends_at,
+            token,
+        };
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.len() >= CACHED_TOKENS_MAX {
             cache.clear();
@@ -159,19 +220,36 @@ impl AccessControl {
 }
 
 fn unknown() -> Problem {
-    Problem::new(ErrorCode::Unauthorized, "this token is unknown, has expired or was revoked")
-        .hint("Create another with: zg token new")
+    Problem::new(
+        ErrorCode::Unauthorized,
+        "this token is unknown, has expired or was revoked",
+    )
+    .hint("Create another with: zg token new")
 }
 
 /// The token in the `Authorization` header.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    Some(headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?.trim())
+    Some(
+        headers
+            .get(AUTHORIZATION)?
+            .to_str()
+            .ok()?
+            .strip_prefix("Bearer ")?
+            .trim(),
+    )
 }
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
-    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE_NAME).map(|(_, value)| value)
+    let cookies = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies
+        .flat_map(|line| line.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='));
+    pairs
+        .find(|(name, _)| *name == COOKIE_NAME)
+        .map(|(_, value)| value)
 }
 
 #[cfg(test)]
@@ -181,16 +259,25 @@ mod tests {
     fn access(secret: Secret, more: &str) -> AccessControl {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("gateway.toml");
-        std::fs::write(&path, format!("cluster = '.'\nnames = ['zg.example.org']\n{more}")).unwrap();
+        std::fs::write(
+            &path,
+            format!("cluster = '.'\nnames = ['zg.example.org']\n{more}"),
+        )
+        .unwrap();
         AccessControl::new(&Config::load(&path).unwrap(), secret)
     }
 
     fn headers(headers: &[(&'static str, &str)]) -> HeaderMap {
-        headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+        headers
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     fn is_accepted(method: &Method, pairs: &[(&'static str, &str)]) -> bool {
-        access([1; 32], "").check_origin(&headers(pairs), method).is_ok()
+        access([1; 32], "")
+            .check_origin(&headers(pairs), method)
+            .is_ok()
     }
 
     #[test]
@@ -199,14 +286,28 @@ mod tests {
         let token = "ab".repeat(32);
         let with_token = headers(&[("authorization", &format!("Bearer {token}"))]);
         let set = own.new_cookie(&with_token);
-        assert!(set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains(&token), "{set}");
+        assert!(
+            set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains(&token),
+            "{set}"
+        );
         let sent = headers(&[("cookie", set.split(';').next().unwrap())]);
         let value = cookie(&sent).unwrap();
-        assert_eq!(access([1; 32], "").open(value), Some(AccessToken([0xab; 32])));
+        assert_eq!(
+            access([1; 32], "").open(value),
+            Some(AccessToken([0xab; 32]))
+        );
         assert_eq!(other.open(value), None);
-        assert!([&token, "", &value[2..]].iter().all(|forged| own.open(forged).is_none()));
-        let over_tls = access([1; 32], "certificate = 'a'\nkey = 'b'").new_cookie(&HeaderMap::new());
-        assert_eq!(over_tls, "zg_session=; HttpOnly; SameSite=Strict; Secure; Max-Age=0");
+        assert!(
+            [&token, "", &value[2..]]
+                .iter()
+                .all(|forged| own.open(forged).is_none())
+        );
+        let over_tls =
+            access([1; 32], "certificate = 'a'\nkey = 'b'").new_cookie(&HeaderMap::new());
+        assert_eq!(
+            over_tls,
+            "zg_session=; HttpOnly; SameSite=Strict; Secure; Max-Age=0"
+        );
     }
 
     #[test]
@@ -217,10 +318,31 @@ mod tests {
         assert!(!is_accepted(get, &[("host", "evil")]));
         assert!(!is_accepted(get, &[("host", "evil.org:7700")]));
         assert!(!is_accepted(get, &[]));
-        assert!(is_accepted(post, &[("host", "localhost:7700"), ("origin", "http://localhost:7700")]));
-        assert!(!is_accepted(post, &[("host", "localhost:7700"), ("origin", "http://localhost:80")]));
-        assert!(!is_accepted(get, &[("host", "localhost:7700"), ("origin", "null")]));
-        assert!(!is_accepted(post, &[("host", "localhost"), ("sec-fetch-site", "cross-site")]));
-        assert!(is_accepted(post, &[("host", "localhost"), ("sec-fetch-site", "same-origin")]));
+        assert!(is_accepted(
+            post,
+            &[
+                ("host", "localhost:7700"),
+                ("origin", "http://localhost:7700")
+            ]
+        ));
+        assert!(!is_accepted(
+            post,
+            &[
+                ("host", "localhost:7700"),
+                ("origin", "http://localhost:80")
+            ]
+        ));
+        assert!(!is_accepted(
+            get,
+            &[("host", "localhost:7700"), ("origin", "null")]
+        ));
+        assert!(!is_accepted(
+            post,
+            &[("host", "localhost"), ("sec-fetch-site", "cross-site")]
+        ));
+        assert!(is_accepted(
+            post,
+            &[("host", "localhost"), ("sec-fetch-site", "same-origin")]
+        ));
     }
 }

@@ -20,13 +20,21 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn too_slow() -> Problem {
     // It is the client that is late.
-    Problem::with_status(408, ErrorCode::TimedOut.word(), "timed out reading the request body")
+    Problem::with_status(
+        408,
+        ErrorCode::TimedOut.word(),
+        "timed out reading the request body",
+    )
 }
 
 /// Returns the next piece; `None` at the end.
 pub async fn next_piece(pieces: &mut BodyDataStream) -> Result<Option<Bytes>, Problem> {
-    let piece = timeout(PIECE_TIMEOUT, pieces.next()).await.map_err(|_| too_slow())?;
-    piece.transpose().map_err(|_| Problem::new(ErrorCode::BodyMalformed, "the body is incomplete"))
+    let piece = timeout(PIECE_TIMEOUT, pieces.next())
+        .await
+        .map_err(|_| too_slow())?;
+    piece
+        .transpose()
+        .map_err(|_| Problem::new(ErrorCode::BodyMalformed, "the body is incomplete"))
 }
 
 /// Reads a body that is not a file.
@@ -49,7 +57,9 @@ pub async fn read(body: Body) -> Result<Vec<u8>, Problem> {
 pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
     let malformed = |why: &str| Problem::new(ErrorCode::JsonMalformed, why);
     let text = str::from_utf8(bytes).map_err(|_| malformed("body is not JSON"))?;
-    let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(malformed("body is not JSON")) };
+    let Ok(Value::Object(object)) = serde_json::from_str(text) else {
+        return Err(malformed("body is not JSON"));
+    };
     match ledger::action::repeated_name(text) {
         Some(name) => Err(malformed(&format!("duplicate field '{name}'"))),
         None => Ok(object),
@@ -59,7 +69,9 @@ pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
 /// Replaces a number such as 5.0 by 5: JSON does not distinguish them, and some programs write integers this way.
 pub fn make_whole(value: &mut Value) {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
-    let whole = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0 && number.abs() <= EXACT_MAX);
+    let whole = value
+        .as_f64()
+        .filter(|number| value.is_f64() && number.fract() == 0.0 && number.abs() <= EXACT_MAX);
     if let Some(whole) = whole {
         *value = (whole as i64).into();
     }

@@ -80,23 +80,58 @@ pub struct Route {
     pub handler: Handler,
 }
 
-pub const fn get(id: &'static str, path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
+pub const fn get(
+    id: &'static str,
+    path: &'static str,
+    about: &'static str,
+    handler: HandlerFn,
+) -> Route {
     Route::new(id, path, about, Handler::Masters(handler))
 }
 
 /// A `GET` whose response is streamed.
-pub const fn stream(id: &'static str, path: &'static str, about: &'static str, handler: StreamFn) -> Route {
+pub const fn stream(
+    id: &'static str,
+    path: &'static str,
+    about: &'static str,
+    handler: StreamFn,
+) -> Route {
     Route::new(id, path, about, Handler::Stream(handler))
 }
 
-pub const fn post(id: &'static str, path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
-    Route { method: &Method::POST, scope: Scope::Write, ..get(id, path, about, handler) }
+pub const fn post(
+    id: &'static str,
+    path: &'static str,
+    about: &'static str,
+    handler: HandlerFn,
+) -> Route {
+    Route {
+        method: &Method::POST,
+        scope: Scope::Write,
+        ..get(id, path, about, handler)
+    }
 }
 
 impl Route {
-    const fn new(id: &'static str, path: &'static str, about: &'static str, handler: Handler) -> Self {
+    const fn new(
+        id: &'static str,
+        path: &'static str,
+        about: &'static str,
+        handler: Handler,
+    ) -> Self {
         let (method, scope, body) = (&Method::GET, Scope::Read, BodyKind::Empty);
-        Self { id, method, path, scope, about, parameters: &[], body, success: None, others: &[], handler }
+        Self {
+            id,
+            method,
+            path,
+            scope,
+            about,
+            parameters: &[],
+            body,
+            success: None,
+            others: &[],
+            handler,
+        }
     }
 
     pub const fn parameters(self, parameters: &'static [ApiField]) -> Self {
@@ -119,7 +154,10 @@ impl Route {
     }
 
     pub const fn responds(self, success: Success) -> Self {
-        Self { success: Some(success), ..self }
+        Self {
+            success: Some(success),
+            ..self
+        }
     }
 
     pub const fn or(self, others: &'static [Success]) -> Self {
@@ -140,19 +178,31 @@ impl Route {
 
     /// The names of the path's parameters.
     pub fn path_parameters(&self) -> impl Iterator<Item = &'static str> {
-        self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+        self.path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
     }
 
     /// Marks the handler as one that also reads from storage.
     pub const fn reads_storage(self) -> Self {
-        let Handler::Masters(handler) = self.handler else { panic!("the handler has another kind already") };
-        Self { handler: Handler::Storage(handler), ..self }
+        let Handler::Masters(handler) = self.handler else {
+            panic!("the handler has another kind already")
+        };
+        Self {
+            handler: Handler::Storage(handler),
+            ..self
+        }
     }
 
     /// Marks the route that lists past ledger events: its path also serves the event stream.
     pub const fn streams_events(self) -> Self {
-        let Handler::Masters(handler) = self.handler else { panic!("the handler has another kind already") };
-        Self { handler: Handler::Events(handler), ..self }
+        let Handler::Masters(handler) = self.handler else {
+            panic!("the handler has another kind already")
+        };
+        Self {
+            handler: Handler::Events(handler),
+            ..self
+        }
     }
 }
 
@@ -187,27 +237,50 @@ impl Call {
 
     /// The header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read as Latin-1.
     pub fn idempotency_key(&self) -> Option<String> {
-        let bytes = self.headers.get("idempotency-key").filter(|value| !value.is_empty())?.as_bytes();
-        Some(str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned))
+        let bytes = self
+            .headers
+            .get("idempotency-key")
+            .filter(|value| !value.is_empty())?
+            .as_bytes();
+        Some(str::from_utf8(bytes).map_or_else(
+            |_| bytes.iter().copied().map(char::from).collect(),
+            str::to_owned,
+        ))
     }
 
     /// The number of rows that the client requested.
     pub fn limit(&self) -> Result<u32, Problem> {
-        let Some(text) = self.query.get("limit") else { return Ok(LIMIT_DEFAULT) };
-        let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-        limit.ok_or_else(|| Problem::new(ErrorCode::LimitInvalid, format!("limit must be from 1 to {LIMIT_MAX}")))
+        let Some(text) = self.query.get("limit") else {
+            return Ok(LIMIT_DEFAULT);
+        };
+        let limit = text
+            .parse()
+            .ok()
+            .filter(|limit| (1..=LIMIT_MAX).contains(limit));
+        limit.ok_or_else(|| {
+            Problem::new(
+                ErrorCode::LimitInvalid,
+                format!("limit must be from 1 to {LIMIT_MAX}"),
+            )
+        })
     }
 
     /// The page that the parameters `after` and `limit` select.
     pub fn paging(&self) -> Result<Paging, Problem> {
         let after = self.number("after")?;
-        Ok(Paging { start: (after > 0).then_some(after), limit: Some(self.limit()?) })
+        Ok(Paging {
+            start: (after > 0).then_some(after),
+            limit: Some(self.limit()?),
+        })
     }
 
     /// A number in the query; 0 if it is missing.
     pub fn number(&self, name: &str) -> Result<u64, Problem> {
-        let Some(text) = self.query.get(name) else { return Ok(0) };
-        text.parse().map_err(|_| Problem::field(name, format!("'{text}' is not a number")))
+        let Some(text) = self.query.get(name) else {
+            return Ok(0);
+        };
+        text.parse()
+            .map_err(|_| Problem::field(name, format!("'{text}' is not a number")))
     }
 
     /// A flag in the query; false if it is missing.
@@ -215,16 +288,25 @@ impl Call {
         match self.query.get(name).map(String::as_str) {
             None | Some("0" | "false") => Ok(false),
             Some("1" | "true") => Ok(true),
-            Some(other) => Err(Problem::field(name, format!("'{other}' is neither true nor false"))),
+            Some(other) => Err(Problem::field(
+                name,
+                format!("'{other}' is neither true nor false"),
+            )),
         }
     }
 
     /// The field `researcher`: the account that pays. Only an operator may name an account other than the caller's.
     pub fn researcher(&self) -> Result<Option<String>, Problem> {
         let researcher = self.fields.text("researcher")?;
-        let is_other = |name: &String| name.parse().is_ok_and(|name| Name::of(name) != self.caller.account);
+        let is_other = |name: &String| {
+            name.parse()
+                .is_ok_and(|name| Name::of(name) != self.caller.account)
+        };
         if !self.caller.is_operator && researcher.as_ref().is_some_and(is_other) {
-            return Err(Problem::new(ErrorCode::NotAuthorized, "researcher must be the caller"));
+            return Err(Problem::new(
+                ErrorCode::NotAuthorized,
+                "researcher must be the caller",
+            ));
         }
         Ok(researcher)
     }
@@ -234,8 +316,18 @@ impl Call {
         let mut response = axum::Json(rows).into_response();
         if let Some(next) = next {
             let others = self.query.iter().filter(|(name, _)| *name != "after");
-            let query: String = others.map(|(name, value)| format!("&{name}={}", escaped(value))).collect();
-            reply::set(&mut response, LINK, &format!("<{}?after={}{query}>; rel=\"next\"", self.path, escaped(&next)));
+            let query: String = others
+                .map(|(name, value)| format!("&{name}={}", escaped(value)))
+                .collect();
+            reply::set(
+                &mut response,
+                LINK,
+                &format!(
+                    "<{}?after={}{query}>; rel=\"next\"",
+                    self.path,
+                    escaped(&next)
+                ),
+            );
         }
         Ok(response)
     }
@@ -243,14 +335,25 @@ impl Call {
 
 /// Parses a query. A parameter without a value gets the value `1`.
 pub fn parse_query(uri: &Uri) -> Result<BTreeMap<String, String>, Problem> {
-    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    let pairs = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| {
         // Forms encode a space as '+'.
         let spaced = pair.replace('+', " ");
         let (name, value) = spaced.split_once('=').unwrap_or((&spaced, "1"));
-        let wrong =
-            || Problem::new(ErrorCode::FieldInvalid, format!("invalid percent-encoding in the query: '{pair}'"));
-        Ok((text::unescaped(name).ok_or_else(wrong)?, text::unescaped(value).ok_or_else(wrong)?))
+        let wrong = || {
+            Problem::new(
+                ErrorCode::FieldInvalid,
+                format!("invalid percent-encoding in the query: '{pair}'"),
+            )
+        };
+        Ok((
+            text::unescaped(name).ok_or_else(wrong)?,
+            text::unescaped(value).ok_or_else(wrong)?,
+        ))
     });
     pairs.collect()
 }
@@ -262,8 +365,16 @@ mod tests {
     #[test]
     fn a_query_is_parsed_as_browsers_encode_it() {
         let parse = |query: &str| parse_query(&format!("/?{query}").parse().unwrap());
-        let pairs = [("a", "1"), ("b", ""), ("c d", "b+c&d=é%/")].map(|(name, value)| (name.into(), value.into()));
-        assert_eq!(parse(&format!("a&b=&&c+d={}", escaped("b+c&d=é%/"))).unwrap(), BTreeMap::from(pairs));
-        assert!(["%", "a=%2", "a=%zz", "a=%ff"].iter().all(|query| parse(query).is_err()));
+        let pairs = [("a", "1"), ("b", ""), ("c d", "b+c&d=é%/")]
+            .map(|(name, value)| (name.into(), value.into()));
+        assert_eq!(
+            parse(&format!("a&b=&&c+d={}", escaped("b+c&d=é%/"))).unwrap(),
+            BTreeMap::from(pairs)
+        );
+        assert!(
+            ["%", "a=%2", "a=%zz", "a=%ff"]
+                .iter()
+                .all(|query| parse(query).is_err())
+        );
     }
 }

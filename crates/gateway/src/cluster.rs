@@ -29,7 +29,13 @@ pub fn caller(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
-    reply::json(connection.nodes()?.iter().map(shape::node).collect::<Vec<_>>())
+    reply::json(
+        connection
+            .nodes()?
+            .iter()
+            .map(shape::node)
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// Finds the node that the path names by its UUID or name.
@@ -54,7 +60,10 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
             job = Some(connection.job_by_id(id)?);
         }
         let job = job.as_ref().expect("read above");
-        rows.push(shape::ChunkJson { job: Some(job.number), ..shape::chunk(&job.array, &chunk, Some(&[])) });
+        rows.push(shape::ChunkJson {
+            job: Some(job.number),
+            ..shape::chunk(&job.array, &chunk, Some(&[]))
+        });
     }
     reply::json(rows)
 }
@@ -69,8 +78,13 @@ pub fn undrain(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> ApiResult {
     let node = select(connection, call)?.node;
-    let is_changed = connection.drain_node(node, is_drained).map_err(Problem::of_change)?;
-    reply::json(shape::DrainedNodeJson { id: node.to_string(), changed: is_changed })
+    let is_changed = connection
+        .drain_node(node, is_drained)
+        .map_err(Problem::of_change)?;
+    reply::json(shape::DrainedNodeJson {
+        id: node.to_string(),
+        changed: is_changed,
+    })
 }
 
 /// Sums the jobs that have not ended, which every account may list.
@@ -95,7 +109,10 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
             },
             // The chunks of a lost worker may still count as running.
             share: (held.dominant_share(&capacity) as f64 / 1e9).min(1.0),
-            weight: accounts.iter().find(|record| record.account == owner).map(weight),
+            weight: accounts
+                .iter()
+                .find(|record| record.account == owner)
+                .map(weight),
             chunks_running: jobs.iter().map(|job| job.counts.running).sum(),
             chunks_waiting: jobs.iter().map(|job| job.counts.waiting).sum(),
         });
@@ -106,9 +123,20 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
 /// What all workers offer together.
 fn capacity(nodes: &[NodeRecord]) -> Resources {
     let mut total = Resources::default();
-    for node in nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost) {
+    for node in nodes
+        .iter()
+        .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost)
+    {
         let (cpus_milli, gpus_milli) = (node.cpus_milli.into(), u64::from(node.offer.gpus) * WHOLE);
-        total.add(&Resources { cpus_milli, memory: node.memory, gpus_milli, ..Resources::default() }, 1);
+        total.add(
+            &Resources {
+                cpus_milli,
+                memory: node.memory,
+                gpus_milli,
+                ..Resources::default()
+            },
+            1,
+        );
     }
     total
 }
@@ -129,27 +157,50 @@ fn held_by(jobs: &[JobRecord]) -> Resources {
 }
 
 fn weight(account: &AccountRecord) -> f64 {
-    let setting = account.uses.iter().find(|entry| entry.kind == LimitKind::Weight);
+    let setting = account
+        .uses
+        .iter()
+        .find(|entry| entry.kind == LimitKind::Weight);
     shape::whole(setting.and_then(|entry| entry.limit).unwrap_or(WHOLE))
 }
 
 pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {
     let invalid = |name: &str, text: &str| {
-        Problem::new(ErrorCode::InvalidRequest, format!("invalid value '{text}' for the parameter '{name}'"))
+        Problem::new(
+            ErrorCode::InvalidRequest,
+            format!("invalid value '{text}' for the parameter '{name}'"),
+        )
     };
-    let by =
-        call.query.get("by").map(|text| UsageGroup::from_word(text).ok_or_else(|| invalid("by", text))).transpose()?;
-    let days = call.query.get("days").map(|text| text.parse().map_err(|_| invalid("days", text))).transpose()?;
+    let by = call
+        .query
+        .get("by")
+        .map(|text| UsageGroup::from_word(text).ok_or_else(|| invalid("by", text)))
+        .transpose()?;
+    let days = call
+        .query
+        .get("days")
+        .map(|text| text.parse().map_err(|_| invalid("days", text)))
+        .transpose()?;
     let of = call
         .query
         .get("of")
         .filter(|text| !text.is_empty())
         .map(|text| text.parse().map_err(|_| invalid("of", text)))
         .transpose()?;
-    let rows = connection.usage(by.unwrap_or(UsageGroup::User), days.unwrap_or(DAYS_DEFAULT), of)?;
+    let rows = connection.usage(
+        by.unwrap_or(UsageGroup::User),
+        days.unwrap_or(DAYS_DEFAULT),
+        of,
+    )?;
     reply::json(rows.iter().map(shape::usage_row).collect::<Vec<_>>())
 }
 
 pub fn budgets(connection: &mut Connection, _: &Call) -> ApiResult {
-    reply::json(connection.list(ListBudgets::default())?.iter().map(shape::budget).collect::<Vec<_>>())
+    reply::json(
+        connection
+            .list(ListBudgets::default())?
+            .iter()
+            .map(shape::budget)
+            .collect::<Vec<_>>(),
+    )
 }

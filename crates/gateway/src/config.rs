@@ -67,7 +67,11 @@ impl Config {
         let mut config: Self = node::settings::load(path)?;
         let dir = path.parent().unwrap_or(Path::new("."));
         config.cluster = dir.join(&config.cluster);
-        for file in [&mut config.certificate, &mut config.key, &mut config.upload_dir] {
+        for file in [
+            &mut config.certificate,
+            &mut config.key,
+            &mut config.upload_dir,
+        ] {
             *file = file.take().map(|file| dir.join(file));
         }
         config.check()?;
@@ -79,7 +83,11 @@ impl Config {
         if let Some(proxy) = &self.proxy {
             return Some(format!("{}{}", proxy.origin, proxy.prefix));
         }
-        let scheme = if self.certificate.is_some() { "https" } else { "http" };
+        let scheme = if self.certificate.is_some() {
+            "https"
+        } else {
+            "http"
+        };
         match self.names.first().filter(|_| !bound.ip().is_loopback()) {
             Some(name) => Some(format!("{scheme}://{name}:{}", bound.port())),
             None => (!bound.ip().is_unspecified()).then(|| format!("{scheme}://{bound}")),
@@ -90,8 +98,12 @@ impl Config {
     /// key may refer to different files in different clusters.
     pub fn upload_dir(&self) -> PathBuf {
         self.upload_dir.clone().unwrap_or_else(|| {
-            let cluster = self.cluster.canonicalize().unwrap_or_else(|_| self.cluster.clone());
-            let name = wire::hex(&content::hash_bytes(cluster.as_os_str().as_encoded_bytes()).0[..8]);
+            let cluster = self
+                .cluster
+                .canonicalize()
+                .unwrap_or_else(|_| self.cluster.clone());
+            let name =
+                wire::hex(&content::hash_bytes(cluster.as_os_str().as_encoded_bytes()).0[..8]);
             let parent = std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
             parent.join(format!("zg-gateway-{name}"))
         })

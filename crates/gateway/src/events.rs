@@ -46,7 +46,10 @@ struct FeedMessage {
 impl FeedMessage {
     fn new(event: &str, seq: Option<u64>, data: &Value) -> Self {
         let id = seq.map(|seq| format!("id: {seq}\n")).unwrap_or_default();
-        Self { seq, bytes: format!("{id}event: {event}\ndata: {data}\n\n").into() }
+        Self {
+            seq,
+            bytes: format!("{id}event: {event}\ndata: {data}\n\n").into(),
+        }
     }
 
     fn ledger(event: &Value) -> Self {
@@ -82,7 +85,11 @@ type KnownJobs = BTreeMap<JobId, JobRecord>;
 
 impl Feed {
     pub fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster, messages: broadcast::channel(QUEUE_MAX).0, state: Arc::default() }
+        Self {
+            cluster,
+            messages: broadcast::channel(QUEUE_MAX).0,
+            state: Arc::default(),
+        }
     }
 
     /// Adds a listener; `last_seq` is the number of the last ledger event that it has received.
@@ -125,10 +132,15 @@ impl Feed {
 
     fn run(&self) {
         while self.has_listeners() {
-            let watched = Connection::open((*self.cluster).clone()).and_then(|connection| self.watch(connection));
+            let watched = Connection::open((*self.cluster).clone())
+                .and_then(|connection| self.watch(connection));
             match watched {
                 Ok(()) => return,
-                Err(error) => self.send(FeedMessage::new("trouble", None, &json!({ "message": error.to_string() }))),
+                Err(error) => self.send(FeedMessage::new(
+                    "trouble",
+                    None,
+                    &json!({ "message": error.to_string() }),
+                )),
             }
             thread::sleep(INTERVAL);
         }
@@ -143,19 +155,40 @@ impl Feed {
         }
         let (mut status_sent_at, mut known) = (None, None);
         while self.has_listeners() {
-            if status_sent_at.is_none_or(|at| connection.clock().now().since(at) >= STATUS_INTERVAL) {
+            if status_sent_at.is_none_or(|at| connection.clock().now().since(at) >= STATUS_INTERVAL)
+            {
                 status_sent_at = Some(connection.clock().now());
                 let (status, nodes) = (connection.status()?, connection.nodes()?);
                 let nodes_json: Vec<_> = nodes.iter().map(shape::node).collect();
-                let status = json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
+                let status =
+                    json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
                 self.send(FeedMessage::new("status", None, &status));
             }
-            let page = Paging { start: None, limit: Some(JOBS_MAX) };
-            let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: true, page };
+            let page = Paging {
+                start: None,
+                limit: Some(JOBS_MAX),
+            };
+            let question = ListJobs {
+                with_ended: true,
+                of_all_users: true,
+                is_newest_first: true,
+                page,
+            };
             let newest = connection.ask(&question)?.items;
-            let live = connection.ask(&ListJobs { with_ended: false, ..question })?.items;
-            let jobs = newest.into_iter().chain(live).map(|job| (job.job, job)).collect();
-            changes(known.as_ref(), &jobs).into_iter().for_each(|message| self.send(message));
+            let live = connection
+                .ask(&ListJobs {
+                    with_ended: false,
+                    ..question
+                })?
+                .items;
+            let jobs = newest
+                .into_iter()
+                .chain(live)
+                .map(|job| (job.job, job))
+                .collect();
+            changes(known.as_ref(), &jobs)
+                .into_iter()
+                .for_each(|message| self.send(message));
             known = Some(jobs);
             let last_seq = self.state().last_seq;
             if let Some(last_seq) = last_seq {
@@ -174,11 +207,18 @@ impl Feed {
 /// Returns the events for jobs that differ from `known`.
 fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     // The page may have read the jobs before the first check.
-    let Some(known) = known else { return vec![FeedMessage::jobs()] };
+    let Some(known) = known else {
+        return vec![FeedMessage::jobs()];
+    };
     let changed = jobs.iter().filter(|(id, job)| known.get(id) != Some(job));
-    let mut messages: Vec<_> = changed.map(|(_, job)| FeedMessage::new("job", None, &shape::job(job).into())).collect();
+    let mut messages: Vec<_> = changed
+        .map(|(_, job)| FeedMessage::new("job", None, &shape::job(job).into()))
+        .collect();
     // A live job is no longer listed: it was deleted, or it has ended and is not among the newest.
-    if known.values().any(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job)) {
+    if known
+        .values()
+        .any(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job))
+    {
         messages.push(FeedMessage::jobs());
     }
     messages
@@ -195,8 +235,12 @@ pub fn stream(Listener(messages): Listener, missed: &[Value]) -> Response {
     });
     // The browser reconnects after 1 s. Sent first, so that the response begins at once.
     let mut start = b"retry: 1000\n\n".to_vec();
-    missed.iter().for_each(|event| start.extend(FeedMessage::ledger(event).bytes));
-    let pieces = tokio_stream::once(Bytes::from(start)).chain(messages).map(Ok::<_, Infallible>);
+    missed
+        .iter()
+        .for_each(|event| start.extend(FeedMessage::ledger(event).bytes));
+    let pieces = tokio_stream::once(Bytes::from(start))
+        .chain(messages)
+        .map(Ok::<_, Infallible>);
     reply::bytes("text/event-stream", Body::from_stream(pieces))
 }
 
@@ -230,7 +274,12 @@ mod tests {
 
     fn a_feed() -> Feed {
         let (certificate, node) = (Certificate::from_secret([1; 32]), NodeId([1; 16]));
-        Feed::new(Arc::new(Cluster { dir: PathBuf::new(), masters: Vec::new(), certificate, node }))
+        Feed::new(Arc::new(Cluster {
+            dir: PathBuf::new(),
+            masters: Vec::new(),
+            certificate,
+            node,
+        }))
     }
 
     #[test]
@@ -243,32 +292,50 @@ mod tests {
         assert_eq!(feed.state().last_seq, Some(3));
         // The feed also finds events 4 and 5, which the returning listener reads by itself.
         for seq in 4..=6 {
-            feed.messages.send(FeedMessage::ledger(&event(seq))).unwrap();
+            feed.messages
+                .send(FeedMessage::ledger(&event(seq)))
+                .unwrap();
         }
         drop(feed);
         let ids = |response| -> Vec<String> {
-            text(response).lines().filter_map(|line| Some(line.strip_prefix("id: ")?.to_owned())).collect()
+            text(response)
+                .lines()
+                .filter_map(|line| Some(line.strip_prefix("id: ")?.to_owned()))
+                .collect()
         };
-        assert_eq!(ids(stream(returning, &[event(4), event(5)])), ["4", "5", "6"]);
+        assert_eq!(
+            ids(stream(returning, &[event(4), event(5)])),
+            ["4", "5", "6"]
+        );
         assert_eq!(ids(stream(new, &[])), ["4", "5", "6"]);
     }
 
     fn text(response: Response) -> String {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let bytes = runtime.block_on(axum::body::to_bytes(response.into_body(), usize::MAX)).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        let bytes = runtime
+            .block_on(axum::body::to_bytes(response.into_body(), usize::MAX))
+            .unwrap();
         String::from_utf8(bytes.to_vec()).unwrap()
     }
 
     #[test]
     fn only_changed_jobs_are_sent() {
         let job = |number: u8, running| {
-            let counts = wire::record::ChunkCounts { running, ..Default::default() };
+            let counts = wire::record::ChunkCounts {
+                running,
+                ..Default::default()
+            };
             let job = JobId([number; 16]);
             let record = JobRecord::new(job, number.into(), counts);
             (job, record)
         };
         let kinds = |known: Option<&KnownJobs>, jobs: &KnownJobs| -> Vec<bool> {
-            changes(known, jobs).iter().map(|message| message.bytes.starts_with(b"event: jobs")).collect()
+            changes(known, jobs)
+                .iter()
+                .map(|message| message.bytes.starts_with(b"event: jobs"))
+                .collect()
         };
         let before = KnownJobs::from([job(1, 1), job(2, 0), job(3, 1)]);
         assert_eq!(kinds(None, &before), [true]);

@@ -54,11 +54,21 @@ pub struct ApiField {
 }
 
 pub const fn optional(name: &'static str, kind: FieldType, about: &'static str) -> ApiField {
-    ApiField { name, kind, about, is_required: false }
+    ApiField {
+        name,
+        kind,
+        about,
+        is_required: false,
+    }
 }
 
 pub const fn required(name: &'static str, kind: FieldType, about: &'static str) -> ApiField {
-    ApiField { name, kind, about, is_required: true }
+    ApiField {
+        name,
+        kind,
+        about,
+        is_required: true,
+    }
 }
 
 /// Defines object types. Each field is `"name": type, "description";` with a `?` after the name if it may be missing.
@@ -81,7 +91,8 @@ pub(crate) use objects;
 pub const TEXTS: FieldType = FieldType::List(&FieldType::Text);
 pub const PAIRS: FieldType = FieldType::Map(&FieldType::Text);
 /// The name of an account. The thirteenth character has fewer possible values than the others.
-pub const ACCOUNT: FieldType = FieldType::Pattern("^([a-z1-5.]{0,11}[a-z1-5]|[a-z1-5.]{12}[a-j1-5])$");
+pub const ACCOUNT: FieldType =
+    FieldType::Pattern("^([a-z1-5.]{0,11}[a-z1-5]|[a-z1-5.]{12}[a-j1-5])$");
 /// A public key or a hash.
 pub const KEY: FieldType = FieldType::Pattern("^[0-9a-f]{64}$");
 pub const SIGNATURE: FieldType = FieldType::Pattern("^[0-9a-f]{128}$");
@@ -109,8 +120,11 @@ impl JsonBody {
         expected: &str,
         read: impl Fn(&Value) -> Option<T>,
     ) -> Result<Option<T>, Problem> {
-        let wrong = |value: &Value| Problem::field(name, format!("expected {expected}, not {value}"));
-        self.get(name).map(|value| read(value).ok_or_else(|| wrong(value))).transpose()
+        let wrong =
+            |value: &Value| Problem::field(name, format!("expected {expected}, not {value}"));
+        self.get(name)
+            .map(|value| read(value).ok_or_else(|| wrong(value)))
+            .transpose()
     }
 
     pub fn text(&self, name: &str) -> Result<Option<String>, Problem> {
@@ -123,13 +137,18 @@ impl JsonBody {
 
     pub fn texts(&self, name: &str) -> Result<Option<Vec<String>>, Problem> {
         let item = |value: &Value| value.as_str().map(str::to_owned);
-        self.read(name, "a list of strings", |value| value.as_array()?.iter().map(item).collect())
+        self.read(name, "a list of strings", |value| {
+            value.as_array()?.iter().map(item).collect()
+        })
     }
 
     pub fn pairs(&self, name: &str) -> Result<Vec<(String, String)>, Problem> {
-        let pair = |(name, value): (&String, &Value)| Some((name.clone(), value.as_str()?.to_owned()));
+        let pair =
+            |(name, value): (&String, &Value)| Some((name.clone(), value.as_str()?.to_owned()));
         let read = |value: &Value| value.as_object()?.iter().map(pair).collect();
-        Ok(self.read(name, "an object with strings as values", read)?.unwrap_or_default())
+        Ok(self
+            .read(name, "an object with strings as values", read)?
+            .unwrap_or_default())
     }
 }
 
@@ -138,11 +157,19 @@ pub fn missing(name: &str) -> Problem {
 }
 
 /// Parameters of lists.
-pub const LIMIT: ApiField = optional("limit", FieldType::Number(1, LIMIT_MAX as u64), "Maximum number of rows");
+pub const LIMIT: ApiField = optional(
+    "limit",
+    FieldType::Number(1, LIMIT_MAX as u64),
+    "Maximum number of rows",
+);
 pub const AFTER: ApiField = after(NUMBER);
 pub const LAST: ApiField = optional("last", FieldType::Flag, "List the newest first");
 
 /// The `after` parameter of a list: the key of the last row of the previous page.
 pub const fn after(kind: FieldType) -> ApiField {
-    optional("after", kind, "Continue after this row. The Link header of the previous page has the value")
+    optional(
+        "after",
+        kind,
+        "Continue after this row. The Link header of the previous page has the value",
+    )
 }

@@ -3,7 +3,8 @@
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::{
-    ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, RANGE,
+    ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY,
+    RANGE,
 };
 use axum::response::IntoResponse;
 use client::{Connection, InputSource, shape};
@@ -18,18 +19,30 @@ use crate::reply::{self, ApiResult};
 use crate::uploads::ReceivedFile;
 
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
-    let Page { items: files, next } =
-        connection.ask(&ListFiles { is_newest_first: call.flag("last")?, page: call.paging()? })?;
-    call.page(files.iter().map(shape::file).collect::<Vec<_>>(), next.map(|next| next.to_string()))
+    let Page { items: files, next } = connection.ask(&ListFiles {
+        is_newest_first: call.flag("last")?,
+        page: call.paging()?,
+    })?;
+    call.page(
+        files.iter().map(shape::file).collect::<Vec<_>>(),
+        next.map(|next| next.to_string()),
+    )
 }
 
 fn address(call: &Call) -> Result<FileAddress, Problem> {
     let text = call.part("address");
-    text.parse().map_err(|_| Problem::field("address", format!("'{text}' is not the address of a stored file")))
+    text.parse().map_err(|_| {
+        Problem::field(
+            "address",
+            format!("'{text}' is not the address of a stored file"),
+        )
+    })
 }
 
 fn record(connection: &mut Connection, file: FileId) -> Result<FileRecord, Problem> {
-    connection.file(file)?.ok_or_else(|| Problem::new(ErrorCode::FileUnknown, format!("no file {file}")))
+    connection
+        .file(file)?
+        .ok_or_else(|| Problem::new(ErrorCode::FileUnknown, format!("no file {file}")))
 }
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -38,14 +51,22 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 /// The content types of downloads. Only pictures get a specific type, because the web page displays them.
-pub const CONTENT_TYPES: &[&str] =
-    &["application/octet-stream", "image/png", "image/jpeg", "image/gif", "image/webp", "image/svg+xml"];
+pub const CONTENT_TYPES: &[&str] = &[
+    "application/octet-stream",
+    "image/png",
+    "image/jpeg",
+    "image/gif",
+    "image/webp",
+    "image/svg+xml",
+];
 
 /// Minimum time to keep a file that was stored under a name. `zg file put` uses the same value.
 const NAMED_SECONDS: u64 = 7 * 86_400;
 
 fn content_type(name: Option<&String>) -> &'static str {
-    let extension = name.and_then(|name| name.rsplit_once('.')).map(|(_, extension)| extension.to_lowercase());
+    let extension = name
+        .and_then(|name| name.rsplit_once('.'))
+        .map(|(_, extension)| extension.to_lowercase());
     match extension.as_deref() {
         Some("png") => "image/png",
         Some("jpg" | "jpeg") => "image/jpeg",
@@ -60,18 +81,35 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let address = address(call)?;
     let record = record(connection, address.file)?;
     let (begin, length) = address.piece.unwrap_or((0, record.length));
-    if begin.checked_add(length).is_none_or(|end| end > record.length) {
-        return Err(Problem::field("address", format!("the file has only {} bytes", record.length)));
+    if begin
+        .checked_add(length)
+        .is_none_or(|end| end > record.length)
+    {
+        return Err(Problem::field(
+            "address",
+            format!("the file has only {} bytes", record.length),
+        ));
     }
-    let range = call.header(RANGE.as_str()).and_then(|range| parse_range(range, length));
+    let range = call
+        .header(RANGE.as_str())
+        .and_then(|range| parse_range(range, length));
     let Some((first, count)) = range.unwrap_or(Some((0, length))) else {
-        let problem = Problem::new(ErrorCode::RangeInvalid, format!("there are only {length} bytes"));
+        let problem = Problem::new(
+            ErrorCode::RangeInvalid,
+            format!("there are only {length} bytes"),
+        );
         return Err(problem.header(CONTENT_RANGE, format!("bytes */{length}")));
     };
     let wanted = match (first, count == record.length) {
         // Request the whole file rather than a range, so that its hash is verified.
-        (0, true) => FileAddress { piece: None, ..address },
-        _ => FileAddress { piece: Some((begin + first, count)), ..address },
+        (0, true) => FileAddress {
+            piece: None,
+            ..address
+        },
+        _ => FileAddress {
+            piece: Some((begin + first, count)),
+            ..address
+        },
     };
     let body = match count {
         0 => Body::empty(),
@@ -82,17 +120,28 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     };
     let mut response = reply::bytes(content_type(call.query.get("name")), body);
     // An SVG picture can contain scripts.
-    reply::set(&mut response, CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'; style-src 'unsafe-inline'");
+    reply::set(
+        &mut response,
+        CONTENT_SECURITY_POLICY,
+        "sandbox; default-src 'none'; style-src 'unsafe-inline'",
+    );
     reply::set(&mut response, ACCEPT_RANGES, "bytes");
     reply::set(&mut response, CONTENT_LENGTH, &count.to_string());
     // An attachment, so that no browser shows a stored HTML file as a page of the gateway.
-    let name = call.query.get("name").map_or_else(|| address.file.to_string(), Clone::clone);
+    let name = call
+        .query
+        .get("name")
+        .map_or_else(|| address.file.to_string(), Clone::clone);
     let disposition = format!("attachment; filename*=UTF-8''{}", client::escaped(&name));
     reply::set(&mut response, CONTENT_DISPOSITION, &disposition);
     if range.is_some() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let last = first + count.saturating_sub(1);
-        reply::set(&mut response, CONTENT_RANGE, &format!("bytes {first}-{last}/{length}"));
+        reply::set(
+            &mut response,
+            CONTENT_RANGE,
+            &format!("bytes {first}-{last}/{length}"),
+        );
     }
     Ok(response)
 }
@@ -114,23 +163,36 @@ fn parse_range(range: &str, length: u64) -> Option<Option<(u64, u64)>> {
 }
 
 fn upload(call: &Call) -> &ReceivedFile {
-    call.file.as_ref().expect("the server receives the file first")
+    call.file
+        .as_ref()
+        .expect("the server receives the file first")
 }
 
 /// The response to an upload that is not complete yet.
 fn incomplete(upload: &ReceivedFile) -> ApiResult {
-    let body = shape::PartialUploadJson { received: upload.received, length: upload.length };
+    let body = shape::PartialUploadJson {
+        received: upload.received,
+        length: upload.length,
+    };
     let mut response = (StatusCode::ACCEPTED, axum::Json(body)).into_response();
     if upload.received > 0 {
-        reply::set(&mut response, RANGE, &format!("bytes=0-{}", upload.received - 1));
+        reply::set(
+            &mut response,
+            RANGE,
+            &format!("bytes=0-{}", upload.received - 1),
+        );
     }
     Ok(response)
 }
 
 pub fn put_new(connection: &mut Connection, call: &Call) -> ApiResult {
     let upload = upload(call);
-    let created =
-        |file, length, hash| reply::created(&format!("/api/v1/files/{file}"), shape::put_file(file, length, hash));
+    let created = |file, length, hash| {
+        reply::created(
+            &format!("/api/v1/files/{file}"),
+            shape::put_file(file, length, hash),
+        )
+    };
     if let Some(file) = upload.stored
         && let Some(record) = connection.file(file)?
     {
@@ -152,27 +214,47 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
     let (named, upload) = (address(call)?, upload(call));
     let existing = connection.file(named.file)?;
     if !upload.is_complete() {
-        let Some(record) = existing else { return incomplete(upload) };
+        let Some(record) = existing else {
+            return incomplete(upload);
+        };
         // The file is stored already, so the client need not send the rest.
         upload.remove();
         return reply::json(shape::put_file(named.file, record.length, record.hash));
     }
     let staged = connection.describe(&InputSource::Local(upload.path.clone()))?;
-    if named != (FileAddress { file: staged.file, piece: None }) {
+    if named
+        != (FileAddress {
+            file: staged.file,
+            piece: None,
+        })
+    {
         upload.remove();
         let message = format!("this is the content of file {}", staged.file);
-        return Err(Problem::new(ErrorCode::HashMismatch, message).with("id", staged.file.to_string()));
+        return Err(
+            Problem::new(ErrorCode::HashMismatch, message).with("id", staged.file.to_string())
+        );
     }
     connection.put_file(&upload.path)?;
     upload.remove();
-    let status = if existing.is_none() { StatusCode::CREATED } else { StatusCode::OK };
-    Ok((status, axum::Json(shape::put_file(staged.file, staged.length, staged.hash))).into_response())
+    let status = if existing.is_none() {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    Ok((
+        status,
+        axum::Json(shape::put_file(staged.file, staged.length, staged.hash)),
+    )
+        .into_response())
 }
 
 pub fn delete(connection: &mut Connection, call: &Call) -> ApiResult {
     let file = address(call)?.file;
     let is_deleted = connection.delete_file(file).map_err(Problem::of_change)?;
-    reply::json(shape::DeletedFileJson { id: file.to_string(), deleted: is_deleted })
+    reply::json(shape::DeletedFileJson {
+        id: file.to_string(),
+        deleted: is_deleted,
+    })
 }
 
 #[cfg(test)]
@@ -188,7 +270,13 @@ mod tests {
         assert_eq!(parse_range("bytes=5-99", 10), Some(Some((5, 5))));
         assert_eq!(parse_range("bytes=10-", 10), Some(None));
         assert_eq!(parse_range("bytes=5-3", 10), Some(None));
-        for other in ["bytes=-", "bytes=1-2,4-5", "lines=1-2", "bytes=a-b", "bytes=0-18446744073709551615"] {
+        for other in [
+            "bytes=-",
+            "bytes=1-2,4-5",
+            "lines=1-2",
+            "bytes=a-b",
+            "bytes=0-18446744073709551615",
+        ] {
             assert_eq!(parse_range(other, 10), None, "{other}");
         }
     }

@@ -61,11 +61,18 @@ impl Importer {
     /// Starts a thread that imports images until the process exits.
     pub fn start(config: &Config, cluster: Cluster, runtime: Handle) {
         let (registries, docker_socket) = (config.registries.clone(), config.docker_socket.clone());
-        let importer = Self { registries, docker_socket, size_max: config.upload_size_max, runtime };
+        let importer = Self {
+            registries,
+            docker_socket,
+            size_max: config.upload_size_max,
+            runtime,
+        };
         thread::spawn(move || {
             loop {
                 let connection = Connection::open(cluster.clone()).map_err(Problem::from);
-                if let Err(problem) = connection.and_then(|mut connection| importer.run(&mut connection)) {
+                if let Err(problem) =
+                    connection.and_then(|mut connection| importer.run(&mut connection))
+                {
                     tracing::debug!("cannot import images: {}", problem.message());
                 }
                 thread::sleep(INTERVAL);
@@ -77,10 +84,17 @@ impl Importer {
     fn run(&self, connection: &mut Connection) -> Result<(), Problem> {
         loop {
             for task in &connection.view_all("tasks")? {
-                if ["SUBMITTED", "IMPORTING"].iter().any(|status| task["status"] == **status) {
+                if ["SUBMITTED", "IMPORTING"]
+                    .iter()
+                    .any(|status| task["status"] == **status)
+                {
                     // One task must not hold up the others.
                     if let Err(problem) = self.import(connection, task) {
-                        tracing::warn!("cannot update task {}: {}", task["task_id"], problem.message());
+                        tracing::warn!(
+                            "cannot update task {}: {}",
+                            task["task_id"],
+                            problem.message()
+                        );
                     }
                 }
             }
@@ -92,7 +106,11 @@ impl Importer {
         let signer = Signer::of(connection)?;
         let (id, import) = (&task["task_id"], &task["imports"]);
         if task["status"] == "SUBMITTED" {
-            set_status(connection, &signer, json!({ "task_id": id, "status": "IMPORTING", "import": import }))?;
+            set_status(
+                connection,
+                &signer,
+                json!({ "task_id": id, "status": "IMPORTING", "import": import }),
+            )?;
         }
         let repository = task["repository"].as_str().unwrap_or_default();
         let mut status = match self.store(connection, id.as_u64().unwrap_or_default(), repository) {
@@ -101,7 +119,11 @@ impl Importer {
             }
             Err(why) => {
                 tracing::warn!("cannot import image {repository} of task {id}: {why}");
-                let printable: String = why.to_string().chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+                let printable: String = why
+                    .to_string()
+                    .chars()
+                    .map(|c| if c.is_control() { ' ' } else { c })
+                    .collect();
                 let end = printable.floor_char_boundary(ERROR_SIZE_MAX);
                 json!({ "task_id": id, "status": "ERROR", "error": printable[..end] })
             }
@@ -111,11 +133,20 @@ impl Importer {
     }
 
     /// Stores an image and pins its file.
-    fn store(&self, connection: &mut Connection, task: u64, repository: &str) -> Result<Imported, Error> {
+    fn store(
+        &self,
+        connection: &mut Connection,
+        task: u64,
+        repository: &str,
+    ) -> Result<Imported, Error> {
         let (file, imported) = match repository.strip_prefix("file:") {
             Some(uuid) => {
-                let file: FileId = uuid.parse().map_err(|_| format!("'{uuid}' is not the UUID of a file"))?;
-                let record = connection.file(file)?.ok_or_else(|| format!("file {file} does not exist"))?;
+                let file: FileId = uuid
+                    .parse()
+                    .map_err(|_| format!("'{uuid}' is not the UUID of a file"))?;
+                let record = connection
+                    .file(file)?
+                    .ok_or_else(|| format!("file {file} does not exist"))?;
                 let mut archive = NamedTempFile::new()?;
                 check_room(archive.path(), record.length)?;
                 connection.read_to(FileAddress { file, piece: None }, &mut archive)?;
@@ -126,17 +157,31 @@ impl Importer {
                 }
                 (
                     file,
-                    Imported { hash: record.hash, length: record.length, kind: if is_program { PROGRAM } else { "" } },
+                    Imported {
+                        hash: record.hash,
+                        length: record.length,
+                        kind: if is_program { PROGRAM } else { "" },
+                    },
                 )
             }
             None => {
                 let (archive, kind) = match self.runtime.block_on(self.fetch(repository)) {
                     Ok(archive) => (archive, ""),
-                    Err(error) => (self.pull_with_password(connection, task, repository, error)?, PRIVATE),
+                    Err(error) => (
+                        self.pull_with_password(connection, task, repository, error)?,
+                        PRIVATE,
+                    ),
                 };
                 self.check(&archive)?;
                 let staged = connection.put_file(archive.path())?;
-                (staged.file, Imported { hash: staged.hash, length: staged.length, kind })
+                (
+                    staged.file,
+                    Imported {
+                        hash: staged.hash,
+                        length: staged.length,
+                        kind,
+                    },
+                )
             }
         };
         connection.pin_file(file, PIN_SECONDS, None)?;
@@ -151,25 +196,40 @@ impl Importer {
         repository: &str,
         error: Error,
     ) -> Result<NamedTempFile, Error> {
-        let Some(registry) = repository.parse().ok().map(|reference: Reference| reference.registry().to_owned()) else {
+        let Some(registry) = repository
+            .parse()
+            .ok()
+            .map(|reference: Reference| reference.registry().to_owned())
+        else {
             return Err(error);
         };
-        let Some(login) = connection.ask(&GetRegistryLogin { task, registry: registry.clone() })?.login else {
+        let Some(login) = connection
+            .ask(&GetRegistryLogin {
+                task,
+                registry: registry.clone(),
+            })?
+            .login
+        else {
             let is_refused = error.to_string().to_lowercase().contains("authori");
-            let hint = format!("{error}. To give it USER:PASSWORD: zg secret set {REGISTRY_PREFIX}{registry}");
+            let hint = format!(
+                "{error}. To give it USER:PASSWORD: zg secret set {REGISTRY_PREFIX}{registry}"
+            );
             return Err(if is_refused { hint.into() } else { error });
         };
         let login = String::from_utf8_lossy(&login.0);
         let (user, password) = login.split_once(':').unwrap_or((&login, ""));
         let auth = RegistryAuth::Basic(user.into(), password.into());
-        self.runtime.block_on(self.pull(repository, &auth, NamedTempFile::new()?))
+        self.runtime
+            .block_on(self.pull(repository, &auth, NamedTempFile::new()?))
     }
 
     /// Unpacks the image once, so that a broken one is reported here and not by each of its runs.
     fn check(&self, archive: &NamedTempFile) -> Result<(), Error> {
         let folder = tempfile::tempdir()?;
-        let limits =
-            image::UnpackLimits { bytes_max: self.size_max.min(room(folder.path())), entries_max: ENTRIES_MAX };
+        let limits = image::UnpackLimits {
+            bytes_max: self.size_max.min(room(folder.path())),
+            entries_max: ENTRIES_MAX,
+        };
         image::unpack(archive.as_file(), &folder.path().join("image"), limits)?;
         Ok(())
     }
@@ -179,7 +239,10 @@ impl Importer {
         let mut archive = NamedTempFile::new()?;
         if let Some(socket) = self.docker_socket.as_ref().filter(|socket| socket.exists()) {
             let failed = |error: String| format!("Docker Engine at {}: {error}", socket.display());
-            if let Some(mut pieces) = image::engine::export(socket, repository).await.map_err(failed)? {
+            if let Some(mut pieces) = image::engine::export(socket, repository)
+                .await
+                .map_err(failed)?
+            {
                 let mut size = 0;
                 while let Some(piece) = pieces.next().await {
                     self.append(&mut archive, piece.map_err(failed)?.as_ref(), &mut size)?;
@@ -187,7 +250,8 @@ impl Importer {
                 return Ok(archive);
             }
         }
-        self.pull(repository, &RegistryAuth::Anonymous, archive).await
+        self.pull(repository, &RegistryAuth::Anonymous, archive)
+            .await
     }
 
     /// Writes a piece of an image, and adds its length to `size`, the bytes of the image so far.
@@ -206,42 +270,72 @@ impl Importer {
         auth: &RegistryAuth,
         mut archive: NamedTempFile,
     ) -> Result<NamedTempFile, Error> {
-        let reference: Reference = repository.parse().map_err(|error| format!("{repository}: {error}"))?;
+        let reference: Reference = repository
+            .parse()
+            .map_err(|error| format!("{repository}: {error}"))?;
         let registry = reference.registry().to_owned();
         if !self.registries.contains(&registry) {
             let allowed = &self.registries;
-            let why =
-                format!("registry {registry} is not allowed: the gateway's settings have registries = {allowed:?}");
+            let why = format!(
+                "registry {registry} is not allowed: the gateway's settings have registries = {allowed:?}"
+            );
             return Err(why.into());
         }
         // A registry on this machine usually has no certificate.
-        let is_local = registry.split(':').next().is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host));
-        let protocol = if is_local { ClientProtocol::Http } else { ClientProtocol::Https };
+        let is_local = registry
+            .split(':')
+            .next()
+            .is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host));
+        let protocol = if is_local {
+            ClientProtocol::Http
+        } else {
+            ClientProtocol::Https
+        };
         let client = oci_client::Client::new(ClientConfig {
             protocol,
             read_timeout: Some(REGISTRY_TIMEOUT),
             connect_timeout: Some(REGISTRY_TIMEOUT),
             ..ClientConfig::default()
         });
-        let failed = |error: oci_client::errors::OciDistributionError| format!("{registry}: {error}");
-        client.auth(&reference, auth, RegistryOperation::Pull).await.map_err(failed)?;
-        let (mut manifest, _) = client.pull_image_manifest(&reference, auth).await.map_err(failed)?;
+        let failed =
+            |error: oci_client::errors::OciDistributionError| format!("{registry}: {error}");
+        client
+            .auth(&reference, auth, RegistryOperation::Pull)
+            .await
+            .map_err(failed)?;
+        let (mut manifest, _) = client
+            .pull_image_manifest(&reference, auth)
+            .await
+            .map_err(failed)?;
         // Ignore the URLs in the manifest: they could point into the gateway's internal network.
-        manifest.layers.iter_mut().chain([&mut manifest.config]).for_each(|blob| blob.urls = None);
+        manifest
+            .layers
+            .iter_mut()
+            .chain([&mut manifest.config])
+            .for_each(|blob| blob.urls = None);
         let mut config = Vec::new();
-        let mut pieces = client.pull_blob_stream(&reference, &manifest.config).await.map_err(failed)?;
+        let mut pieces = client
+            .pull_blob_stream(&reference, &manifest.config)
+            .await
+            .map_err(failed)?;
         while let Some(piece) = pieces.next().await {
             config.extend_from_slice(&piece?);
             if config.len() > CONFIG_SIZE_MAX {
-                let why = format!("{registry}: the image's configuration is larger than {CONFIG_SIZE_MAX} bytes");
+                let why = format!(
+                    "{registry}: the image's configuration is larger than {CONFIG_SIZE_MAX} bytes"
+                );
                 return Err(why.into());
             }
         }
-        let config = String::from_utf8(config).map_err(|_| format!("{registry}: the configuration is not UTF-8"))?;
+        let config = String::from_utf8(config)
+            .map_err(|_| format!("{registry}: the configuration is not UTF-8"))?;
         let (mut layers, mut size) = (Vec::new(), 0);
         for layer in &manifest.layers {
             let mut blob = NamedTempFile::new()?;
-            let mut pieces = client.pull_blob_stream(&reference, layer).await.map_err(failed)?;
+            let mut pieces = client
+                .pull_blob_stream(&reference, layer)
+                .await
+                .map_err(failed)?;
             while let Some(piece) = pieces.next().await {
                 self.append(&mut blob, &piece?, &mut size)?;
             }
@@ -260,13 +354,23 @@ fn room(path: &Path) -> u64 {
 
 /// Fails if the disk of `path` has no room for this many bytes.
 fn check_room(path: &Path, bytes: u64) -> Result<(), Error> {
-    if room(path) < bytes { Err("the gateway's disk is full".into()) } else { Ok(()) }
+    if room(path) < bytes {
+        Err("the gateway's disk is full".into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Sets the status of a task, unless another gateway was faster, or the task was refreshed or removed meanwhile.
-fn set_status(connection: &mut Connection, signer: &Signer, arguments: Value) -> Result<(), Problem> {
+fn set_status(
+    connection: &mut Connection,
+    signer: &Signer,
+    arguments: Value,
+) -> Result<(), Problem> {
     match signer.execute(connection, Kind::SetTaskStatus, &arguments) {
-        Err(problem) if !["state_invalid", "task_unknown"].contains(&problem.code()) => Err(problem),
+        Err(problem) if !["state_invalid", "task_unknown"].contains(&problem.code()) => {
+            Err(problem)
+        }
         _ => Ok(()),
     }
 }

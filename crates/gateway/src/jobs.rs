@@ -8,14 +8,16 @@ use std::path::Path;
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice, Rerun, ResultPages,
-    ResultSelector, Submitted, shape,
+    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice,
+    Rerun, ResultPages, ResultSelector, Submitted, shape,
 };
 use serde_json::{Map, Value};
 use wire::change::JobStep;
 use wire::query::{ListJobInputs, ListJobs, Page, StoredInput};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId, OutputStream};
+use wire::{
+    ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId, OutputStream,
+};
 
 use crate::call::Call;
 use crate::pool::Pool;
@@ -30,9 +32,17 @@ const STATES_MAX: u64 = 16 << 20;
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let is_newest_first = call.flag("last")?;
     let all = call.flag("all")? || is_newest_first;
-    let question = ListJobs { with_ended: all, of_all_users: true, is_newest_first, page: call.paging()? };
+    let question = ListJobs {
+        with_ended: all,
+        of_all_users: true,
+        is_newest_first,
+        page: call.paging()?,
+    };
     let Page { items: jobs, next } = connection.ask(&question)?;
-    call.page(jobs.iter().map(shape::job).collect::<Vec<_>>(), next.map(|next| next.to_string()))
+    call.page(
+        jobs.iter().map(shape::job).collect::<Vec<_>>(),
+        next.map(|next| next.to_string()),
+    )
 }
 
 fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
@@ -42,7 +52,12 @@ fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     let mut value = shape::job(&record);
-    value.spec = Some(connection.request_of(&record)?.map(|request| request.to_json()).into());
+    value.spec = Some(
+        connection
+            .request_of(&record)?
+            .map(|request| request.to_json())
+            .into(),
+    );
     reply::json(value)
 }
 
@@ -51,8 +66,14 @@ fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
     let mut fields = call.fields.0.clone();
     if let Some(key) = call.idempotency_key() {
         let key = Value::from(key);
-        if fields.insert("idempotency_key".into(), key.clone()).is_some_and(|own| !own.is_null() && own != key) {
-            return Err(Problem::field("idempotency_key", "it differs from the header Idempotency-Key"));
+        if fields
+            .insert("idempotency_key".into(), key.clone())
+            .is_some_and(|own| !own.is_null() && own != key)
+        {
+            return Err(Problem::field(
+                "idempotency_key",
+                "it differs from the header Idempotency-Key",
+            ));
         }
     }
     Ok(fields)
@@ -60,7 +81,8 @@ fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
 
 pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
     if call.fields.get("job").is_some() {
-        return Err(Problem::new(ErrorCode::FieldUnknown, "unknown field job").hint("Send a graph to /api/v1/graphs"));
+        return Err(Problem::new(ErrorCode::FieldUnknown, "unknown field job")
+            .hint("Send a graph to /api/v1/graphs"));
     }
     let request = JobRequest::from_json(submission(call)?)?;
     let draft = connection.draft(&request, &mut Referents::default())?;
@@ -74,11 +96,20 @@ pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
     let name = request.shared.name.clone().unwrap_or_default().0;
     let (mut jobs, mut referents) = (Vec::new(), Referents::default());
     for GraphJob { place, request } in request.ordered(graph)? {
-        jobs.push(connection.draft(&request, &mut referents).map_err(|error| error.at(&place))?);
+        jobs.push(
+            connection
+                .draft(&request, &mut referents)
+                .map_err(|error| error.at(&place))?,
+        );
     }
     connection.check_fit(&jobs)?;
     submitted(
-        &connection.submit_graph(&GraphDraft { graph, ..GraphDraft::new(name, jobs) }).map_err(Problem::of_change)?,
+        &connection
+            .submit_graph(&GraphDraft {
+                graph,
+                ..GraphDraft::new(name, jobs)
+            })
+            .map_err(Problem::of_change)?,
     )
 }
 
@@ -86,15 +117,33 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = connection.job_to_change(call.part("id"))?;
     let parts: Vec<(JobId, ChunkRange)> = match call.query.get("chunks") {
         Some(chunks) => {
-            let numbers = ArraySpec::parse(chunks).map_err(|error| Problem::field("chunks", error))?;
+            let numbers =
+                ArraySpec::parse(chunks).map_err(|error| Problem::field("chunks", error))?;
             let job = self::job(connection, call)?;
-            job.array.positions(&numbers).ranges().map(|range| (job.job, range)).collect()
+            job.array
+                .positions(&numbers)
+                .ranges()
+                .map(|range| (job.job, range))
+                .collect()
         }
         // Cancel the jobs of a graph in reverse order. Otherwise canceling a job could start one that waits for it.
-        None => connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect(),
+        None => connection
+            .jobs_in(&job)?
+            .iter()
+            .rev()
+            .map(|job| (job.job, ChunkRange::new(0, u32::MAX)))
+            .collect(),
     };
-    let canceled: u64 = connection.cancel_each(&parts).map_err(Problem::of_change)?.iter().sum();
-    reply::json(shape::CanceledJobJson { id: job.job.to_string(), number: job.number, canceled })
+    let canceled: u64 = connection
+        .cancel_each(&parts)
+        .map_err(Problem::of_change)?
+        .iter()
+        .sum();
+    reply::json(shape::CanceledJobJson {
+        id: job.job.to_string(),
+        number: job.number,
+        canceled,
+    })
 }
 
 pub fn explain(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -114,7 +163,9 @@ pub fn release(connection: &mut Connection, call: &Call) -> ApiResult {
 fn change(connection: &mut Connection, call: &Call, step: JobStep) -> ApiResult {
     let record = connection.job_to_change(call.part("id"))?;
     for job in connection.jobs_in(&record)? {
-        connection.change_job(job.job, step).map_err(Problem::of_change)?;
+        connection
+            .change_job(job.job, step)
+            .map_err(Problem::of_change)?;
     }
     reply::json(shape::job(&connection.job_by_id(record.job)?))
 }
@@ -125,12 +176,17 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
         None => None,
         Some(state) => {
             let chunks = connection.chunks(job.job)?;
-            let selected = chunks.iter().filter(|chunk| chunk.state.word() == state).map(|chunk| chunk.chunk);
+            let selected = chunks
+                .iter()
+                .filter(|chunk| chunk.state.word() == state)
+                .map(|chunk| chunk.chunk);
             Some(selected.collect())
         }
     };
     if let (Some([]), Some(state)) = (chunks.as_deref(), call.query.get("state")) {
-        return Err(ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into());
+        return Err(
+            ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into(),
+        );
     }
     let rerun = match (chunks.as_deref(), call.query.get("state")) {
         (None, _) => Rerun::All,
@@ -142,25 +198,47 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
     for resumed in &mut again.resumed {
         resumed.job = again.jobs[0].job;
     }
-    submitted(&connection.submit_graph(&again).map_err(Problem::of_change)?)
+    submitted(
+        &connection
+            .submit_graph(&again)
+            .map_err(Problem::of_change)?,
+    )
 }
 
 fn submitted(submitted: &Submitted) -> ApiResult {
     let path = format!("/api/v1/jobs/{}", submitted.job);
-    reply::created(&path, shape::SubmittedJobJson { id: submitted.job.to_string(), number: submitted.number })
+    reply::created(
+        &path,
+        shape::SubmittedJobJson {
+            id: submitted.job.to_string(),
+            number: submitted.number,
+        },
+    )
 }
 
 pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let Page { items: inputs, next } = connection.ask(&ListJobInputs { job: job.job, page: call.paging()? })?;
-    let rows: Vec<_> = inputs.iter().map(|StoredInput { file, input }| shape::job_input(*file, input)).collect();
+    let Page {
+        items: inputs,
+        next,
+    } = connection.ask(&ListJobInputs {
+        job: job.job,
+        page: call.paging()?,
+    })?;
+    let rows: Vec<_> = inputs
+        .iter()
+        .map(|StoredInput { file, input }| shape::job_input(*file, input))
+        .collect();
     call.page(rows, next.map(|next| next.to_string()))
 }
 
 /// The position of the chunk that follows the one in the parameter `after`.
 fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
     Ok(match call.query.get("after") {
-        Some(_) => job.array.index(call.number("after")?).map_or(0, |index| index.saturating_add(1)),
+        Some(_) => job
+            .array
+            .index(call.number("after")?)
+            .map_or(0, |index| index.saturating_add(1)),
         None => 0,
     })
 }
@@ -169,16 +247,25 @@ pub fn table_rows(connection: &mut Connection, call: &Call) -> ApiResult {
     let (job, limit) = (job(connection, call)?, call.limit()?);
     let first = first_index(&job, call)?;
     let table = connection.table_of(&job)?;
-    let total = if table.table.is_empty() { 0 } else { job.counts.total() };
+    let total = if table.table.is_empty() {
+        0
+    } else {
+        job.counts.total()
+    };
     let end = total.min(u64::from(first) + u64::from(limit));
     let mut rows = Vec::new();
     for index in u64::from(first)..end {
         let chunk = job.array.number(index as u32);
         let cells = table.row(chunk)?.0.into_iter();
-        let row = cells.map(|(column, cell)| (column, String::from_utf8_lossy(&cell).into())).collect();
+        let row = cells
+            .map(|(column, cell)| (column, String::from_utf8_lossy(&cell).into()))
+            .collect();
         rows.push(shape::TableRowJson { chunk, row });
     }
-    let next = rows.last().filter(|_| end < total).map(|last| last.chunk.to_string());
+    let next = rows
+        .last()
+        .filter(|_| end < total)
+        .map(|last| last.chunk.to_string());
     call.page(rows, next)
 }
 
@@ -189,23 +276,40 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
         Some(state) => chunks_in_state(connection, &job, state, first, limit)?,
         None => connection.chunks_from(job.job, first, limit)?,
     };
-    let last = chunks.last().map(|chunk| chunk.chunk).filter(|last| u64::from(*last) + 1 < job.counts.total());
-    call.page(rows(connection, &job, &chunks)?, last.map(|last| job.array.number(last).to_string()))
+    let last = chunks
+        .last()
+        .map(|chunk| chunk.chunk)
+        .filter(|last| u64::from(*last) + 1 < job.counts.total());
+    call.page(
+        rows(connection, &job, &chunks)?,
+        last.map(|last| job.array.number(last).to_string()),
+    )
 }
 
 pub fn chunk(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
     let chunks = connection.chunks_from(job.job, index_of(&job, call.part("n"))?, 1)?;
-    reply::json(rows(connection, &job, &chunks)?.pop().ok_or_else(|| unknown_chunk(&job, call.part("n")))?)
+    reply::json(
+        rows(connection, &job, &chunks)?
+            .pop()
+            .ok_or_else(|| unknown_chunk(&job, call.part("n")))?,
+    )
 }
 
 /// The position of the chunk with this number in its array.
 fn index_of(job: &JobRecord, number: &str) -> Result<u32, Problem> {
-    number.parse().ok().and_then(|number| job.array.index(number)).ok_or_else(|| unknown_chunk(job, number))
+    number
+        .parse()
+        .ok()
+        .and_then(|number| job.array.index(number))
+        .ok_or_else(|| unknown_chunk(job, number))
 }
 
 fn unknown_chunk(job: &JobRecord, number: &str) -> Problem {
-    Problem::new(ErrorCode::ChunkUnknown, format!("job {} has no chunk {number}", job.number))
+    Problem::new(
+        ErrorCode::ChunkUnknown,
+        format!("job {} has no chunk {number}", job.number),
+    )
 }
 
 /// Describes chunks. If storage is down, their outputs are null.
@@ -215,10 +319,15 @@ fn rows(
     chunks: &[ChunkRecord],
 ) -> Result<Vec<shape::ChunkJson>, Problem> {
     let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, String>)| {
-        let outputs = outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
+        let outputs =
+            outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
         shape::chunk(&job.array, chunk, outputs.as_deref().ok())
     };
-    Ok(chunks.iter().zip(connection.outputs_of(chunks)?).map(row).collect())
+    Ok(chunks
+        .iter()
+        .zip(connection.outputs_of(chunks)?)
+        .map(row)
+        .collect())
 }
 
 /// Returns up to `limit` chunks in a state, starting at index `first`.
@@ -229,10 +338,19 @@ fn chunks_in_state(
     first: u32,
     limit: u32,
 ) -> Result<Vec<ChunkRecord>, Problem> {
-    let unknown = || Problem::new(ErrorCode::StateUnknown, format!("'{state}' is not a state of chunks"));
+    let unknown = || {
+        Problem::new(
+            ErrorCode::StateUnknown,
+            format!("'{state}' is not a state of chunks"),
+        )
+    };
     let state = ChunkState::from_word(state).ok_or_else(unknown)?;
     // The masters do not list waiting chunks, so compute them by subtracting all other states.
-    let mut wanted = ChunkSet::full(if state == ChunkState::Waiting { job.counts.total() as u32 } else { 0 });
+    let mut wanted = ChunkSet::full(if state == ChunkState::Waiting {
+        job.counts.total() as u32
+    } else {
+        0
+    });
     for record in connection.chunk_states(job.job)? {
         match state {
             ChunkState::Waiting => wanted.subtract(&record.chunks),
@@ -242,7 +360,10 @@ fn chunks_in_state(
     }
     wanted.remove(ChunkRange::new(0, first));
     let mut chunks = Vec::new();
-    while let Some(range) = wanted.take_first(limit - chunks.len() as u32).filter(|range| range.count > 0) {
+    while let Some(range) = wanted
+        .take_first(limit - chunks.len() as u32)
+        .filter(|range| range.count > 0)
+    {
         chunks.extend(connection.chunks_from(job.job, range.first, range.count)?);
     }
     Ok(chunks)
@@ -251,12 +372,18 @@ fn chunks_in_state(
 pub fn states(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
     if job.counts.total() > STATES_MAX {
-        let message = format!("job {} has more than {STATES_MAX} chunks: list them by pages", job.number);
+        let message = format!(
+            "job {} has more than {STATES_MAX} chunks: list them by pages",
+            job.number
+        );
         return Err(Problem::new(ErrorCode::TooLarge, message));
     }
     let mut states = vec![0; job.counts.total() as usize];
     for record in connection.chunk_states(job.job)? {
-        for range in record.chunks.ranges_in(ChunkRange::new(0, states.len() as u32)) {
+        for range in record
+            .chunks
+            .ranges_in(ChunkRange::new(0, states.len() as u32))
+        {
             states[range.first as usize..range.end() as usize].fill(record.state as u8);
         }
     }
@@ -268,14 +395,25 @@ pub fn results(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResu
     let job = job(connection, call)?;
     let name = format!("job-{}", job.number);
     let selector = match call.query.get("chunk") {
-        Some(number) => format!("{}.{}", job.number, job.array.number(index_of(&job, number)?)),
+        Some(number) => format!(
+            "{}.{}",
+            job.number,
+            job.array.number(index_of(&job, number)?)
+        ),
         None => job.number.to_string(),
     };
-    let selector: ResultSelector = selector.parse().map_err(|_| Problem::field("chunk", "invalid chunk selection"))?;
-    let body = pool.stream(move |connection, writer| write_results(connection, &job, &selector, writer))?;
+    let selector: ResultSelector = selector
+        .parse()
+        .map_err(|_| Problem::field("chunk", "invalid chunk selection"))?;
+    let body =
+        pool.stream(move |connection, writer| write_results(connection, &job, &selector, writer))?;
     // Generated clients do not support tar's own content type.
     let mut response = reply::bytes("application/octet-stream", body);
-    reply::set(&mut response, CONTENT_DISPOSITION, &format!("attachment; filename={name}.tar"));
+    reply::set(
+        &mut response,
+        CONTENT_DISPOSITION,
+        &format!("attachment; filename={name}.tar"),
+    );
     Ok(response)
 }
 
@@ -286,7 +424,8 @@ fn write_results(
     selector: &ResultSelector,
     writer: &mut dyn Write,
 ) -> Result<(), Problem> {
-    let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None)).expect("the selected chunk exists");
+    let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None))
+        .expect("the selected chunk exists");
     let failed = |error: io::Error| Problem::internal(error.to_string());
     let mut archive = tar::Builder::new(writer);
     while let Some(page) = pages.next(connection)? {
@@ -303,7 +442,11 @@ fn write_results(
                 }
                 EntryKind::Symlink => {
                     header.set_entry_type(tar::EntryType::Symlink);
-                    archive.append_link(&mut header, path, Path::new(OsStr::from_bytes(&entry.target)))
+                    archive.append_link(
+                        &mut header,
+                        path,
+                        Path::new(OsStr::from_bytes(&entry.target)),
+                    )
                 }
                 EntryKind::File if entry.length <= SMALL_SIZE_MAX => {
                     let mut content = Vec::new();
@@ -311,8 +454,8 @@ fn write_results(
                     archive.append_data(&mut header, path, &content[..])
                 }
                 EntryKind::File => {
-                    let mut content =
-                        content::temporary_file().map_err(|error| Problem::internal(error.to_string()))?;
+                    let mut content = content::temporary_file()
+                        .map_err(|error| Problem::internal(error.to_string()))?;
                     connection.read_result(&result, &mut content)?;
                     content.rewind().map_err(failed)?;
                     archive.append_data(&mut header, path, content)
@@ -336,25 +479,52 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
     let stream = match call.query.get("stream").map(String::as_str) {
         None | Some("stdout") => OutputStream::Output,
         Some("stderr") => OutputStream::Error,
-        Some(other) => return Err(Problem::field("stream", format!("'{other}' is neither stdout nor stderr"))),
+        Some(other) => {
+            return Err(Problem::field(
+                "stream",
+                format!("'{other}' is neither stdout nor stderr"),
+            ));
+        }
     };
     let (offset, follow) = (call.number("offset")?, call.flag("follow")?);
-    let tail = call.query.get("tail").map(|_| call.number("tail")).transpose()?;
+    let tail = call
+        .query
+        .get("tail")
+        .map(|_| call.number("tail"))
+        .transpose()?;
     let job = job(connection, call)?;
-    let (index, unknown) = (index_of(&job, call.part("n"))?, || unknown_chunk(&job, call.part("n")));
-    let attempt = call.query.get("attempt").map(|_| call.number("attempt")).transpose()?;
+    let (index, unknown) = (index_of(&job, call.part("n"))?, || {
+        unknown_chunk(&job, call.part("n"))
+    });
+    let attempt = call
+        .query
+        .get("attempt")
+        .map(|_| call.number("attempt"))
+        .transpose()?;
     let chunk = match attempt {
         Some(attempt) => {
-            let chunk = connection.chunks_from(job.job, index, 1)?.pop().ok_or_else(unknown)?;
+            let chunk = connection
+                .chunks_from(job.job, index, 1)?
+                .pop()
+                .ok_or_else(unknown)?;
             // The last attempt may still be running, so it takes the default path below.
             Some((chunk, attempt)).filter(|(chunk, attempt)| *attempt != u64::from(chunk.attempt))
         }
         None => None,
     };
     if let Some((chunk, attempt)) = chunk {
-        let run = connection.attempt_of(job.job, &chunk, Some(u32::try_from(attempt).unwrap_or(0)))?;
-        let left_nothing = || Problem::new(ErrorCode::NotFound, format!("attempt {attempt} left no output"));
-        let bundle = run.and_then(|run| run.result).and_then(|result| result.bundle).ok_or_else(left_nothing)?;
+        let run =
+            connection.attempt_of(job.job, &chunk, Some(u32::try_from(attempt).unwrap_or(0)))?;
+        let left_nothing = || {
+            Problem::new(
+                ErrorCode::NotFound,
+                format!("attempt {attempt} left no output"),
+            )
+        };
+        let bundle = run
+            .and_then(|run| run.result)
+            .and_then(|result| result.bundle)
+            .ok_or_else(left_nothing)?;
         let address = bundle.stream(stream).and_then(|address| {
             let (_, length) = address.piece?;
             address.skip(tail.map_or(offset, |tail| length.saturating_sub(tail).max(offset)))
@@ -370,9 +540,12 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
         let mut cursor = tail.into_iter().fold(cursor, OutputCursor::tail);
         match connection.read_output(&mut cursor, follow, writer)? {
             ReadOutcome::Changed { rerun } => {
-                let why = rerun.map_or("the program has overwritten its output".into(), |attempt| {
-                    format!("attempt {attempt} wrote different output than the previous attempt")
-                });
+                let why =
+                    rerun.map_or("the program has overwritten its output".into(), |attempt| {
+                        format!(
+                            "attempt {attempt} wrote different output than the previous attempt"
+                        )
+                    });
                 Err(Problem::new(ErrorCode::OutputChanged, why))
             }
             ReadOutcome::NoAnswer => Err(Problem::busy("the chunk's worker is not responding")),

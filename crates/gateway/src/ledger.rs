@@ -17,8 +17,8 @@ use wire::{ErrorCode, Scope};
 use crate::call::{BodyKind, Call, Route, Success, get, post};
 use crate::field::FieldType::{AnyObject, Flag, List, Number, Pattern, Text};
 use crate::field::{
-    ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE, after, missing, objects,
-    optional, required,
+    ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE, after,
+    missing, objects, optional, required,
 };
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
@@ -29,7 +29,11 @@ const OF_RESEARCHER: ApiField = required("researcher", ACCOUNT, "Account of the 
 const WORKER: ApiField = optional("worker", ACCOUNT, "Filter by worker");
 const RESEARCHER: ApiField = optional("researcher", ACCOUNT, "Filter by researcher");
 const NODE: ApiField = optional("node_id", Text, "Filter by node: the node_id of its offer");
-const SINCE: ApiField = optional("epoch", NUMBER, "Only reservations after this time, in seconds since 1970");
+const SINCE: ApiField = optional(
+    "epoch",
+    NUMBER,
+    "Only reservations after this time, in seconds since 1970",
+);
 const CURSOR: ApiField = optional("cursor", COUNT, "Only reservations from this number on");
 const STATE: ApiField = optional("state", Text, "Filter by states, separated by commas");
 const AFTER_PAIR: ApiField = after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}$"));
@@ -198,11 +202,20 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
 /// The headers of a command.
 const SIGNED: &[ApiField] = &[
     required("Zg-Account", ACCOUNT, "The account that signs"),
-    required("Zg-Nonce", Pattern("^[0-9]{1,19}$"), "A number above the nonce of the account's last command"),
-    required("Zg-Signature", SIGNATURE, "Ed25519 signature of the bytes that encode_command returns, in hex"),
+    required(
+        "Zg-Nonce",
+        Pattern("^[0-9]{1,19}$"),
+        "A number above the nonce of the account's last command",
+    ),
+    required(
+        "Zg-Signature",
+        SIGNATURE,
+        "Ed25519 signature of the bytes that encode_command returns, in hex",
+    ),
 ];
 
-const BASE64: FieldType = Pattern("^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$");
+const BASE64: FieldType =
+    Pattern("^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$");
 
 objects! {
     LETTER "LetterRequest" {
@@ -222,17 +235,30 @@ objects! {
 }
 
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
-    let views = VIEWS
-        .iter()
-        .map(|(id, path, about, parameters, kind)| get(id, path, about, view).parameters(parameters).returns(*kind));
-    let commands = COMMANDS.iter().map(|(id, method, path, kind, status, about)| {
-        let route = post(id, path, about, command).method(method).parameters(SIGNED).body(BodyKind::Command(*kind));
-        // A purchase that finds no worker creates nothing.
-        let others: &[Success] =
-            if *kind == Kind::BuyContract { &[Success::Command(200, Kind::BuyContract)] } else { &[] };
-        route.responds(Success::Command(*status, *kind)).or(others)
+    let views = VIEWS.iter().map(|(id, path, about, parameters, kind)| {
+        get(id, path, about, view)
+            .parameters(parameters)
+            .returns(*kind)
     });
-    views.chain(commands).chain(OTHERS.iter().copied()).collect()
+    let commands = COMMANDS
+        .iter()
+        .map(|(id, method, path, kind, status, about)| {
+            let route = post(id, path, about, command)
+                .method(method)
+                .parameters(SIGNED)
+                .body(BodyKind::Command(*kind));
+            // A purchase that finds no worker creates nothing.
+            let others: &[Success] = if *kind == Kind::BuyContract {
+                &[Success::Command(200, Kind::BuyContract)]
+            } else {
+                &[]
+            };
+            route.responds(Success::Command(*status, *kind)).or(others)
+        });
+    views
+        .chain(commands)
+        .chain(OTHERS.iter().copied())
+        .collect()
 });
 
 static OTHERS: &[Route] = &[
@@ -272,28 +298,40 @@ pub fn routes() -> &'static [Route] {
 
 /// Returns the masters' view with the same path.
 pub fn view(connection: &mut Connection, call: &Call) -> ApiResult {
-    let query: Vec<String> =
-        call.query.iter().map(|(name, value)| format!("{name}={}", client::escaped(value))).collect();
+    let query: Vec<String> = call
+        .query
+        .iter()
+        .map(|(name, value)| format!("{name}={}", client::escaped(value)))
+        .collect();
     let path = call.path.trim_start_matches("/api/v1/");
     let view = connection.view(&format!("{path}?{}", query.join("&")))?;
     call.page(view.body, view.next)
 }
 
 fn shard(connection: &mut Connection, call: &Call) -> ApiResult {
-    let shard = connection.view(call.path.trim_start_matches("/api/v1/"))?.body;
+    let shard = connection
+        .view(call.path.trim_start_matches("/api/v1/"))?
+        .body;
     let content = shard["content"].as_str().and_then(text::from_base64);
     let content = content.ok_or_else(|| Problem::internal("the masters returned no content"))?;
     Ok(reply::bytes("application/octet-stream", content))
 }
 
 fn signature(name: &str, hex: &str) -> Result<[u8; 64], Problem> {
-    let malformed = || Problem::of_ledger("signature_malformed", format!("{name} must have 128 lowercase hex digits"));
+    let malformed = || {
+        Problem::of_ledger(
+            "signature_malformed",
+            format!("{name} must have 128 lowercase hex digits"),
+        )
+    };
     text::from_hex(hex).ok_or_else(malformed)
 }
 
 /// Submits the command that the headers and arguments of a request describe.
 fn command(connection: &mut Connection, call: &Call) -> ApiResult {
-    let BodyKind::Command(kind) = call.body else { unreachable!("all routes of this handler have a command") };
+    let BodyKind::Command(kind) = call.body else {
+        unreachable!("all routes of this handler have a command")
+    };
     let header = |name: &str| {
         call.header(name).ok_or_else(|| {
             Problem::new(ErrorCode::Unauthorized, format!("header {name} is missing"))
@@ -301,7 +339,9 @@ fn command(connection: &mut Connection, call: &Call) -> ApiResult {
         })
     };
     let account: Name = header("Zg-Account")?.parse()?;
-    let nonce = header("Zg-Nonce")?.parse().map_err(|_| Problem::field("Zg-Nonce", "expected a number"))?;
+    let nonce = header("Zg-Nonce")?
+        .parse()
+        .map_err(|_| Problem::field("Zg-Nonce", "expected a number"))?;
     let signature = signature("Zg-Signature", header("Zg-Signature")?)?;
     let mut arguments = call.fields.0.clone();
     for (name, value) in &call.parts {
@@ -322,9 +362,16 @@ fn is_argument(argument: &str, parameter: &str) -> bool {
 }
 
 /// The arguments of a command that are not in its path.
-pub fn body_arguments(kind: Kind, route: &Route) -> impl Iterator<Item = &'static action::ActionField> {
+pub fn body_arguments(
+    kind: Kind,
+    route: &Route,
+) -> impl Iterator<Item = &'static action::ActionField> {
     let arguments = kind.action().arguments.iter();
-    arguments.filter(move |(name, _)| !route.path_parameters().any(|parameter| is_argument(name, parameter)))
+    arguments.filter(move |(name, _)| {
+        !route
+            .path_parameters()
+            .any(|parameter| is_argument(name, parameter))
+    })
 }
 
 /// The bytes that the account signs.
@@ -336,16 +383,30 @@ fn message(
     arguments: &Map<String, Value>,
 ) -> Result<Vec<u8>, Problem> {
     let body = action::encode(kind, arguments)?;
-    Ok(ledger::command::message(connection.ledger_uuid()?, account, nonce, kind as u16, &body))
+    Ok(ledger::command::message(
+        connection.ledger_uuid()?,
+        account,
+        nonce,
+        kind as u16,
+        &body,
+    ))
 }
 
 fn submit(connection: &mut Connection, kind: Kind, command: &[u8]) -> ApiResult {
     let reply = connection.command(command).map_err(Problem::of_change)?;
     let result = action::result(kind, &reply.outcome?)?;
     // A purchase that found no worker succeeds with a reason, and creates nothing.
-    let is_refused = result["reason"].as_str().is_some_and(|reason| !reason.is_empty());
-    let known = COMMANDS.iter().find(|(_, _, _, known, ..)| *known == kind && !is_refused);
-    let status = if known.is_some_and(|(.., status, _)| *status == 201) { StatusCode::CREATED } else { StatusCode::OK };
+    let is_refused = result["reason"]
+        .as_str()
+        .is_some_and(|reason| !reason.is_empty());
+    let known = COMMANDS
+        .iter()
+        .find(|(_, _, _, known, ..)| *known == kind && !is_refused);
+    let status = if known.is_some_and(|(.., status, _)| *status == 201) {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     let body = json!({
         "ok": true,
         "height": reply.height,
@@ -360,33 +421,56 @@ fn submit(connection: &mut Connection, kind: Kind, command: &[u8]) -> ApiResult 
 fn raw_command(connection: &mut Connection, call: &Call) -> ApiResult {
     let kind = ledger::SignedCommand::decode(&call.bytes).map(|command| command.kind)?;
     let unknown = || Problem::of_ledger("kind_unknown", format!("no command has kind {kind:#06x}"));
-    submit(connection, Kind::from_number(kind).ok_or_else(unknown)?, &call.bytes)
+    submit(
+        connection,
+        Kind::from_number(kind).ok_or_else(unknown)?,
+        &call.bytes,
+    )
 }
 
 fn send_letter(connection: &mut Connection, call: &Call) -> ApiResult {
     let text = |name: &str| call.fields.required_text(name);
     let malformed = |name: &'static str| move || Problem::field(name, "malformed");
     let payload = text::from_base64(&text("payload")?).ok_or_else(malformed("payload"))?;
-    let ttl = call.fields.get("ttl").and_then(Value::as_u64).and_then(|ttl| ttl.try_into().ok());
+    let ttl = call
+        .fields
+        .get("ttl")
+        .and_then(Value::as_u64)
+        .and_then(|ttl| ttl.try_into().ok());
     let draft = Draft {
         from: text("from")?.parse()?,
         to: ledger::public_key_of(&text("to")?)?,
-        topic: text("topic")?.strip_prefix("0x").and_then(text::from_hex).ok_or_else(malformed("topic"))?,
+        topic: text("topic")?
+            .strip_prefix("0x")
+            .and_then(text::from_hex)
+            .ok_or_else(malformed("topic"))?,
         ttl: ttl.ok_or_else(malformed("ttl"))?,
         payload: &payload,
     };
     let signature = signature("signature", &text("signature")?)?;
     let letter = draft.with_signature(connection.ledger_uuid()?, &signature);
     let reply = connection.command(&letter).map_err(Problem::of_change)?;
-    Ok((StatusCode::CREATED, axum::Json(json!({ "id": text::hex(&reply.outcome?) }))).into_response())
+    Ok((
+        StatusCode::CREATED,
+        axum::Json(json!({ "id": text::hex(&reply.outcome?) })),
+    )
+        .into_response())
 }
 
 fn encode(connection: &mut Connection, call: &Call) -> ApiResult {
     let account = call.fields.required_text("account")?.parse()?;
-    let nonce = call.fields.get("nonce").and_then(Value::as_u64).ok_or_else(|| missing("nonce"))?;
+    let nonce = call
+        .fields
+        .get("nonce")
+        .and_then(Value::as_u64)
+        .ok_or_else(|| missing("nonce"))?;
     let kind = Kind::from_name(&call.fields.required_text("action")?)?;
     let none = Map::new();
-    let arguments = call.fields.get("args").and_then(Value::as_object).unwrap_or(&none);
+    let arguments = call
+        .fields
+        .get("args")
+        .and_then(Value::as_object)
+        .unwrap_or(&none);
     let message = message(connection, account, nonce, kind, arguments)?;
     reply::json(json!({ "kind": kind as u16, "message": text::hex(&message) }))
 }

@@ -39,6 +39,8 @@ pub use server::run;
 /// Runs `zg-gateway` or `zg gateway` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
     node::program::main(wire::Role::Gateway, arguments, |path| {
-        Config::load(path).and_then(|config| run(&config)).map_err(|error| error as _)
+        Config::load(path)
+            .and_then(|config| run(&config))
+            .map_err(|error| error as _)
     })
 }

@@ -26,18 +26,42 @@ objects! {
 }
 
 pub static ROUTES: &[Route] = &[
-    get("list_mesos_agents", "/master/slaves", "List workers with their contributions", slaves)
-        .parameters(&[optional("slave_id", Text, "Only the worker with this UUID")])
-        .returns(AGENTS),
-    get("get_mesos_state", "/master/state", "Get the leader, the dispatchers and the workers", state).returns(STATE),
-    get("list_mesos_tasks", "/master/tasks", "List chunks, those of the newest jobs first", tasks)
-        .parameters(&[LIMIT, optional("offset", NUMBER, "Number of chunks to skip")])
-        .returns(TASKS)
-        .reads_storage(),
-    post("call_mesos", "/api/v1", "Run a call of the Mesos operator API: GET_AGENTS or GET_TASKS", operate)
-        .body(BodyKind::Json(OPERATE))
-        .returns(RESPONSE)
-        .reads_storage(),
+    get(
+        "list_mesos_agents",
+        "/master/slaves",
+        "List workers with their contributions",
+        slaves,
+    )
+    .parameters(&[optional("slave_id", Text, "Only the worker with this UUID")])
+    .returns(AGENTS),
+    get(
+        "get_mesos_state",
+        "/master/state",
+        "Get the leader, the dispatchers and the workers",
+        state,
+    )
+    .returns(STATE),
+    get(
+        "list_mesos_tasks",
+        "/master/tasks",
+        "List chunks, those of the newest jobs first",
+        tasks,
+    )
+    .parameters(&[
+        LIMIT,
+        optional("offset", NUMBER, "Number of chunks to skip"),
+    ])
+    .returns(TASKS)
+    .reads_storage(),
+    post(
+        "call_mesos",
+        "/api/v1",
+        "Run a call of the Mesos operator API: GET_AGENTS or GET_TASKS",
+        operate,
+    )
+    .body(BodyKind::Json(OPERATE))
+    .returns(RESPONSE)
+    .reads_storage(),
 ];
 
 /// The work that was recorded for the owners of nodes.
@@ -58,14 +82,20 @@ impl Contributors {
     fn read(connection: &mut Connection) -> Result<Self, Problem> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let mut contributions: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-        for (role, list) in [("worker", "contracts/jobs/workers"), ("dispatcher", "contracts/jobs/dispatchers")] {
+        for (role, list) in [
+            ("worker", "contracts/jobs/workers"),
+            ("dispatcher", "contracts/jobs/dispatchers"),
+        ] {
             for row in rows(connection, list)? {
-                contributions.entry(text(&row[role]).unwrap_or_default()).or_default().push(json!({
-                    "type": role,
-                    "researcher": row["researcher"],
-                    "total_time": row["total_time"],
-                    "unpaid_time": row["unpaid_time"],
-                }));
+                contributions
+                    .entry(text(&row[role]).unwrap_or_default())
+                    .or_default()
+                    .push(json!({
+                        "type": role,
+                        "researcher": row["researcher"],
+                        "total_time": row["total_time"],
+                        "unpaid_time": row["unpaid_time"],
+                    }));
             }
         }
         Ok(Self { contributions })
@@ -74,9 +104,21 @@ impl Contributors {
     /// Returns the attributes and contributions of a node.
     fn of(&self, node: &NodeRecord) -> (Value, Value) {
         let account = client::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
-        let role = if node.role == Role::Worker { "worker" } else { "dispatcher" };
-        let contributions = self.contributions.get(&account).into_iter().flatten().filter(|it| it["type"] == role);
-        (json!({ "account": account }), contributions.cloned().collect())
+        let role = if node.role == Role::Worker {
+            "worker"
+        } else {
+            "dispatcher"
+        };
+        let contributions = self
+            .contributions
+            .get(&account)
+            .into_iter()
+            .flatten()
+            .filter(|it| it["type"] == role);
+        (
+            json!({ "account": account }),
+            contributions.cloned().collect(),
+        )
     }
 }
 
@@ -87,7 +129,11 @@ fn address(node: &NodeRecord) -> &str {
 
 fn slave(node: &NodeRecord, contributors: &Contributors) -> Value {
     let (attributes, contributions) = contributors.of(node);
-    let port = address(node).rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(AGENT_PORT);
+    let port = address(node)
+        .rsplit(':')
+        .next()
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(AGENT_PORT);
     let cpus = f64::from(node.cpus_milli) / 1000.0;
     let memory_mib = (node.memory >> 20) as f64;
     json!({
@@ -108,7 +154,11 @@ fn slave(node: &NodeRecord, contributors: &Contributors) -> Value {
 }
 
 fn workers(nodes: &[NodeRecord], contributors: &Contributors) -> Vec<Value> {
-    nodes.iter().filter(|node| node.role == Role::Worker).map(|node| slave(node, contributors)).collect()
+    nodes
+        .iter()
+        .filter(|node| node.role == Role::Worker)
+        .map(|node| slave(node, contributors))
+        .collect()
 }
 
 fn slaves(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -124,20 +174,32 @@ fn state(connection: &mut Connection, _: &Call) -> ApiResult {
     let contributors = Contributors::read(connection)?;
     let nodes = connection.nodes()?;
     let slaves = workers(&nodes, &contributors);
-    let leader = nodes.iter().find(|node| node.is_leader).map(|node| format!("master@{}", address(node)));
-    let masters = nodes.iter().filter(|node| node.role == Role::LoadBalancer).map(|node| {
-        let (attributes, contributions) = contributors.of(node);
-        json!({
-            "id": node.node.to_string(),
-            "hostname": node.name,
-            "active": node.state == NodeState::Up,
-            "attributes": attributes,
-            "contributions": contributions,
-        })
-    });
+    let leader = nodes
+        .iter()
+        .find(|node| node.is_leader)
+        .map(|node| format!("master@{}", address(node)));
+    let masters = nodes
+        .iter()
+        .filter(|node| node.role == Role::LoadBalancer)
+        .map(|node| {
+            let (attributes, contributions) = contributors.of(node);
+            json!({
+                "id": node.node.to_string(),
+                "hostname": node.name,
+                "active": node.state == NodeState::Up,
+                "attributes": attributes,
+                "contributions": contributions,
+            })
+        });
     let masters: Vec<Value> = masters.collect();
-    let active = slaves.iter().filter(|slave| slave["active"] == true).count();
-    let cluster = connection.view("ledger").map(|view| view.body["cluster"].clone()).unwrap_or_default();
+    let active = slaves
+        .iter()
+        .filter(|slave| slave["active"] == true)
+        .count();
+    let cluster = connection
+        .view("ledger")
+        .map(|view| view.body["cluster"].clone())
+        .unwrap_or_default();
     reply::json(json!({
         "id": cluster,
         "version": env!("CARGO_PKG_VERSION"),
@@ -168,11 +230,23 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
 }
 
 /// Returns up to `limit` chunks after the first `offset`, those of the newest jobs first.
-fn newest(connection: &mut Connection, limit: usize, mut offset: u64) -> Result<Vec<Value>, Problem> {
+fn newest(
+    connection: &mut Connection,
+    limit: usize,
+    mut offset: u64,
+) -> Result<Vec<Value>, Problem> {
     let (mut tasks, mut after) = (Vec::new(), None);
     loop {
-        let page = Paging { start: after, limit: Some(LIMIT_MAX) };
-        let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: true, page };
+        let page = Paging {
+            start: after,
+            limit: Some(LIMIT_MAX),
+        };
+        let question = ListJobs {
+            with_ended: true,
+            of_all_users: true,
+            is_newest_first: true,
+            page,
+        };
         let Page { items: jobs, next } = connection.ask(&question)?;
         for job in jobs {
             let total = job.counts.total();
@@ -201,16 +275,27 @@ fn tasks(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
-    match call.fields.get("type").and_then(Value::as_str).unwrap_or_default() {
+    match call
+        .fields
+        .get("type")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+    {
         "GET_AGENTS" => {
             let contributors = Contributors::read(connection)?;
-            let agents: Vec<Value> = workers(&connection.nodes()?, &contributors).iter().map(agent).collect();
+            let agents: Vec<Value> = workers(&connection.nodes()?, &contributors)
+                .iter()
+                .map(agent)
+                .collect();
             reply::json(json!({ "type": "GET_AGENTS", "get_agents": { "agents": agents } }))
         }
         "GET_TASKS" => {
             let tasks = newest(connection, TASKS_MAX, 0)?;
             let in_state = |states: &[&str]| -> Vec<&Value> {
-                tasks.iter().filter(|task| states.iter().any(|state| task["state"] == **state)).collect()
+                tasks
+                    .iter()
+                    .filter(|task| states.iter().any(|state| task["state"] == **state))
+                    .collect()
             };
             reply::json(json!({ "type": "GET_TASKS", "get_tasks": {
                 "pending_tasks": in_state(&["TASK_STAGING"]),
@@ -218,7 +303,10 @@ fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
                 "completed_tasks": in_state(&["TASK_FINISHED", "TASK_FAILED", "TASK_KILLED"]),
             } }))
         }
-        other => Err(Problem::of_ledger("type_unsupported", format!("'{other}' is neither GET_AGENTS nor GET_TASKS"))),
+        other => Err(Problem::of_ledger(
+            "type_unsupported",
+            format!("'{other}' is neither GET_AGENTS nor GET_TASKS"),
+        )),
     }
 }
 

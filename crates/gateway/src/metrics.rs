@@ -15,33 +15,72 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
     let (status, nodes) = (connection.status()?, connection.nodes()?);
     let mut metrics = Metrics::default();
     metrics.gauge("jobs_live", "Jobs that have not ended.", status.jobs_live);
-    metrics.gauge("jobs", "Jobs, including those that have ended.", status.jobs_total);
+    metrics.gauge(
+        "jobs",
+        "Jobs, including those that have ended.",
+        status.jobs_total,
+    );
     metrics.gauge("chunks_running", "Running chunks.", status.chunks_running);
     metrics.gauge("chunks_waiting", "Waiting chunks.", status.chunks_waiting);
     metrics.gauge("files", "Stored files.", status.files);
-    metrics.gauge("files_short_of_copies", "Stored files with fewer copies than required.", status.files_short);
-    metrics.gauge("log_index", "Index of the last committed log entry.", status.commit_index);
-    metrics.gauge("leader_term", "Raft term of the leader; grows with each election.", status.term);
-    metrics.gauge("primary_epoch", "Epoch of the primary load balancer; grows with each failover.", status.epoch);
+    metrics.gauge(
+        "files_short_of_copies",
+        "Stored files with fewer copies than required.",
+        status.files_short,
+    );
+    metrics.gauge(
+        "log_index",
+        "Index of the last committed log entry.",
+        status.commit_index,
+    );
+    metrics.gauge(
+        "leader_term",
+        "Raft term of the leader; grows with each election.",
+        status.term,
+    );
+    metrics.gauge(
+        "primary_epoch",
+        "Epoch of the primary load balancer; grows with each failover.",
+        status.epoch,
+    );
     metrics.totals(&status.totals);
     let labels = |node: &NodeRecord| labels(&[("node", &node.name), ("role", &node.role)]);
     let mut per_node = |name: &str, help: &str, value: &dyn Fn(&NodeRecord) -> f64| {
-        metrics.gauges(name, help, nodes.iter().map(|node| (labels(node), value(node))));
+        metrics.gauges(
+            name,
+            help,
+            nodes.iter().map(|node| (labels(node), value(node))),
+        );
     };
-    per_node("node_up", "1 if the node is connected, 0 if it is lost.", &|node| {
-        f64::from(u8::from(node.state != NodeState::Lost))
-    });
-    per_node("node_silent_seconds", "Time since the node's last heartbeat.", &|node| {
-        node.health.silent_ms as f64 / 1000.0
-    });
-    per_node("node_entries_behind", "Log entries that the node has not received yet.", &|node| {
-        node.health.entries_behind as f64
-    });
-    per_node("node_chunks_running", "Chunks running on the node.", &|node| node.health.chunks_running as f64);
+    per_node(
+        "node_up",
+        "1 if the node is connected, 0 if it is lost.",
+        &|node| f64::from(u8::from(node.state != NodeState::Lost)),
+    );
+    per_node(
+        "node_silent_seconds",
+        "Time since the node's last heartbeat.",
+        &|node| node.health.silent_ms as f64 / 1000.0,
+    );
+    per_node(
+        "node_entries_behind",
+        "Log entries that the node has not received yet.",
+        &|node| node.health.entries_behind as f64,
+    );
+    per_node(
+        "node_chunks_running",
+        "Chunks running on the node.",
+        &|node| node.health.chunks_running as f64,
+    );
     let workers = nodes.iter().filter(|node| node.role == Role::Worker);
     let cpus = workers.map(|node| (labels(node), f64::from(node.cpus_milli) / 1000.0));
     metrics.gauges("worker_cpus", "CPUs that the worker offers.", cpus);
     // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get plain text.
-    let is_wanted = call.header("accept").is_some_and(|types| types.contains("openmetrics-text"));
-    Ok(reply::bytes(if is_wanted { CONTENT_TYPE } else { PLAIN }, metrics.finish()))
+    let is_wanted = call
+        .header("accept")
+        .is_some_and(|types| types.contains("openmetrics-text"));
+    Ok(reply::bytes(
+        if is_wanted { CONTENT_TYPE } else { PLAIN },
+        metrics.finish(),
+    ))
 }

@@ -76,12 +76,19 @@ impl Schemas {
         for success in route.success.iter().chain(route.others) {
             let (status, content) = match *success {
                 Success::Json(status, kind) => (status, vec![("application/json", self.of(kind))]),
-                Success::Command(status, kind) => (status, vec![("application/json", self.reply(kind, route))]),
-                Success::Content(status, types) => (status, types.iter().map(|kind| (*kind, content(kind))).collect()),
+                Success::Command(status, kind) => {
+                    (status, vec![("application/json", self.reply(kind, route))])
+                }
+                Success::Content(status, types) => (
+                    status,
+                    types.iter().map(|kind| (*kind, content(kind))).collect(),
+                ),
             };
             let response = &mut responses[status.to_string()];
-            response["description"] =
-                StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).into();
+            response["description"] = StatusCode::from_u16(status)
+                .ok()
+                .and_then(|status| status.canonical_reason())
+                .into();
             for (content_type, schema) in content {
                 response["content"][content_type] = json!({ "schema": schema });
             }
@@ -97,17 +104,32 @@ impl Schemas {
             "x-scope": route.scope.word(),
         });
         if let BodyKind::Command(kind) = route.body {
-            let name = Kind::ALL.iter().find(|(known, _)| *known == kind).map_or("", |(_, name)| name);
-            operation["description"] = format!("A signed command with the action {name}: see encode_command.").into();
+            let name = Kind::ALL
+                .iter()
+                .find(|(known, _)| *known == kind)
+                .map_or("", |(_, name)| name);
+            operation["description"] =
+                format!("A signed command with the action {name}: see encode_command.").into();
         }
         let (content_type, schema) = match route.body {
             BodyKind::Empty => return operation,
             BodyKind::Json(kind) => ("application/json", self.request(kind)),
             BodyKind::Command(kind) => {
-                let arguments = commands::body_arguments(kind, route).copied().collect::<Vec<_>>();
-                ("application/json", self.named(class_name(route, "Arguments"), arguments_object(kind, &arguments)))
+                let arguments = commands::body_arguments(kind, route)
+                    .copied()
+                    .collect::<Vec<_>>();
+                (
+                    "application/json",
+                    self.named(
+                        class_name(route, "Arguments"),
+                        arguments_object(kind, &arguments),
+                    ),
+                )
             }
-            BodyKind::File | BodyKind::Bytes => ("application/octet-stream", content("application/octet-stream")),
+            BodyKind::File | BodyKind::Bytes => (
+                "application/octet-stream",
+                content("application/octet-stream"),
+            ),
         };
         // An empty body is an empty file.
         let is_required = !matches!(route.body, BodyKind::File);
@@ -136,9 +158,16 @@ impl Schemas {
             };
             json!({ "name": field.name, "in": place, "required": field.is_required, "description": field.about, "schema": schema })
         };
-        let arguments =
-            route.path_parameters().filter(|_| matches!(route.body, BodyKind::Command(_))).map(path_argument);
-        arguments.chain(route.parameters.iter().copied()).collect::<Vec<_>>().iter().map(parameter).collect()
+        let arguments = route
+            .path_parameters()
+            .filter(|_| matches!(route.body, BodyKind::Command(_)))
+            .map(path_argument);
+        arguments
+            .chain(route.parameters.iter().copied())
+            .collect::<Vec<_>>()
+            .iter()
+            .map(parameter)
+            .collect()
     }
 
     /// Adds a named schema and returns a reference to it.
@@ -155,16 +184,24 @@ impl Schemas {
             FieldType::Word(words) => json!({ "type": "string", "enum": words }),
             FieldType::Integer => json!({ "type": "integer", "format": "int64" }),
             FieldType::Number(min, max) => {
-                let format = if i64::try_from(max).is_ok() { "int64" } else { "uint64" };
+                let format = if i64::try_from(max).is_ok() {
+                    "int64"
+                } else {
+                    "uint64"
+                };
                 json!({ "type": "integer", "format": format, "minimum": min, "maximum": max })
             }
             FieldType::Float => json!({ "type": "number", "format": "double" }),
             FieldType::Flag => json!({ "type": "boolean" }),
             FieldType::List(item) => json!({ "type": "array", "items": self.of(*item) }),
-            FieldType::Map(value) => json!({ "type": "object", "additionalProperties": self.of(*value) }),
+            FieldType::Map(value) => {
+                json!({ "type": "object", "additionalProperties": self.of(*value) })
+            }
             FieldType::Derived(schema) => schema(&mut self.responses).into(),
             FieldType::AnyObject => json!({ "type": "object", "additionalProperties": true }),
-            FieldType::Either(kinds) => json!({ "anyOf": kinds.iter().map(|kind| self.of(*kind)).collect::<Value>() }),
+            FieldType::Either(kinds) => {
+                json!({ "anyOf": kinds.iter().map(|kind| self.of(*kind)).collect::<Value>() })
+            }
             FieldType::Nullable(kind) => json!({ "anyOf": [self.of(*kind), { "type": "null" }] }),
             FieldType::Object(object) => {
                 let schema = self.object(object);
@@ -174,7 +211,14 @@ impl Schemas {
     }
 
     fn object(&mut self, object: &ObjectType) -> Value {
-        object_of(object.fields.iter().map(|field| (field.name, self.of(field.kind), field.about, field.is_required)))
+        object_of(object.fields.iter().map(|field| {
+            (
+                field.name,
+                self.of(field.kind),
+                field.about,
+                field.is_required,
+            )
+        }))
     }
 
     /// The body of a request, in which unknown fields are refused.
@@ -184,7 +228,8 @@ impl Schemas {
         }
         let reference = self.of(kind);
         if let FieldType::Object(object) = kind {
-            self.written.get_mut(object.name).expect("added above")["additionalProperties"] = false.into();
+            self.written.get_mut(object.name).expect("added above")["additionalProperties"] =
+                false.into();
         }
         reference
     }
@@ -198,7 +243,9 @@ impl Schemas {
             return self.of(COMMAND_REPLY);
         }
         let mut schema = self.object(reply);
-        let fields = results.iter().map(|(name, of)| (*name, argument(*of), "", true));
+        let fields = results
+            .iter()
+            .map(|(name, of)| (*name, argument(*of), "", true));
         schema["properties"]["result"] = self.named(class_name(route, "Result"), object_of(fields));
         self.named(class_name(route, "Reply"), schema)
     }
@@ -208,10 +255,20 @@ impl Schemas {
 fn simplify(schema: &mut Schema) {
     // They would send the defaults, and do not know Rust's formats of integers.
     schema.remove("default");
-    if schema.get("format").and_then(Value::as_str).is_some_and(|format| format.contains("int")) {
+    if schema
+        .get("format")
+        .and_then(Value::as_str)
+        .is_some_and(|format| format.contains("int"))
+    {
         schema.insert("format".into(), "int64".into());
     }
-    let Some([kind, _null]) = schema.get("type").and_then(Value::as_array).map(Vec::as_slice) else { return };
+    let Some([kind, _null]) = schema
+        .get("type")
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+    else {
+        return;
+    };
     let kind = kind.clone();
     let description = schema.remove("description");
     schema.insert("type".into(), kind);
@@ -248,7 +305,12 @@ fn content(content_type: &str) -> Value {
 
 /// A name such as `RegisterAccountArguments` for the route `register_account`.
 fn class_name(route: &Route, suffix: &str) -> String {
-    route.id.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect::<String>() + suffix
+    route
+        .id
+        .split('_')
+        .map(|word| word[..1].to_uppercase() + &word[1..])
+        .collect::<String>()
+        + suffix
 }
 
 /// A parameter in the path of a signed command.
@@ -260,7 +322,12 @@ fn path_argument(name: &'static str) -> ApiField {
         "name" => (FieldType::Text, name),
         _ => (ACCOUNT, name),
     };
-    ApiField { name, kind, about: describe(argument, &action::Type::Text), is_required: true }
+    ApiField {
+        name,
+        kind,
+        about: describe(argument, &action::Type::Text),
+        is_required: true,
+    }
 }
 
 /// The schema of the arguments of a signed command.
@@ -270,9 +337,17 @@ fn arguments_object(kind: Kind, arguments: &[action::ActionField]) -> Value {
         let about = match *name {
             "json" => "The reservation as JSON text",
             "content" => "Content of the stored file, in base64",
-            _ => describe(name, of).split(" [default").next().unwrap_or_default(),
+            _ => describe(name, of)
+                .split(" [default")
+                .next()
+                .unwrap_or_default(),
         };
-        (*name, argument(*of), about, of.default().is_none() && *name != "json")
+        (
+            *name,
+            argument(*of),
+            about,
+            of.default().is_none() && *name != "json",
+        )
     }));
     if kind == Kind::RegisterReservation {
         let about = "The reservation as an object, instead of json";
@@ -288,10 +363,14 @@ fn argument(kind: action::Type) -> Value {
     match kind {
         Type::U16 | Type::U32 => json!({ "type": "integer", "format": "int64" }),
         // Many JSON parsers lose precision above 2^53, so larger numbers are strings.
-        Type::U64 | Type::Money => json!({ "anyOf": [{ "type": "integer", "format": "int64" }, { "type": "string" }] }),
+        Type::U64 | Type::Money => {
+            json!({ "anyOf": [{ "type": "integer", "format": "int64" }, { "type": "string" }] })
+        }
         Type::Flag => json!({ "type": "boolean" }),
         Type::Word(words) => json!({ "type": "string", "enum": words }),
-        Type::Roles => json!({ "type": "array", "items": { "type": "string", "enum": action::ROLES } }),
+        Type::Roles => {
+            json!({ "type": "array", "items": { "type": "string", "enum": action::ROLES } })
+        }
         Type::List(item) => json!({ "type": "array", "items": argument(*item) }),
         Type::Pairs => json!({ "type": "object", "additionalProperties": { "type": "string" } }),
         Type::Optional(inner) | Type::Or(inner, _) => argument(*inner),
@@ -321,14 +400,32 @@ mod tests {
         for route in route::all() {
             assert!(ids.insert(route.id), "{} is there twice", route.id);
             // This one is always refused.
-            assert!(route.success.is_some() || route.id == "pay_protocol", "{}", route.id);
+            assert!(
+                route.success.is_some() || route.id == "pay_protocol",
+                "{}",
+                route.id
+            );
             let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
             let parameters = operation["parameters"].as_array().expect("a list");
-            assert!(parameters.iter().all(|parameter| parameter["description"] != ""), "{}", route.id);
-            let in_path =
-                parameters.iter().filter(|parameter| parameter["in"] == "path" && parameter["required"] == true);
-            let in_path: Vec<&str> = in_path.filter_map(|parameter| parameter["name"].as_str()).collect();
-            assert_eq!(in_path, route.path_parameters().collect::<Vec<_>>(), "{}", route.id);
+            assert!(
+                parameters
+                    .iter()
+                    .all(|parameter| parameter["description"] != ""),
+                "{}",
+                route.id
+            );
+            let in_path = parameters
+                .iter()
+                .filter(|parameter| parameter["in"] == "path" && parameter["required"] == true);
+            let in_path: Vec<&str> = in_path
+                .filter_map(|parameter| parameter["name"].as_str())
+                .collect();
+            assert_eq!(
+                in_path,
+                route.path_parameters().collect::<Vec<_>>(),
+                "{}",
+                route.id
+            );
         }
     }
 }

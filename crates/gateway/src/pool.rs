@@ -33,8 +33,16 @@ struct TokenLimits {
     transfers: usize,
     event_streams: usize,
 }
-const OPERATORS: TokenLimits = TokenLimits { connections: 8, transfers: 64, event_streams: 256 };
-const OTHERS: TokenLimits = TokenLimits { connections: 2, transfers: 16, event_streams: 32 };
+const OPERATORS: TokenLimits = TokenLimits {
+    connections: 8,
+    transfers: 64,
+    event_streams: 256,
+};
+const OTHERS: TokenLimits = TokenLimits {
+    connections: 2,
+    transfers: 16,
+    event_streams: 32,
+};
 /// Maximum number of response pieces buffered for a client.
 const PIECES_MAX: usize = 8;
 const PIECE_SIZE: usize = 256 << 10;
@@ -111,11 +119,19 @@ impl Pool {
         let (sender, pieces) = mpsc::channel(PIECES_MAX);
         let (cluster, runtime) = (self.cluster.clone(), self.runtime.clone());
         thread::spawn(move || {
-            let mut writer = BodyWriter { sender, piece: Vec::new(), runtime };
-            let written = Connection::open((*cluster).clone()).map_err(Problem::from).and_then(|mut connection| {
-                write(&mut connection, &mut writer)?;
-                writer.flush().map_err(|error| Problem::internal(error.to_string()))
-            });
+            let mut writer = BodyWriter {
+                sender,
+                piece: Vec::new(),
+                runtime,
+            };
+            let written = Connection::open((*cluster).clone())
+                .map_err(Problem::from)
+                .and_then(|mut connection| {
+                    write(&mut connection, &mut writer)?;
+                    writer
+                        .flush()
+                        .map_err(|error| Problem::internal(error.to_string()))
+                });
             if let Err(problem) = written {
                 // The status has been sent, so only an incomplete body can signal the error.
                 let _ = writer.send(Err(io::Error::other(format!("{problem:?}"))));
@@ -132,12 +148,18 @@ impl Pool {
     }
 
     fn permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.transfers.clone().try_acquire_owned().map_err(|_| Problem::busy("too many transfers"))
+        self.transfers
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| Problem::busy("too many transfers"))
     }
 
     /// Returns a permit that must be held while an event stream is open.
     pub fn event_stream(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.event_streams.clone().try_acquire_owned().map_err(|_| Problem::busy("too many event streams"))
+        self.event_streams
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| Problem::busy("too many event streams"))
     }
 }
 
@@ -150,7 +172,10 @@ pub struct TokenPools {
 
 impl TokenPools {
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, pools: Mutex::default() }
+        Self {
+            cluster,
+            pools: Mutex::default(),
+        }
     }
 
     pub fn of(&self, caller: &TokenOwner) -> Pool {
@@ -158,7 +183,11 @@ impl TokenPools {
         if pools.len() >= TOKENS_MAX && !pools.contains_key(&caller.token) {
             pools.retain(|_, pool| pool.is_busy());
         }
-        let limits = if caller.is_operator { &OPERATORS } else { &OTHERS };
+        let limits = if caller.is_operator {
+            &OPERATORS
+        } else {
+            &OTHERS
+        };
         let open = || Pool::with_limits(self.cluster.with_token(caller.token.0), limits);
         pools.entry(caller.token).or_insert_with(open).clone()
     }
@@ -166,7 +195,11 @@ impl TokenPools {
 
 /// Fails if the query was dropped, because there was no connection or its thread panicked.
 async fn answered<T>(answer: oneshot::Receiver<Result<T, Problem>>) -> Result<T, Problem> {
-    answer.await.unwrap_or_else(|_| Err(Problem::internal("internal error; the gateway's log has the cause")))
+    answer.await.unwrap_or_else(|_| {
+        Err(Problem::internal(
+            "internal error; the gateway's log has the cause",
+        ))
+    })
 }
 
 /// A queue of queries, served by several connections with one thread each.
@@ -190,7 +223,9 @@ impl SharedConnections {
     ) -> Result<T, Problem> {
         let (sender, answer) = oneshot::channel();
         let query = move |connection: &mut Connection| drop(sender.send(query(connection)));
-        self.0.try_send(Box::new(query)).map_err(|_| Problem::busy("too many requests"))?;
+        self.0
+            .try_send(Box::new(query))
+            .map_err(|_| Problem::busy("too many requests"))?;
         answered(answer).await
     }
 }
@@ -200,13 +235,17 @@ fn run_queries(cluster: &Cluster, queue: &Mutex<Receiver<QueuedQuery>>, timeout:
     // One idle thread waits in `recv`, the others for the mutex.
     while let Ok(query) = { queue.lock().unwrap_or_else(PoisonError::into_inner).recv() } {
         if connection.is_none() {
-            connection = Connection::open(cluster.clone()).inspect_err(|error| tracing::error!("{error}")).ok();
+            connection = Connection::open(cluster.clone())
+                .inspect_err(|error| tracing::error!("{error}"))
+                .ok();
             if let Some(connection) = &mut connection {
                 (connection.timeout, connection.query_timeout) = (timeout, READ_TIMEOUT);
             }
         }
         // Without a connection the query is dropped, and its caller gets an error.
-        let Some(connection) = &mut connection else { continue };
+        let Some(connection) = &mut connection else {
+            continue;
+        };
         query(connection);
     }
 }
@@ -230,7 +269,11 @@ impl Write for BodyWriter {
     /// Fails if the client is gone, even if there is nothing to send.
     fn flush(&mut self) -> io::Result<()> {
         if self.piece.is_empty() {
-            return if self.sender.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) };
+            return if self.sender.is_closed() {
+                Err(io::ErrorKind::BrokenPipe.into())
+            } else {
+                Ok(())
+            };
         }
         let piece = Bytes::from(std::mem::take(&mut self.piece));
         self.send(Ok(piece))
@@ -240,7 +283,9 @@ impl Write for BodyWriter {
 impl BodyWriter {
     fn send(&self, piece: io::Result<Bytes>) -> io::Result<()> {
         // A timeout can only be created within the runtime, hence the async block.
-        let sent = self.runtime.block_on(async { tokio::time::timeout(CLIENT_TIMEOUT, self.sender.send(piece)).await });
+        let sent = self.runtime.block_on(async {
+            tokio::time::timeout(CLIENT_TIMEOUT, self.sender.send(piece)).await
+        });
         let gone = || io::Error::from(io::ErrorKind::BrokenPipe);
         sent.map_err(|_| gone())?.map_err(|_| gone())
     }

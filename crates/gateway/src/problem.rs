@@ -16,7 +16,10 @@ use wire::ErrorCode;
 const STATUSES: &[(u16, &str)] = &[
     (400, "kind_unknown"),
     (401, "sender_unknown signature_invalid"),
-    (403, "contract_only registration_closed signer_not_listed grant_missing funder_mismatch"),
+    (
+        403,
+        "contract_only registration_closed signer_not_listed grant_missing funder_mismatch",
+    ),
     (404, "not_registered"),
     (
         409,
@@ -58,10 +61,21 @@ impl Problem {
         Self::with_status(status_of(&code), code, message)
     }
 
-    pub fn with_status(status: u16, code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
+    pub fn with_status(
+        status: u16,
+        code: impl Into<Cow<'static, str>>,
+        message: impl Into<String>,
+    ) -> Self {
         let (code, message) = (code.into(), message.into());
         let (hint, fields, headers) = (String::new(), Map::new(), Vec::new());
-        Self(Box::new(ProblemContent { status, code, message, hint, fields, headers }))
+        Self(Box::new(ProblemContent {
+            status,
+            code,
+            message,
+            hint,
+            fields,
+            headers,
+        }))
     }
 
     /// A field, parameter or header with an invalid value.
@@ -84,9 +98,13 @@ impl Problem {
     pub fn of_change(error: ClientError) -> Self {
         match error {
             ClientError::NoMaster { .. }
-            | ClientError::Refused { code: ErrorCode::NotLeader | ErrorCode::NotReady, .. } => {
-                Self::new(ErrorCode::OutcomeUnknown, "resend with the same Idempotency-Key")
-            }
+            | ClientError::Refused {
+                code: ErrorCode::NotLeader | ErrorCode::NotReady,
+                ..
+            } => Self::new(
+                ErrorCode::OutcomeUnknown,
+                "resend with the same Idempotency-Key",
+            ),
             error => error.into(),
         }
     }
@@ -124,14 +142,23 @@ fn status_of(code: &str) -> u16 {
     if let Some(code) = ErrorCode::from_word(code) {
         return code.http_status();
     }
-    let listed = STATUSES.iter().find(|(_, codes)| codes.split(' ').any(|known| known == code));
+    let listed = STATUSES
+        .iter()
+        .find(|(_, codes)| codes.split(' ').any(|known| known == code));
     let default = if code.ends_with("_unknown") { 404 } else { 400 };
     listed.map_or(default, |(status, _)| *status)
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let ProblemContent { status, code, message, hint, fields, headers } = *self.0;
+        let ProblemContent {
+            status,
+            code,
+            message,
+            hint,
+            fields,
+            headers,
+        } = *self.0;
         let mut error = json!({ "code": code, "message": message });
         if !hint.is_empty() {
             error["hint"] = hint.into();
@@ -141,11 +168,15 @@ impl IntoResponse for Problem {
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = (status, axum::Json(Value::Object(body))).into_response();
         if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(WWW_AUTHENTICATE, "Bearer".parse().expect("ASCII"));
+            response
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, "Bearer".parse().expect("ASCII"));
         }
         for (name, value) in headers {
             // Skip a header whose value has invalid characters.
-            let _ = value.parse().map(|value| response.headers_mut().insert(name, value));
+            let _ = value
+                .parse()
+                .map(|value| response.headers_mut().insert(name, value));
         }
         response
     }
@@ -181,7 +212,9 @@ impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Client(error) => error.into(),
-            ReadError::Output(error) => Self::internal(format!("cannot write the response: {error}")),
+            ReadError::Output(error) => {
+                Self::internal(format!("cannot write the response: {error}"))
+            }
         }
     }
 }
@@ -205,16 +238,32 @@ mod tests {
             ("no_leader", 503),
             ("outcome_unknown", 504),
         ];
-        assert!(cases.iter().all(|(code, status)| Problem::of_ledger(*code, "").0.status == *status));
+        assert!(
+            cases
+                .iter()
+                .all(|(code, status)| Problem::of_ledger(*code, "").0.status == *status)
+        );
     }
 
     #[test]
     fn without_a_leader_the_outcome_of_a_change_is_unknown() {
-        let refused = |code| ClientError::Refused { code, detail: String::new() };
-        assert_eq!(Problem::from(refused(ErrorCode::NotLeader)).code(), "no_leader");
+        let refused = |code| ClientError::Refused {
+            code,
+            detail: String::new(),
+        };
+        assert_eq!(
+            Problem::from(refused(ErrorCode::NotLeader)).code(),
+            "no_leader"
+        );
         assert_eq!(Problem::from(refused(ErrorCode::Busy)).code(), "busy");
-        assert_eq!(Problem::of_change(refused(ErrorCode::NotLeader)).code(), "outcome_unknown");
-        assert_eq!(Problem::of_change(refused(ErrorCode::NotReady)).code(), "outcome_unknown");
+        assert_eq!(
+            Problem::of_change(refused(ErrorCode::NotLeader)).code(),
+            "outcome_unknown"
+        );
+        assert_eq!(
+            Problem::of_change(refused(ErrorCode::NotReady)).code(),
+            "outcome_unknown"
+        );
         assert_eq!(Problem::of_change(refused(ErrorCode::Busy)).code(), "busy");
     }
 }

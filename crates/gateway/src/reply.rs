@@ -22,7 +22,9 @@ pub fn created(path: &str, value: impl Serialize) -> ApiResult {
 
 pub fn bytes(content_type: &'static str, bytes: impl Into<axum::body::Body>) -> Response {
     let mut response = Response::new(bytes.into());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 

@@ -4,30 +4,48 @@
 use axum::http::Method;
 use client::request::{GraphRequest, JobRequest};
 use client::shape::{
-    AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson,
-    ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson, PartialUploadJson, StoredFileJson,
-    SubmittedJobJson, TableRowJson,
+    AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson,
+    DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson,
+    PartialUploadJson, StoredFileJson, SubmittedJobJson, TableRowJson,
 };
 use wire::Scope;
 
 use crate::call::{BodyKind, Route, Success, get, post, stream};
 use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
-use crate::field::{AFTER, ApiField, COUNT, FieldType, LAST, LIMIT, NUMBER, derived, optional, required};
+use crate::field::{
+    AFTER, ApiField, COUNT, FieldType, LAST, LIMIT, NUMBER, derived, optional, required,
+};
 use crate::schema::ledger::EVENT;
 use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
 const USAGE: &[ApiField] = &[
-    optional("by", FieldType::Word(&["user", "project", "node", "day"]), "What the rows stand for. Default: user"),
+    optional(
+        "by",
+        FieldType::Word(&["user", "project", "node", "day"]),
+        "What the rows stand for. Default: user",
+    ),
     optional("days", COUNT, "Number of days up to today. Default: 30"),
-    optional("of", FieldType::Pattern("^[a-z0-9][a-z0-9._-]{0,31}$"), "Only the jobs of this account or project"),
+    optional(
+        "of",
+        FieldType::Pattern("^[a-z0-9][a-z0-9._-]{0,31}$"),
+        "Only the jobs of this account or project",
+    ),
 ];
 const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
-const JOB_ID: ApiField =
-    required("id", Text, "Number of the job, its name, its UUID, the beginning of its UUID, or last");
-const JOB_KEY: ApiField =
-    optional("Idempotency-Key", Text, "Any text; requests with the same key submit the job only once");
+const JOB_ID: ApiField = required(
+    "id",
+    Text,
+    "Number of the job, its name, its UUID, the beginning of its UUID, or last",
+);
+const JOB_KEY: ApiField = optional(
+    "Idempotency-Key",
+    Text,
+    "Any text; requests with the same key submit the job only once",
+);
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
-const CHUNK_STATE: FieldType = Word(&["waiting", "running", "finished", "failed", "canceled", "aborted"]);
+const CHUNK_STATE: FieldType = Word(&[
+    "waiting", "running", "finished", "failed", "canceled", "aborted",
+]);
 const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
 const ADDRESS: ApiField = required(
     "address",
@@ -236,16 +254,28 @@ pub struct RouteGroup {
 pub fn groups() -> [RouteGroup; 6] {
     let group = |tag, about, routes| RouteGroup { tag, about, routes };
     [
-        group("jobs", "Submit jobs, follow them, and read their results", JOBS),
+        group(
+            "jobs",
+            "Submit jobs, follow them, and read their results",
+            JOBS,
+        ),
         group("files", "Store and read files", FILES),
         group("cluster", "The state of the cluster and its nodes", CLUSTER),
-        group("tasks", "Register container images as tasks, and run them", tasks::ROUTES),
+        group(
+            "tasks",
+            "Register container images as tasks, and run them",
+            tasks::ROUTES,
+        ),
         group(
             "ledger",
             "Accounts, payments, the market and reservations. Changes are signed commands",
             ledger::routes(),
         ),
-        group("mesos", "The cluster in the format of the Mesos API", mesos::ROUTES),
+        group(
+            "mesos",
+            "The cluster in the format of the Mesos API",
+            mesos::ROUTES,
+        ),
     ]
 }
 

@@ -42,7 +42,10 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Headers of every response. They allow only the page's own scripts, forbid embedding by other sites, and stop proxies
 /// from buffering logs and events.
 const HEADERS: [(&str, &str); 5] = [
-    ("content-security-policy", "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"),
+    (
+        "content-security-policy",
+        "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'",
+    ),
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
     ("cache-control", "no-store"),
@@ -67,41 +70,77 @@ pub fn run(config: &Config) -> Result<(), Error> {
     let mut cluster = Cluster::load(&config.cluster)?;
     cluster.masters = node::settings::masters(cluster.masters)?;
     // Fails only if a default provider is already installed.
-    #[expect(deprecated, reason = "the alternative takes longer to build than this whole workspace: it is C")]
+    #[expect(
+        deprecated,
+        reason = "the alternative takes longer to build than this whole workspace: it is C"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(serve(config, cluster))
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?
+        .block_on(serve(config, cluster))
 }
 
 fn check_proxy(proxy: &Proxy) -> Result<(), String> {
     let others = ["/page/", "/session", "/healthz", "/readyz", "/openapi.json"];
-    proxy.check(route::all().map(|route| route.path).chain(others)).map_err(|why| format!("settings: proxy: {why}"))
+    proxy
+        .check(route::all().map(|route| route.path).chain(others))
+        .map_err(|why| format!("settings: proxy: {why}"))
 }
 
 async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     let pool = Pool::open(cluster.clone());
-    Importer::start(config, pool.cluster().clone(), tokio::runtime::Handle::current());
+    Importer::start(
+        config,
+        pool.cluster().clone(),
+        tokio::runtime::Handle::current(),
+    );
     let uploads = UploadDir::new(config.upload_dir(), config.upload_size_max);
     let secret = signer::secret(pool.cluster());
-    let (tokens, access) = (TokenPools::new(pool.cluster().clone()), AccessControl::new(config, secret));
-    let app = app(Arc::new(Gateway { pool, tokens, access, uploads, proxy: config.proxy.clone() })).into_make_service();
+    let (tokens, access) = (
+        TokenPools::new(pool.cluster().clone()),
+        AccessControl::new(config, secret),
+    );
+    let app = app(Arc::new(Gateway {
+        pool,
+        tokens,
+        access,
+        uploads,
+        proxy: config.proxy.clone(),
+    }))
+    .into_make_service();
     let handle = Handle::new();
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
     let stopping = handle.clone();
     tokio::spawn(async move {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
         stopping.graceful_shutdown(Some(GRACE));
     });
-    let listener = LimitedListener::bind(config.listen).await.map_err(|error| format!("{}: {error}", config.listen))?;
+    let listener = LimitedListener::bind(config.listen)
+        .await
+        .map_err(|error| format!("{}: {error}", config.listen))?;
     let address = listener.address()?;
     let watched = cluster.clone();
     std::thread::spawn(move || log_losses_of_leader(watched));
     if let Some(url) = config.url(address) {
         std::thread::spawn(move || announce(&cluster, &url));
     }
-    let scheme = if config.certificate.is_some() { "https" } else { "http" };
+    let scheme = if config.certificate.is_some() {
+        "https"
+    } else {
+        "http"
+    };
     println!("ready: {scheme}://{address}");
     let mut server = Server::<LimitedAddress>::from_listener(listener).handle(handle);
-    server.http_builder().http1().timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    server
+        .http_builder()
+        .http1()
+        .timer(hyper_util::rt::TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT);
     match (&config.certificate, &config.key) {
         (Some(certificate), Some(key)) => {
             let tls = RustlsConfig::from_pem_file(certificate, key).await?;
@@ -118,7 +157,9 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
 
 /// Records the address of this gateway with the masters, so that `zg token show` can name it.
 fn announce(cluster: &Cluster, url: &str) {
-    while let Err(error) = Connection::open(cluster.clone()).and_then(|mut connection| connection.add_gateway(url)) {
+    while let Err(error) =
+        Connection::open(cluster.clone()).and_then(|mut connection| connection.add_gateway(url))
+    {
         tracing::debug!(%error, "cannot record the address of this gateway");
         std::thread::sleep(ANNOUNCE_PAUSE);
     }
@@ -126,13 +167,17 @@ fn announce(cluster: &Cluster, url: &str) {
 
 /// Logs once when no master leads. Requests show that only to their senders.
 fn log_losses_of_leader(cluster: Cluster) {
-    let Ok(mut connection) = Connection::open(cluster) else { return };
+    let Ok(mut connection) = Connection::open(cluster) else {
+        return;
+    };
     let mut was_lost = false;
     loop {
         std::thread::sleep(ANNOUNCE_PAUSE);
         let is_lost = connection.own_account().is_err();
         match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
-            (false, true) => tracing::warn!("no leading master answers: waiting for one. See: zg doctor"),
+            (false, true) => {
+                tracing::warn!("no leading master answers: waiting for one. See: zg doctor")
+            }
             (true, false) => tracing::info!("a master leads again"),
             (false, false) | (true, true) => {}
         }
@@ -146,53 +191,81 @@ fn app(gateway: Arc<Gateway>) -> Router {
     for (path, routes) in paths {
         let methods: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
         let methods = methods.join(", ");
-        let other =
-            any(move || async move { Problem::new(ErrorCode::MethodNotAllowed, &methods).header(ALLOW, &methods) });
-        let handlers = routes.into_iter().fold(MethodRouter::new(), |handlers, route| {
-            let handler = move |State(gateway): State<Arc<Gateway>>, parts: RawPathParams, request: Request| async move {
-                answer(&gateway, route, parts, request).await.into_response()
-            };
-            let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
-            handlers.merge(on(method, handler))
+        let other = any(move || async move {
+            Problem::new(ErrorCode::MethodNotAllowed, &methods).header(ALLOW, &methods)
         });
+        let handlers = routes
+            .into_iter()
+            .fold(MethodRouter::new(), |handlers, route| {
+                let handler = move |State(gateway): State<Arc<Gateway>>,
+                                    parts: RawPathParams,
+                                    request: Request| async move {
+                    answer(&gateway, route, parts, request)
+                        .await
+                        .into_response()
+                };
+                let method =
+                    MethodFilter::try_from(route.method.clone()).expect("a standard method");
+                handlers.merge(on(method, handler))
+            });
         router = router.route(path, handlers.fallback_service(other.with_state(())));
     }
     let router = router
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/openapi.json", get(describe))
-        .route("/session", axum::routing::post(begin_session).delete(end_session))
+        .route(
+            "/session",
+            axum::routing::post(begin_session).delete(end_session),
+        )
         .merge(page::routes())
         .fallback(not_found)
         .with_state(gateway.clone());
     // Wrap the router: a layer inside it would run too late to rewrite the path.
-    Router::new().fallback_service(router).layer(middleware::from_fn_with_state(gateway, guard))
+    Router::new()
+        .fallback_service(router)
+        .layer(middleware::from_fn_with_state(gateway, guard))
 }
 
 /// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request without it is redirected.
 async fn not_found(uri: Uri) -> Problem {
     let path = uri.path();
     let is_task = ["/task", "/result"].iter().any(|first| {
-        path.strip_prefix(first).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) && !path.ends_with('/')
+        path.strip_prefix(first)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            && !path.ends_with('/')
     });
     if !is_task {
         return Problem::new(ErrorCode::PathUnknown, "no such path");
     }
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
     Problem::new(ErrorCode::Moved, "the path ends in a slash").location(format!("{path}/{query}"))
 }
 
 /// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each response.
 async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: Next) -> Response {
-    let is_bare_prefix = gateway.proxy.as_ref().is_some_and(|proxy| proxy.prefix == request.uri().path());
-    if let Some(uri) = gateway.proxy.as_ref().and_then(|proxy| proxy.without_prefix(request.uri())) {
+    let is_bare_prefix = gateway
+        .proxy
+        .as_ref()
+        .is_some_and(|proxy| proxy.prefix == request.uri().path());
+    if let Some(uri) = gateway
+        .proxy
+        .as_ref()
+        .and_then(|proxy| proxy.without_prefix(request.uri()))
+    {
         *request.uri_mut() = uri;
     }
-    let mut response = match gateway.access.check_origin(request.headers(), request.method()) {
+    let mut response = match gateway
+        .access
+        .check_origin(request.headers(), request.method())
+    {
         // The page uses relative links, which work only if its URL ends in a slash.
-        Ok(()) if is_bare_prefix => {
-            Problem::new(ErrorCode::Moved, "the path ends in a slash").location("/").into_response()
-        }
+        Ok(()) if is_bare_prefix => Problem::new(ErrorCode::Moved, "the path ends in a slash")
+            .location("/")
+            .into_response(),
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
@@ -201,26 +274,43 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
     }
     for (name, value) in HEADERS {
         let name = HeaderName::from_static(name);
-        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
     }
     response
 }
 
 /// Responds with an error unless the masters have a leader.
 async fn ready(State(gateway): State<Arc<Gateway>>) -> Result<&'static str, Problem> {
-    gateway.pool.masters.query(|connection| Ok(connection.status()?)).await.map(|_| "ready\n")
+    gateway
+        .pool
+        .masters
+        .query(|connection| Ok(connection.status()?))
+        .await
+        .map(|_| "ready\n")
 }
 
 async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
-    gateway.access.check_token(&gateway.pool, &headers, Scope::Read, true).await?;
-    let server = gateway.proxy.as_ref().map(|proxy| format!("{}{}", proxy.origin, proxy.prefix));
+    gateway
+        .access
+        .check_token(&gateway.pool, &headers, Scope::Read, true)
+        .await?;
+    let server = gateway
+        .proxy
+        .as_ref()
+        .map(|proxy| format!("{}{}", proxy.origin, proxy.prefix));
     reply::json(openapi::document(server.as_deref().unwrap_or("/")))
 }
 
 /// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add the token to these
 /// requests.
 async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
-    gateway.access.check_token(&gateway.pool, &headers, Scope::Read, false).await?;
+    gateway
+        .access
+        .check_token(&gateway.pool, &headers, Scope::Read, false)
+        .await?;
     Ok(with_cookie(&gateway, &headers))
 }
 
@@ -230,7 +320,11 @@ async fn end_session(State(gateway): State<Arc<Gateway>>) -> Response {
 
 fn with_cookie(gateway: &Gateway, headers: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
-    reply::set(&mut response, SET_COOKIE, &gateway.access.new_cookie(headers));
+    reply::set(
+        &mut response,
+        SET_COOKIE,
+        &gateway.access.new_cookie(headers),
+    );
     response
 }
 
@@ -239,25 +333,53 @@ fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response)
     let gateway = gateway.clone();
     let checks = IntervalStream::new(tokio::time::interval(TOKEN_INTERVAL)).then(move |_| {
         let (gateway, headers) = (gateway.clone(), headers.clone());
-        async move { gateway.access.check_token(&gateway.pool, &headers, Scope::Read, true).await }
+        async move {
+            gateway
+                .access
+                .check_token(&gateway.pool, &headers, Scope::Read, true)
+                .await
+        }
     });
     // Other errors, such as a missing leader, do not mean that the token is invalid.
-    let refused = checks.filter_map(|check| check.err().filter(|problem| problem.code() == "unauthorized"));
+    let refused = checks.filter_map(|check| {
+        check
+            .err()
+            .filter(|problem| problem.code() == "unauthorized")
+    });
     let refused = refused.map(|problem| Some(Err(axum::Error::new(problem.message().to_owned()))));
     response.map(|body| {
-        let pieces = body.into_data_stream().map(Some).chain(tokio_stream::once(None));
-        Body::from_stream(pieces.merge(refused).take_while(Option::is_some).filter_map(|piece| piece))
+        let pieces = body
+            .into_data_stream()
+            .map(Some)
+            .chain(tokio_stream::once(None));
+        Body::from_stream(
+            pieces
+                .merge(refused)
+                .take_while(Option::is_some)
+                .filter_map(|piece| piece),
+        )
     })
 }
 
 /// Answers a request for a route.
-async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathParams, request: Request) -> ApiResult {
+async fn answer(
+    gateway: &Arc<Gateway>,
+    route: &'static Route,
+    parts: RawPathParams,
+    request: Request,
+) -> ApiResult {
     let (head, body) = request.into_parts();
     let is_read = route.method == Method::GET;
-    let caller = gateway.access.check_token(&gateway.pool, &head.headers, route.scope, is_read).await?;
+    let caller = gateway
+        .access
+        .check_token(&gateway.pool, &head.headers, route.scope, is_read)
+        .await?;
     let mut call = Call {
         path: head.uri.path().to_owned(),
-        parts: parts.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        parts: parts
+            .iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
         query: parse_query(&head.uri)?,
         headers: head.headers,
         fields: JsonBody::default(),
@@ -267,30 +389,51 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
         caller,
     };
     // Refuse unknown parameters: a change with a mistyped one could affect more than intended.
-    if let Some(name) =
-        call.query.keys().find(|name| !is_read && route.parameters.iter().all(|known| known.name != *name))
+    if let Some(name) = call
+        .query
+        .keys()
+        .find(|name| !is_read && route.parameters.iter().all(|known| known.name != *name))
     {
-        return Err(Problem::new(ErrorCode::FieldUnknown, format!("unknown parameter {name}")));
+        return Err(Problem::new(
+            ErrorCode::FieldUnknown,
+            format!("unknown parameter {name}"),
+        ));
     }
     receive_body(gateway, &mut call, body).await?;
     let pool = gateway.tokens.of(&caller);
     match route.handler {
         // Storing a large file takes long, so it gets its own connection.
         Handler::Masters(handler) if call.file.is_some() => {
-            pool.transfer(move |connection| handler(connection, &call)).await
+            pool.transfer(move |connection| handler(connection, &call))
+                .await
         }
-        Handler::Masters(handler) => pool.masters.query(move |connection| handler(connection, &call)).await,
-        Handler::Storage(handler) => pool.storage.query(move |connection| handler(connection, &call)).await,
+        Handler::Masters(handler) => {
+            pool.masters
+                .query(move |connection| handler(connection, &call))
+                .await
+        }
+        Handler::Storage(handler) => {
+            pool.storage
+                .query(move |connection| handler(connection, &call))
+                .await
+        }
         Handler::Stream(handler) => {
             let (headers, masters) = (call.headers.clone(), pool.masters.clone());
-            let response = masters.query(move |connection| handler(connection, &call, &pool)).await?;
+            let response = masters
+                .query(move |connection| handler(connection, &call, &pool))
+                .await?;
             Ok(while_allowed(gateway, headers, response))
         }
         Handler::Events(past) => {
-            if call.header(ACCEPT.as_str()).is_some_and(|types| types.contains("text/event-stream")) {
+            if call
+                .header(ACCEPT.as_str())
+                .is_some_and(|types| types.contains("text/event-stream"))
+            {
                 return stream_events(gateway, call, &pool).await;
             }
-            pool.masters.query(move |connection| past(connection, &call)).await
+            pool.masters
+                .query(move |connection| past(connection, &call))
+                .await
         }
     }
 }
@@ -306,9 +449,16 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
             call.fields.0.values_mut().for_each(body::make_whole);
             // A derived type refuses unknown fields itself.
             if let FieldType::Object(ObjectType { fields, .. }) = kind
-                && let Some(name) = call.fields.0.keys().find(|name| fields.iter().all(|field| field.name != *name))
+                && let Some(name) = call
+                    .fields
+                    .0
+                    .keys()
+                    .find(|name| fields.iter().all(|field| field.name != *name))
             {
-                return Err(Problem::new(ErrorCode::FieldUnknown, format!("unknown field {name}")));
+                return Err(Problem::new(
+                    ErrorCode::FieldUnknown,
+                    format!("unknown field {name}"),
+                ));
             }
         }
         BodyKind::Command(_) => {
@@ -322,14 +472,25 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
             let kind = call.header(CONTENT_TYPE.as_str()).unwrap_or_default();
             if FORM_TYPES.iter().any(|form| kind.starts_with(form)) {
                 // A form's body is not the file's content.
-                let problem = Problem::new(ErrorCode::ContentTypeUnsupported, format!("a form ({kind}) is not a file"));
+                let problem = Problem::new(
+                    ErrorCode::ContentTypeUnsupported,
+                    format!("a form ({kind}) is not a file"),
+                );
                 return Err(problem
                     .hint("Send the file itself: curl -X POST -T FILE, or Content-Type: application/octet-stream"));
             }
-            let key = call.parts.get("address").cloned().or_else(|| call.idempotency_key());
+            let key = call
+                .parts
+                .get("address")
+                .cloned()
+                .or_else(|| call.idempotency_key());
             let name = key.map(|key| uploads::name(call.caller.account, &key));
             let uploads = gateway.uploads.of(call.caller.account)?;
-            call.file = Some(uploads.receive(name.as_deref(), &call.headers, body).await?);
+            call.file = Some(
+                uploads
+                    .receive(name.as_deref(), &call.headers, body)
+                    .await?,
+            );
         }
     }
     Ok(())
@@ -337,12 +498,18 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
 
 async fn stream_events(gateway: &Arc<Gateway>, call: Call, pool: &Pool) -> ApiResult {
     let permit = pool.event_stream()?;
-    let last = call.header("last-event-id").or(call.query.get("after").map(String::as_str));
+    let last = call
+        .header("last-event-id")
+        .or(call.query.get("after").map(String::as_str));
     let last = last.and_then(|last| last.parse().ok());
     // Subscribe before reading the missed events, so that no event is lost in between.
     let listener = pool.feed.listen(last);
     let missed = match last {
-        Some(last) => pool.masters.query(move |connection| Ok(events::events_after(connection, last)?)).await?,
+        Some(last) => {
+            pool.masters
+                .query(move |connection| Ok(events::events_after(connection, last)?))
+                .await?
+        }
         None => Vec::new(),
     };
     let response = events::stream(listener, &missed).map(|body| {
@@ -360,7 +527,8 @@ mod tests {
 
     #[test]
     fn the_path_of_a_proxy_must_differ_from_those_of_the_gateway() {
-        let check = |path| check_proxy(&Proxy::try_from(format!("https://example.org{path}")).unwrap());
+        let check =
+            |path| check_proxy(&Proxy::try_from(format!("https://example.org{path}")).unwrap());
         assert_eq!(
             ["", "/zg", "/ta", "/api", "/page"].map(|path| check(path).is_ok()),
             [true, true, true, false, false]

@@ -20,8 +20,13 @@ static SENDING: Mutex<()> = Mutex::new(());
 /// Returns a secret that all gateways of the cluster share: the key of the gateway account. If there is no such key,
 /// falls back to the secret key of this gateway's certificate.
 pub fn secret(cluster: &Cluster) -> Secret {
-    let shared = GATEWAY_ACCOUNT.parse().ok().and_then(|account| key::load(&cluster.dir, account).ok());
-    shared.or(cluster.certificate.secret).expect("a loaded cluster has a secret key")
+    let shared = GATEWAY_ACCOUNT
+        .parse()
+        .ok()
+        .and_then(|account| key::load(&cluster.dir, account).ok());
+    shared
+        .or(cluster.certificate.secret)
+        .expect("a loaded cluster has a secret key")
 }
 
 pub struct Signer {
@@ -34,24 +39,41 @@ impl Signer {
         let account: Name = GATEWAY_ACCOUNT.parse()?;
         let secret = key::load(&connection.cluster().dir, account).map_err(|error| {
             tracing::error!("cannot load the key of the gateway's account: {error}");
-            Problem::new(ErrorCode::TasksUnavailable, "tasks are unavailable: this gateway has no account")
+            Problem::new(
+                ErrorCode::TasksUnavailable,
+                "tasks are unavailable: this gateway has no account",
+            )
         })?;
         Ok(Self { account, secret })
     }
 
     /// Executes an action on the ledger and returns its result.
-    pub fn execute(&self, connection: &mut Connection, kind: Kind, arguments: &Value) -> Result<Value, Problem> {
+    pub fn execute(
+        &self,
+        connection: &mut Connection,
+        kind: Kind,
+        arguments: &Value,
+    ) -> Result<Value, Problem> {
         let body = action::encode(kind, arguments.as_object().expect("an object"))?;
-        let _sending = SENDING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _sending = SENDING
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         for _ in 0..TRIES_MAX {
-            let last = connection.view(&format!("accounts/{GATEWAY_ACCOUNT}"))?.body["last_nonce"].clone();
+            let last = connection
+                .view(&format!("accounts/{GATEWAY_ACCOUNT}"))?
+                .body["last_nonce"]
+                .clone();
             let last: u64 = last.to_string().trim_matches('"').parse().unwrap_or(0);
-            let reply = connection.sign(self.account, &self.secret, kind, &body, last).map_err(Problem::of_change)?;
+            let reply = connection
+                .sign(self.account, &self.secret, kind, &body, last)
+                .map_err(Problem::of_change)?;
             match reply.outcome {
                 Err(rejection) if rejection.code == "nonce_replayed" => {}
                 outcome => return Ok(action::result(kind, &outcome?)?),
             }
         }
-        Err(Problem::busy("too many concurrent commands for the gateway's account"))
+        Err(Problem::busy(
+            "too many concurrent commands for the gateway's account",
+        ))
     }
 }

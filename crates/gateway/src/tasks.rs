@@ -15,11 +15,14 @@ use wire::{ErrorCode, Scope};
 use crate::call::{BodyKind, Call, LIMIT_DEFAULT, Route, Success, get, post};
 use crate::field::FieldType::{Either, Flag, List, Number, Text, Word};
 use crate::field::{
-    ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects, optional, required,
+    ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects,
+    optional, required,
 };
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
-use crate::schema::task::{DETAIL, RESULT, RESULT_REFERENCE, RUN_STATUS, STOPPED, TASK, TASK_REFERENCE};
+use crate::schema::task::{
+    DETAIL, RESULT, RESULT_REFERENCE, RUN_STATUS, STOPPED, TASK, TASK_REFERENCE,
+};
 use crate::signer::Signer;
 use crate::uploads;
 
@@ -51,8 +54,11 @@ const KEY_SIZE_MAX: usize = 64;
 const TASK_ID: ApiField = required("task_id", NUMBER, "Number of the task");
 const RESULT_ID: ApiField = required("result_id", NUMBER, "Number of the result");
 const DETAIL_ID: ApiField = required("detail_id", NUMBER, "Number of the execution");
-const KEY: ApiField =
-    optional("Idempotency-Key", Text, "At most 64 bytes: requests with the same key take effect only once");
+const KEY: ApiField = optional(
+    "Idempotency-Key",
+    Text,
+    "At most 64 bytes: requests with the same key take effect only once",
+);
 
 pub static ROUTES: &[Route] = &[
     get("list_tasks", "/task/", "List tasks", tasks)
@@ -124,12 +130,20 @@ fn task_json(row: &Value) -> Value {
 
 /// Returns the page size. Unlike other lists, these default to the maximum.
 fn limit(call: &Call) -> Result<u32, Problem> {
-    if call.query.contains_key("limit") { call.limit() } else { Ok(LIMIT_MAX) }
+    if call.query.contains_key("limit") {
+        call.limit()
+    } else {
+        Ok(LIMIT_MAX)
+    }
 }
 
 fn tasks(connection: &mut Connection, call: &Call) -> ApiResult {
     let limit = limit(call)?;
-    let after = call.query.get("after").map(|after| format!("&after={}", client::escaped(after))).unwrap_or_default();
+    let after = call
+        .query
+        .get("after")
+        .map(|after| format!("&after={}", client::escaped(after)))
+        .unwrap_or_default();
     let view = connection.view(&format!("tasks?limit={limit}{after}"))?;
     let mut rows = view.body.as_array().cloned().unwrap_or_default();
     if call.flag("available")? {
@@ -150,7 +164,15 @@ fn task_row(connection: &mut Connection, call: &Call) -> Result<Value, Problem> 
 fn task(connection: &mut Connection, call: &Call) -> ApiResult {
     let row = task_row(connection, call)?;
     let mut task = task_json(&row);
-    for name in ["owner", "digest", "size", "error", "created_at", "updated_at", "results"] {
+    for name in [
+        "owner",
+        "digest",
+        "size",
+        "error",
+        "created_at",
+        "updated_at",
+        "results",
+    ] {
         task[name] = row[name].clone();
     }
     reply::json(task)
@@ -169,7 +191,10 @@ fn derive_key(account: Name, key: Option<&str>) -> Result<String, Problem> {
     match key.filter(|key| !key.is_empty()) {
         None => Ok(wire::JobId::now().to_string()),
         Some(key) if key.len() > KEY_SIZE_MAX => {
-            let why = format!("Idempotency-Key has {} bytes; the limit is {KEY_SIZE_MAX}", key.len());
+            let why = format!(
+                "Idempotency-Key has {} bytes; the limit is {KEY_SIZE_MAX}",
+                key.len()
+            );
             Err(Problem::of_ledger("field_too_long", why))
         }
         Some(key) => Ok(uploads::name(account, key)),
@@ -180,16 +205,25 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
     let repository = call.fields.text("repository")?.unwrap_or_default();
     let name = call.fields.text("name")?;
     if name.as_deref() == Some("") {
-        return Err(Problem::of_ledger("name_invalid", "name must have 1 to 100 characters"));
+        return Err(Problem::of_ledger(
+            "name_invalid",
+            "name must have 1 to 100 characters",
+        ));
     }
     let key = idempotency_key(call)?;
     let (name, caller) = (name.unwrap_or_default(), call.caller.account.to_string());
     let arguments = json!({ "repository": repository, "name": name, "idempotency_key": key, "on_behalf_of": caller });
-    let created = Signer::of(connection)?.execute(connection, Kind::CreateTask, &arguments).map_err(with_task)?;
+    let created = Signer::of(connection)?
+        .execute(connection, Kind::CreateTask, &arguments)
+        .map_err(with_task)?;
     let id = created["task_id"].clone();
     // A task whose import failed is imported again, which creates no task.
     let task = connection.view(&format!("tasks/{id}"))?.body;
-    let status = if task["imports"] == 1 { StatusCode::CREATED } else { StatusCode::OK };
+    let status = if task["imports"] == 1 {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     let mut response = reply::created(&format!("/task/{id}/"), json!({ "task_id": id }))?;
     *response.status_mut() = status;
     Ok(response)
@@ -197,7 +231,12 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn refresh(connection: &mut Connection, call: &Call) -> ApiResult {
     let repository = call.fields.text("repository")?.unwrap_or_default();
-    change(connection, call, Kind::RefreshTask, json!({ "repository": repository }))?;
+    change(
+        connection,
+        call,
+        Kind::RefreshTask,
+        json!({ "repository": repository }),
+    )?;
     task(connection, call)
 }
 
@@ -207,16 +246,24 @@ fn remove(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 /// Executes an action, on behalf of the caller, on the task that the path names, and returns the task's ID.
-fn change(connection: &mut Connection, call: &Call, kind: Kind, mut arguments: Value) -> Result<Value, Problem> {
+fn change(
+    connection: &mut Connection,
+    call: &Call,
+    kind: Kind,
+    mut arguments: Value,
+) -> Result<Value, Problem> {
     let (task, caller) = (task_row(connection, call)?, call.caller.account.to_string());
     // The ledger checks the account, but cannot check the scope of the token.
     if task["owner"] != caller && call.caller.scope < Scope::Admin {
         let (id, owner) = (&task["task_id"], task["owner"].as_str().unwrap_or_default());
-        let message = format!("only '{owner}', or an operator with an admin token, may change task {id}");
+        let message =
+            format!("only '{owner}', or an operator with an admin token, may change task {id}");
         return Err(Problem::new(ErrorCode::NotAuthorized, message));
     }
     (arguments["task_id"], arguments["on_behalf_of"]) = (task["task_id"].clone(), caller.into());
-    Signer::of(connection)?.execute(connection, kind, &arguments).map_err(with_task)?;
+    Signer::of(connection)?
+        .execute(connection, kind, &arguments)
+        .map_err(with_task)?;
     Ok(task["task_id"].clone())
 }
 
@@ -225,15 +272,24 @@ fn with_task(problem: Problem) -> Problem {
     if !["repository_exists", "name_exists"].contains(&problem.code()) {
         return problem;
     }
-    let id = problem.message().rsplit(' ').next().and_then(|id| id.parse::<u64>().ok());
+    let id = problem
+        .message()
+        .rsplit(' ')
+        .next()
+        .and_then(|id| id.parse::<u64>().ok());
     match id {
         Some(id) => problem.with("task_id", id).location(format!("/task/{id}/")),
         None => problem,
     }
 }
 
-fn operation(call: &Call, known: &[&'static str], default: Option<&'static str>) -> Result<&'static str, Problem> {
-    let invalid = |message: String| Problem::of_ledger("operation_invalid", message).hint(known.join(", "));
+fn operation(
+    call: &Call,
+    known: &[&'static str],
+    default: Option<&'static str>,
+) -> Result<&'static str, Problem> {
+    let invalid =
+        |message: String| Problem::of_ledger("operation_invalid", message).hint(known.join(", "));
     let Some(operation) = call.fields.text("operation")? else {
         return default.ok_or_else(|| invalid("operation is required".into()));
     };
@@ -244,23 +300,42 @@ fn operation(call: &Call, known: &[&'static str], default: Option<&'static str>)
 fn run(connection: &mut Connection, call: &Call) -> ApiResult {
     let id = call.part("task_id");
     operation(call, &["RUN"], Some("RUN"))?;
-    if let Some(other) = call.fields.0.get("task_id").filter(|other| other.as_u64() != id.parse().ok()) {
-        return Err(Problem::of_ledger("task_id_mismatch", format!("path says {id}, body says {other}")));
+    if let Some(other) = call
+        .fields
+        .0
+        .get("task_id")
+        .filter(|other| other.as_u64() != id.parse().ok())
+    {
+        return Err(Problem::of_ledger(
+            "task_id_mismatch",
+            format!("path says {id}, body says {other}"),
+        ));
     }
-    let invalid = || Problem::of_ledger("times_invalid", format!("times must be an integer from 1 to {TIMES_MAX}"));
+    let invalid = || {
+        Problem::of_ledger(
+            "times_invalid",
+            format!("times must be an integer from 1 to {TIMES_MAX}"),
+        )
+    };
     let times = match call.fields.get("times") {
         None => 1,
-        Some(times) => times.as_u64().filter(|times| (1..=TIMES_MAX).contains(times)).ok_or_else(invalid)?,
+        Some(times) => times
+            .as_u64()
+            .filter(|times| (1..=TIMES_MAX).contains(times))
+            .ok_or_else(invalid)?,
     };
     task_row(connection, call)?;
     let command = match call.fields.get("command") {
-        Some(Value::String(line)) => {
-            shlex::split(line).ok_or_else(|| Problem::of_ledger("command_invalid", "unbalanced quote"))?
-        }
+        Some(Value::String(line)) => shlex::split(line)
+            .ok_or_else(|| Problem::of_ledger("command_invalid", "unbalanced quote"))?,
         _ => call.fields.texts("command")?.unwrap_or_default(),
     };
-    let parameters: Map<String, Value> =
-        call.fields.pairs("parameters")?.into_iter().map(|(name, value)| (name, value.into())).collect();
+    let parameters: Map<String, Value> = call
+        .fields
+        .pairs("parameters")?
+        .into_iter()
+        .map(|(name, value)| (name, value.into()))
+        .collect();
     let arguments = json!({
         "task_id": id.parse::<u64>().unwrap_or(0),
         "times": times,
@@ -277,25 +352,48 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn results(connection: &mut Connection, call: &Call) -> ApiResult {
-    let task = call.query.get("task_id").map(|_| call.number("task_id")).transpose()?;
+    let task = call
+        .query
+        .get("task_id")
+        .map(|_| call.number("task_id"))
+        .transpose()?;
     let job = call
         .query
         .get("job")
         .filter(|job| !job.is_empty())
-        .map(|job| job.parse().map_err(|_| Problem::field("job", format!("'{job}' is not a UUID"))));
-    let (filter, status) = (ResultFilter { task, job: job.transpose()? }, call.query.get("status"));
+        .map(|job| {
+            job.parse()
+                .map_err(|_| Problem::field("job", format!("'{job}' is not a UUID")))
+        });
+    let (filter, status) = (
+        ResultFilter {
+            task,
+            job: job.transpose()?,
+        },
+        call.query.get("status"),
+    );
     if let Some(status) = status.filter(|status| !STATUSES.contains(&status.as_str())) {
-        return Err(Problem::new(ErrorCode::StateUnknown, format!("'{status}' is not one of {}", STATUSES.join(", "))));
+        return Err(Problem::new(
+            ErrorCode::StateUnknown,
+            format!("'{status}' is not one of {}", STATUSES.join(", ")),
+        ));
     }
     let (is_newest_first, limit) = (call.flag("last")?, limit(call)?);
     let mut next = call.query.get("after").map(|after| client::escaped(after));
     let mut results = Vec::new();
     // The masters cannot filter by status, so results are filtered here until the page is full.
-    let page_limit = if status.is_some() { limit.max(LIMIT_DEFAULT) } else { limit };
+    let page_limit = if status.is_some() {
+        limit.max(LIMIT_DEFAULT)
+    } else {
+        limit
+    };
     loop {
         let page;
         (page, next) = connection.results(filter, is_newest_first, next.as_deref(), page_limit)?;
-        results.extend(page.into_iter().filter(|result| status.is_none_or(|status| result["status"] == **status)));
+        results.extend(
+            page.into_iter()
+                .filter(|result| status.is_none_or(|status| result["status"] == **status)),
+        );
         if next.is_none() || results.len() >= limit as usize {
             break;
         }
@@ -312,7 +410,8 @@ fn result(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn details(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (details, next) = connection.details(call.part("result_id"), call.number("after")?, limit(call)?)?;
+    let (details, next) =
+        connection.details(call.part("result_id"), call.number("after")?, limit(call)?)?;
     call.page(details, next.map(|next| next.to_string()))
 }
 
@@ -321,12 +420,20 @@ fn detail(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn stop_kind(call: &Call) -> Result<TaskStop, Problem> {
-    Ok(if operation(call, &["CANCEL", "KILL"], None)? == "KILL" { TaskStop::Kill } else { TaskStop::Cancel })
+    Ok(if operation(call, &["CANCEL", "KILL"], None)? == "KILL" {
+        TaskStop::Kill
+    } else {
+        TaskStop::Cancel
+    })
 }
 
 fn stop(connection: &mut Connection, call: &Call) -> ApiResult {
     let kind = stop_kind(call)?;
-    reply::json(connection.stop_result(call.part("result_id"), kind).map_err(Problem::of_change)?)
+    reply::json(
+        connection
+            .stop_result(call.part("result_id"), kind)
+            .map_err(Problem::of_change)?,
+    )
 }
 
 fn stop_detail(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -342,11 +449,20 @@ mod tests {
     #[test]
     fn each_account_has_its_own_idempotency_keys() {
         let [alice, bob] = ["alice", "bob"].map(|name| name.parse().unwrap());
-        let derive = |account, key: &str| derive_key(account, Some(key)).map_err(|problem| problem.code().to_owned());
+        let derive = |account, key: &str| {
+            derive_key(account, Some(key)).map_err(|problem| problem.code().to_owned())
+        };
         assert_eq!(derive(alice, "k"), derive(alice, "k"));
         assert_ne!(derive(alice, "k"), derive(bob, "k"));
-        assert_eq!(derive(alice, &"k".repeat(KEY_SIZE_MAX)).unwrap().len(), 64, "the ledger accepts it");
-        assert_eq!(derive(alice, &"k".repeat(KEY_SIZE_MAX + 1)), Err("field_too_long".to_owned()));
+        assert_eq!(
+            derive(alice, &"k".repeat(KEY_SIZE_MAX)).unwrap().len(),
+            64,
+            "the ledger accepts it"
+        );
+        assert_eq!(
+            derive(alice, &"k".repeat(KEY_SIZE_MAX + 1)),
+            Err("field_too_long".to_owned())
+        );
         assert_ne!(derive(alice, ""), derive(alice, ""));
     }
 }

@@ -100,45 +100,79 @@ impl Span {
     fn of(headers: &HeaderMap) -> Result<Self, Problem> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let Some(range) = text(CONTENT_RANGE).filter(|range| !range.is_empty()) else {
-            return Ok(Self { first: Some(0), length: text(CONTENT_LENGTH).and_then(|length| length.parse().ok()) });
+            return Ok(Self {
+                first: Some(0),
+                length: text(CONTENT_LENGTH).and_then(|length| length.parse().ok()),
+            });
         };
         let wrong = || {
-            let forms = "'bytes 0-99/300' sends a part, 'bytes */300' asks how much has been received";
+            let forms =
+                "'bytes 0-99/300' sends a part, 'bytes */300' asks how much has been received";
             Problem::field("Content-Range", format!("'{range}' is malformed: {forms}"))
         };
-        let (part, length) = range.strip_prefix("bytes ").and_then(|range| range.split_once('/')).ok_or_else(wrong)?;
+        let (part, length) = range
+            .strip_prefix("bytes ")
+            .and_then(|range| range.split_once('/'))
+            .ok_or_else(wrong)?;
         let number = |text: &str| text.parse::<u64>().map_err(|_| wrong());
         let length = number(length)?;
         if part == "*" {
-            return Ok(Self { first: None, length: Some(length) });
+            return Ok(Self {
+                first: None,
+                length: Some(length),
+            });
         }
         let (first, last) = part.split_once('-').ok_or_else(wrong)?;
         let (first, last) = (number(first)?, number(last)?);
         if first > last || last >= length {
             return Err(wrong());
         }
-        Ok(Self { first: Some(first), length: Some(length) })
+        Ok(Self {
+            first: Some(first),
+            length: Some(length),
+        })
     }
 }
 
 impl UploadDir {
     pub fn new(dir: PathBuf, size_max: u64) -> Self {
-        Self { root: dir.clone(), dir, size_max }
+        Self {
+            root: dir.clone(),
+            dir,
+            size_max,
+        }
     }
 
     /// Receives a file, or a part of the file with this name. A file without a name cannot be sent in parts.
-    pub async fn receive(&self, name: Option<&str>, headers: &HeaderMap, body: Body) -> Result<ReceivedFile, Problem> {
+    pub async fn receive(
+        &self,
+        name: Option<&str>,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<ReceivedFile, Problem> {
         let span = Span::of(headers)?;
-        let too_large = || Problem::new(ErrorCode::BodyTooLarge, format!("limit is {} bytes", self.size_max));
+        let too_large = || {
+            Problem::new(
+                ErrorCode::BodyTooLarge,
+                format!("limit is {} bytes", self.size_max),
+            )
+        };
         if span.length.is_some_and(|length| length > self.size_max) {
             return Err(too_large());
         }
-        if name.is_none() && headers.get(CONTENT_RANGE).is_some_and(|range| !range.is_empty()) {
-            let message = "to send a file in parts, PUT it to its UUID, or POST it with an Idempotency-Key";
+        if name.is_none()
+            && headers
+                .get(CONTENT_RANGE)
+                .is_some_and(|range| !range.is_empty())
+        {
+            let message =
+                "to send a file in parts, PUT it to its UUID, or POST it with an Idempotency-Key";
             return Err(Problem::field("Content-Range", message));
         }
         // A client may use a key again, for the next day's file for example. The length distinguishes most such files.
-        let name = name.zip(span.length).map(|(name, length)| format!("{name}-{length}"));
+        let name = name
+            .zip(span.length)
+            .map(|(name, length)| format!("{name}-{length}"));
         let mut upload = self.open(name.as_deref(), span.length)?;
         let id = upload.path.with_extension(STORED);
         if span.first == Some(0) {
@@ -160,12 +194,20 @@ impl UploadDir {
             return Ok(upload);
         };
         if first > upload.received {
-            let message = format!("only {} bytes have been received, but the part starts at {first}", upload.received);
+            let message = format!(
+                "only {} bytes have been received, but the part starts at {first}",
+                upload.received
+            );
             let hint = "To ask how much has been received, send an empty body with Content-Range: bytes */LENGTH";
-            return Err(Problem::new(ErrorCode::PartMissing, message).hint(hint).with("received", upload.received));
+            return Err(Problem::new(ErrorCode::PartMissing, message)
+                .hint(hint)
+                .with("received", upload.received));
         }
         // The part may overlap with what has been received.
-        let truncated = upload.file.set_len(first).and_then(|()| upload.file.seek(SeekFrom::Start(first)));
+        let truncated = upload
+            .file
+            .set_len(first)
+            .and_then(|()| upload.file.seek(SeekFrom::Start(first)));
         truncated.map_err(|error| self.failed(&error))?;
         upload.received = first;
         self.make_room(span.length.map_or(1, |length| length - first))?;
@@ -178,7 +220,10 @@ impl UploadDir {
             }
             // Check again, because concurrent uploads use disk space too.
             self.make_room(1)?;
-            upload.file.write_all(&piece).map_err(|error| self.failed(&error))?;
+            upload
+                .file
+                .write_all(&piece)
+                .map_err(|error| self.failed(&error))?;
         }
         Ok(upload)
     }
@@ -186,18 +231,31 @@ impl UploadDir {
     /// Returns the upload directory of an account. Each account has its own limit on the number of uploads.
     pub fn of(&self, account: Name) -> Result<Self, Problem> {
         self.make_dir().map_err(|error| self.failed(&error))?;
-        Ok(Self { root: self.root.clone(), dir: self.dir.join(account.to_string()), size_max: self.size_max })
+        Ok(Self {
+            root: self.root.clone(),
+            dir: self.dir.join(account.to_string()),
+            size_max: self.size_max,
+        })
     }
 
     fn all_dirs(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten().map(|entry| entry.path());
-        entries.filter(|path| path.is_dir()).chain([self.root.clone()]).collect()
+        let entries = fs::read_dir(&self.root)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        entries
+            .filter(|path| path.is_dir())
+            .chain([self.root.clone()])
+            .collect()
     }
 
     fn failed(&self, error: &io::Error) -> Problem {
         tracing::error!(upload_dir = %self.dir.display(), %error, "cannot write an upload");
         match error.kind() {
-            io::ErrorKind::StorageFull => Problem::new(ErrorCode::DiskFull, "the gateway's disk is full"),
+            io::ErrorKind::StorageFull => {
+                Problem::new(ErrorCode::DiskFull, "the gateway's disk is full")
+            }
             _ => Problem::internal("the gateway cannot write the upload; its log has the cause"),
         }
     }
@@ -206,11 +264,20 @@ impl UploadDir {
     /// old files there, and under /var/tmp another user could have created the directory first, or put a link in its
     /// place.
     fn make_dir(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)?;
         let found = fs::symlink_metadata(&self.dir)?;
-        let is_own = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0;
+        let is_own = found.is_dir()
+            && found.uid() == rustix::process::geteuid().as_raw()
+            && found.mode() & 0o077 == 0;
         let why = "must be a directory of the gateway's user with mode 700";
-        if is_own { Ok(()) } else { Err(io::Error::new(io::ErrorKind::PermissionDenied, why)) }
+        if is_own {
+            Ok(())
+        } else {
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+        }
     }
 
     /// Opens and locks the file for an upload; it is empty if nothing has been received.
@@ -218,18 +285,29 @@ impl UploadDir {
         let failed = |error: io::Error| self.failed(&error);
         self.make_dir().map_err(failed)?;
         self.clean(FILES_MAX - 1);
-        let path = self.dir.join(name.map_or_else(|| NodeId::random().to_string(), str::to_owned));
+        let path = self
+            .dir
+            .join(name.map_or_else(|| NodeId::random().to_string(), str::to_owned));
         for _ in 0..TRIES_MAX {
             let mut options = File::options();
-            let options = options.read(true).write(true).create(true).truncate(false).mode(0o600);
+            let options = options
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600);
             let file = options.open(&path).map_err(failed)?;
             match file.try_lock() {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => {
-                    let is_complete = file.metadata().is_ok_and(|found| Some(found.len()) == length);
+                    let is_complete = file
+                        .metadata()
+                        .is_ok_and(|found| Some(found.len()) == length);
                     return Err(Problem::busy(match is_complete {
                         true => "the whole file has been received and is being stored",
-                        false => "another request is sending this file; if it is interrupted, it ends after 10 s",
+                        false => {
+                            "another request is sending this file; if it is interrupted, it ends after 10 s"
+                        }
                     }));
                 }
                 Err(TryLockError::Error(error)) => return Err(failed(error)),
@@ -238,24 +316,44 @@ impl UploadDir {
             // Another request may have removed the file before it was locked.
             if found.nlink() > 0 {
                 let (received, has_name) = (found.len(), name.is_some());
-                return Ok(ReceivedFile { file, path, received, length, stored: None, has_name });
+                return Ok(ReceivedFile {
+                    file,
+                    path,
+                    received,
+                    length,
+                    stored: None,
+                    has_name,
+                });
             }
         }
-        Err(Problem::busy("too many requests for this file at the same time"))
+        Err(Problem::busy(
+            "too many requests for this file at the same time",
+        ))
     }
 
     /// Makes sure that `needed` bytes are free, besides those reserved for other programs. If necessary, removes
     /// unfinished uploads that no request writes to, the oldest first. If even that would not suffice, removes none.
     fn make_room(&self, needed: u64) -> Result<(), Problem> {
-        let free = || node::disk::free_bytes(&self.dir).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN);
+        let free =
+            || node::disk::free_bytes(&self.dir).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN);
         if free() >= needed {
             return Ok(());
         }
-        let mut unfinished: Vec<_> = self.all_dirs().iter().flat_map(|dir| list(dir, false)).collect();
+        let mut unfinished: Vec<_> = self
+            .all_dirs()
+            .iter()
+            .flat_map(|dir| list(dir, false))
+            .collect();
         unfinished.sort_unstable_by(|one, other| other.cmp(one));
-        let idle = unfinished.into_iter().filter_map(|(_, path)| Some((idle_length(&path)?, path)));
+        let idle = unfinished
+            .into_iter()
+            .filter_map(|(_, path)| Some((idle_length(&path)?, path)));
         let idle: Vec<(u64, PathBuf)> = idle.collect();
-        if idle.iter().fold(free(), |sum, (length, _)| sum.saturating_add(*length)) >= needed {
+        if idle
+            .iter()
+            .fold(free(), |sum, (length, _)| sum.saturating_add(*length))
+            >= needed
+        {
             for (_, path) in idle {
                 remove_idle(&path);
                 if free() >= needed {
@@ -269,7 +367,11 @@ impl UploadDir {
     /// Removes files that are too old, and the oldest ones of this account until at most `files_max` of each kind are left.
     fn clean(&self, files_max: usize) {
         for dir in self.all_dirs() {
-            let files_max = if dir == self.dir { files_max } else { usize::MAX };
+            let files_max = if dir == self.dir {
+                files_max
+            } else {
+                usize::MAX
+            };
             for are_stored in [false, true] {
                 let found = list(&dir, are_stored);
                 let surplus = found.len().saturating_sub(files_max);
@@ -286,10 +388,14 @@ impl UploadDir {
 /// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age, oldest first.
 fn list(dir: &Path, are_stored: bool) -> Vec<(Duration, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let entries = entries.filter(|entry| entry.path().extension().is_some_and(|end| end == STORED) == are_stored);
+    let entries = entries
+        .filter(|entry| entry.path().extension().is_some_and(|end| end == STORED) == are_stored);
     let aged = |entry: fs::DirEntry| {
         let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-        Some((metadata.modified().ok()?.elapsed().unwrap_or_default(), entry.path()))
+        Some((
+            metadata.modified().ok()?.elapsed().unwrap_or_default(),
+            entry.path(),
+        ))
     };
     let mut found: Vec<_> = entries.filter_map(aged).collect();
     found.sort_unstable_by(|one, other| other.cmp(one));
@@ -327,7 +433,10 @@ mod tests {
         headers: &HeaderMap,
         body: &'static str,
     ) -> Result<ReceivedFile, Problem> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
         runtime.block_on(uploads.receive(Some(name), headers, body.into()))
     }
 
@@ -339,7 +448,10 @@ mod tests {
         assert_eq!(send("bytes */10", "").unwrap().received, 0);
         assert!(!send("bytes 0-3/10", "0123").unwrap().is_complete());
         let refused = send("bytes 5-9/10", "56789").unwrap_err();
-        assert!(refused.code() == "part_missing" && refused.message().contains("only 4 bytes"), "{refused:?}");
+        assert!(
+            refused.code() == "part_missing" && refused.message().contains("only 4 bytes"),
+            "{refused:?}"
+        );
         // The next part overlaps with what has been received.
         let whole = send("bytes 2-9/10", "23456789").unwrap();
         assert!(whole.is_complete());
@@ -352,11 +464,27 @@ mod tests {
         whole.remove();
         drop(whole);
         assert_eq!(send("bytes */10", "").unwrap().received, 0);
-        assert_eq!(send("bytes 0-9/10", "0123456789a").unwrap_err().code(), "body_too_large");
-        for wrong in ["bytes 0-9/*", "bytes 9-0/10", "bytes 0-10/10", "lines 0-1/2", "bytes 1/2"] {
-            assert_eq!(send(wrong, "").unwrap_err().code(), "field_invalid", "{wrong}");
+        assert_eq!(
+            send("bytes 0-9/10", "0123456789a").unwrap_err().code(),
+            "body_too_large"
+        );
+        for wrong in [
+            "bytes 0-9/*",
+            "bytes 9-0/10",
+            "bytes 0-10/10",
+            "lines 0-1/2",
+            "bytes 1/2",
+        ] {
+            assert_eq!(
+                send(wrong, "").unwrap_err().code(),
+                "field_invalid",
+                "{wrong}"
+            );
         }
-        assert_eq!(send("bytes 0-1/101", "").unwrap_err().code(), "body_too_large");
+        assert_eq!(
+            send("bytes 0-1/101", "").unwrap_err().code(),
+            "body_too_large"
+        );
     }
 
     #[test]
@@ -366,12 +494,17 @@ mod tests {
         let uploads = UploadDir::new(dir.path().join("uploads"), 100);
         let begin = |name: &str, hours: u64| {
             let upload = receive(&uploads, name, &range("bytes 0-0/10"), "x").unwrap();
-            upload.file.set_modified(SystemTime::now() - Duration::from_secs(hours * 3_600)).unwrap();
+            upload
+                .file
+                .set_modified(SystemTime::now() - Duration::from_secs(hours * 3_600))
+                .unwrap();
             upload
         };
         let left = || {
-            let mut names: Vec<_> =
-                fs::read_dir(&uploads.dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            let mut names: Vec<_> = fs::read_dir(&uploads.dir)
+                .unwrap()
+                .map(|entry| entry.unwrap().file_name())
+                .collect();
             names.sort();
             names
         };
@@ -382,9 +515,17 @@ mod tests {
         uploads.clean(FILES_MAX);
         assert_eq!(left(), ["a-10", "c-10", "d-10"]);
         uploads.clean(2);
-        assert_eq!(left(), ["a-10", "c-10", "d-10"], "the oldest is in use, but counts");
+        assert_eq!(
+            left(),
+            ["a-10", "c-10", "d-10"],
+            "the oldest is in use, but counts"
+        );
         assert_eq!(uploads.make_room(u64::MAX).unwrap_err().code(), "disk_full");
-        assert_eq!(left(), ["a-10", "c-10", "d-10"], "nothing is removed if that would not make enough room");
+        assert_eq!(
+            left(),
+            ["a-10", "c-10", "d-10"],
+            "nothing is removed if that would not make enough room"
+        );
         uploads.clean(1);
         assert_eq!(left(), ["a-10", "d-10"]);
     }
@@ -401,7 +542,11 @@ mod tests {
         whole.keep_id(file);
         drop(whole);
         assert_eq!(send("bytes */4", "").unwrap().stored, Some(file));
-        assert_eq!(send("bytes 2-3/4", "23").unwrap().stored, Some(file), "the answer to the last part was lost");
+        assert_eq!(
+            send("bytes 2-3/4", "23").unwrap().stored,
+            Some(file),
+            "the answer to the last part was lost"
+        );
         // The next day's file has the same key.
         let other = send("bytes */5", "").unwrap();
         assert_eq!((other.stored, other.received), (None, 0));
@@ -418,10 +563,24 @@ mod tests {
         let (real, link) = (dir.path().join("real"), dir.path().join("link"));
         fs::create_dir(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
-        for (mode, path, code) in [(0o700, &link, "internal"), (0o777, &real, "internal"), (0o700, &real, "")] {
+        for (mode, path, code) in [
+            (0o700, &link, "internal"),
+            (0o777, &real, "internal"),
+            (0o700, &real, ""),
+        ] {
             fs::set_permissions(&real, fs::Permissions::from_mode(mode)).unwrap();
-            let received = receive(&UploadDir::new(path.clone(), 100), "a", &range("bytes */10"), "");
-            assert_eq!(received.err().map_or(String::new(), |refused| refused.code().to_owned()), code);
+            let received = receive(
+                &UploadDir::new(path.clone(), 100),
+                "a",
+                &range("bytes */10"),
+                "",
+            );
+            assert_eq!(
+                received
+                    .err()
+                    .map_or(String::new(), |refused| refused.code().to_owned()),
+                code
+            );
         }
     }
 }

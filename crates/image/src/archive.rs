@@ -114,13 +114,19 @@ struct Platform {
 
 impl<'a> ArchivePart<'a> {
     pub(crate) fn whole(file: &'a File) -> io::Result<Self> {
-        Ok(Self { file, at: 0, end: file.metadata()?.len() })
+        Ok(Self {
+            file,
+            at: 0,
+            end: file.metadata()?.len(),
+        })
     }
 }
 
 impl Read for ArchivePart<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let size = buffer.len().min(usize::try_from(self.end - self.at).unwrap_or(usize::MAX));
+        let size = buffer
+            .len()
+            .min(usize::try_from(self.end - self.at).unwrap_or(usize::MAX));
         let read = self.file.read_at(&mut buffer[..size], self.at)?;
         self.at += read as u64;
         Ok(read)
@@ -137,14 +143,20 @@ impl<'a> Archive<'a> {
         let length = file.metadata().map_err(unread)?.len();
         file.rewind().map_err(unread)?;
         let left = Cell::new(HEADERS_SIZE_MAX);
-        let mut archive = tar::Archive::new(Limited { from: file, left: &left });
+        let mut archive = tar::Archive::new(Limited {
+            from: file,
+            left: &left,
+        });
         let mut members = BTreeMap::new();
         for entry in archive.entries_with_seek().map_err(unread)? {
             let entry = entry.map_err(unread)?;
             left.set(HEADERS_SIZE_MAX);
             let (name, at) = (entry.path_bytes(), entry.raw_file_position());
             let end = at.saturating_add(entry.size());
-            if end.checked_next_multiple_of(TAR_BLOCK_SIZE).is_none_or(|end| end > length) {
+            if end
+                .checked_next_multiple_of(TAR_BLOCK_SIZE)
+                .is_none_or(|end| end > length)
+            {
                 return wrong("the archive is incomplete");
             }
             let member = match entry.header().entry_type() {
@@ -157,7 +169,9 @@ impl<'a> Archive<'a> {
             };
             members.insert(normalized(&name), member);
             if members.len() > ENTRIES_MAX {
-                return Err(ImageError::Wrong(format!("the archive has more than {ENTRIES_MAX} entries")));
+                return Err(ImageError::Wrong(format!(
+                    "the archive has more than {ENTRIES_MAX} entries"
+                )));
             }
         }
         Ok(Self { file, members })
@@ -169,15 +183,16 @@ impl<'a> Archive<'a> {
         } else if self.members.contains_key(&b"index.json"[..]) {
             self.oci_files()?
         } else {
-            let why =
-                "not an image archive: it has neither manifest.json nor index.json. Create one with `docker save`";
+            let why = "not an image archive: it has neither manifest.json nor index.json. Create one with `docker save`";
             return Err(ImageError::Wrong(why.into()));
         };
         let description: ImageConfig = self.read(&config)?;
         let own = architecture();
         let (os, architecture) = (description.os, description.architecture);
         if os.as_deref().is_some_and(|os| !matches!(os, "" | "linux"))
-            || architecture.as_deref().is_some_and(|it| !it.is_empty() && it != own)
+            || architecture
+                .as_deref()
+                .is_some_and(|it| !it.is_empty() && it != own)
         {
             let [os, architecture] = [os, architecture].map(Option::unwrap_or_default);
             return Err(ImageError::Wrong(format!(
@@ -186,12 +201,22 @@ impl<'a> Archive<'a> {
         }
         let ids = description.rootfs.diff_ids;
         if ids.len() != layers.len() {
-            let why = format!("'{config}' lists {} layers, but the archive has {}", ids.len(), layers.len());
+            let why = format!(
+                "'{config}' lists {} layers, but the archive has {}",
+                ids.len(),
+                layers.len()
+            );
             return Err(ImageError::Wrong(why));
         }
         let layers = layers.iter().map(|name| self.part(name));
-        let layers = layers.zip(ids).map(|(part, id)| Ok((part?, id))).collect::<Result<_, ImageError>>()?;
-        Ok(Description { settings: description.config.unwrap_or_default(), layers })
+        let layers = layers
+            .zip(ids)
+            .map(|(part, id)| Ok((part?, id)))
+            .collect::<Result<_, ImageError>>()?;
+        Ok(Description {
+            settings: description.config.unwrap_or_default(),
+            layers,
+        })
     }
 
     /// Returns the names of the configuration and the layers, according to `manifest.json`.
@@ -213,42 +238,67 @@ impl<'a> Archive<'a> {
         for _ in 0..HOPS_MAX {
             let index: Index = self.read(&name)?;
             let is_usable = |it: &&Descriptor| {
-                it.platform.as_ref().is_none_or(|platform| platform.os == "linux" && platform.architecture == own)
+                it.platform
+                    .as_ref()
+                    .is_none_or(|platform| platform.os == "linux" && platform.architecture == own)
             };
             let Some(image) = index.manifests.iter().find(is_usable) else {
                 let platforms = index.manifests.iter().filter_map(|it| it.platform.as_ref());
-                let platforms: Vec<_> = platforms.map(|it| format!("{}/{}", it.os, it.architecture)).collect();
-                let why = format!("the image is for {}, this machine is linux/{own}", platforms.join(", "));
+                let platforms: Vec<_> = platforms
+                    .map(|it| format!("{}/{}", it.os, it.architecture))
+                    .collect();
+                let why = format!(
+                    "the image is for {}, this machine is linux/{own}",
+                    platforms.join(", ")
+                );
                 return Err(ImageError::Wrong(why));
             };
             name = blob(&image.digest);
-            let is_list = |kind: &String| kind.contains("image.index") || kind.contains("manifest.list");
+            let is_list =
+                |kind: &String| kind.contains("image.index") || kind.contains("manifest.list");
             if !image.media_type.as_ref().is_some_and(is_list) {
                 let manifest: Manifest = self.read(&name)?;
-                let layers = manifest.layers.iter().map(|layer| blob(&layer.digest)).collect();
+                let layers = manifest
+                    .layers
+                    .iter()
+                    .map(|layer| blob(&layer.digest))
+                    .collect();
                 return Ok((blob(&manifest.config.digest), layers));
             }
         }
-        Err(ImageError::Wrong("the indexes of the archive are nested too deeply".into()))
+        Err(ImageError::Wrong(
+            "the indexes of the archive are nested too deeply".into(),
+        ))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<T, ImageError> {
         let mut bytes = Vec::new();
         let part = self.part(name)?;
-        part.take(JSON_SIZE_MAX).read_to_end(&mut bytes).map_err(|error| ImageError::of_read(name, error))?;
-        serde_json::from_slice(&bytes).map_err(|error| ImageError::Wrong(format!("{name}: {error}")))
+        part.take(JSON_SIZE_MAX)
+            .read_to_end(&mut bytes)
+            .map_err(|error| ImageError::of_read(name, error))?;
+        serde_json::from_slice(&bytes)
+            .map_err(|error| ImageError::Wrong(format!("{name}: {error}")))
     }
 
     fn part(&self, name: &str) -> Result<ArchivePart<'a>, ImageError> {
         let mut member = normalized(name.as_bytes());
         for _ in 0..HOPS_MAX {
             match self.members.get(&member) {
-                Some(Member::Bytes(from, end)) => return Ok(ArchivePart { file: self.file, at: *from, end: *end }),
+                Some(Member::Bytes(from, end)) => {
+                    return Ok(ArchivePart {
+                        file: self.file,
+                        at: *from,
+                        end: *end,
+                    });
+                }
                 Some(Member::Link(target)) => member = target.clone(),
                 None => break,
             }
         }
-        Err(ImageError::Wrong(format!("the archive has no file '{name}'")))
+        Err(ImageError::Wrong(format!(
+            "the archive has no file '{name}'"
+        )))
     }
 }
 

@@ -86,16 +86,25 @@ impl ContainerEdits {
 impl DeviceSpecs {
     /// Reads the YAML and JSON files in these directories. A directory may be missing.
     pub fn read(directories: &[PathBuf]) -> Self {
-        let entries = directories.iter().flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten());
-        let is_spec = |path: &PathBuf| path.extension().is_some_and(|end| end == "yaml" || end == "json");
+        let entries = directories
+            .iter()
+            .flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten());
+        let is_spec = |path: &PathBuf| {
+            path.extension()
+                .is_some_and(|end| end == "yaml" || end == "json")
+        };
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_spec).collect();
         paths.sort();
         let read = |path: &PathBuf| {
             let text = fs::read_to_string(path).map_err(|error| error.to_string());
-            let spec = text.and_then(|text| serde_yaml_ng::from_str(&text).map_err(|error| error.to_string()));
+            let spec = text
+                .and_then(|text| serde_yaml_ng::from_str(&text).map_err(|error| error.to_string()));
             spec.map_err(|error| format!("cannot read the CDI file {}: {error}", path.display()))
         };
-        let mut all = Self { specs: Vec::new(), errors: Vec::new() };
+        let mut all = Self {
+            specs: Vec::new(),
+            errors: Vec::new(),
+        };
         for path in &paths {
             match read(path) {
                 Ok(spec) => all.specs.push(spec),
@@ -114,10 +123,18 @@ impl DeviceSpecs {
         let mut used_specs = Vec::new();
         for file in files {
             let specs = self.specs.iter().enumerate();
-            let devices = specs.flat_map(|(at, spec)| spec.devices.iter().map(move |it| (at, &it.container_edits)));
-            let has_file =
-                |edits: &ContainerEdits| edits.device_nodes.iter().any(|it| Path::new(it.host_path()) == *file);
-            let found = devices.filter(|(_, edits)| has_file(edits)).min_by_key(|(_, edits)| edits.device_nodes.len());
+            let devices = specs.flat_map(|(at, spec)| {
+                spec.devices.iter().map(move |it| (at, &it.container_edits))
+            });
+            let has_file = |edits: &ContainerEdits| {
+                edits
+                    .device_nodes
+                    .iter()
+                    .any(|it| Path::new(it.host_path()) == *file)
+            };
+            let found = devices
+                .filter(|(_, edits)| has_file(edits))
+                .min_by_key(|(_, edits)| edits.device_nodes.len());
             let (at, of_device) = found.ok_or(*file)?;
             if !used_specs.contains(&at) {
                 used_specs.push(at);

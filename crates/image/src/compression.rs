@@ -21,7 +21,11 @@ pub(crate) fn decompress<'a>(part: impl Read + 'a) -> io::Result<Box<dyn Read + 
     Ok(if magic.starts_with(GZIP_MAGIC) {
         Box::new(MultiGzDecoder::new(layer))
     } else if is_zstd(magic) {
-        Box::new(ZstdReader { from: layer, decoder: FrameDecoder::new(), is_in_frame: false })
+        Box::new(ZstdReader {
+            from: layer,
+            decoder: FrameDecoder::new(),
+            is_in_frame: false,
+        })
     } else {
         Box::new(layer)
     })
@@ -47,7 +51,9 @@ impl<R: BufRead> Read for ZstdReader<R> {
                 return self.decoder.read(buffer);
             }
             if self.is_in_frame && !self.decoder.is_finished() {
-                let decoded = self.decoder.decode_blocks(&mut self.from, BlockDecodingStrategy::UptoBlocks(1));
+                let decoded = self
+                    .decoder
+                    .decode_blocks(&mut self.from, BlockDecodingStrategy::UptoBlocks(1));
                 decoded.map_err(io::Error::other)?;
                 continue;
             }
@@ -56,7 +62,10 @@ impl<R: BufRead> Read for ZstdReader<R> {
             }
             match self.decoder.reset(&mut self.from) {
                 Ok(()) => self.is_in_frame = true,
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
+                    length,
+                    ..
+                })) => {
                     io::copy(&mut self.from.by_ref().take(length.into()), &mut io::sink())?;
                 }
                 Err(error) => return Err(io::Error::other(error)),

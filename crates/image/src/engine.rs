@@ -19,8 +19,8 @@ use bollard::errors::Error;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{
     AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, CreateImageOptionsBuilder,
-    KillContainerOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveContainerOptionsBuilder,
-    RemoveImageOptionsBuilder, StatsOptionsBuilder,
+    KillContainerOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
+    RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder, StatsOptionsBuilder,
 };
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -79,13 +79,21 @@ impl Engine {
     pub fn sweep(&self) -> Result<(), String> {
         call(&self.socket, TIMEOUT, async |docker| {
             let of_owner = [("name", vec![format!("^/{}-", self.owner)])].into();
-            let listed = ListContainersOptionsBuilder::new().all(true).filters(&of_owner).build();
+            let listed = ListContainersOptionsBuilder::new()
+                .all(true)
+                .filters(&of_owner)
+                .build();
             for container in docker.list_containers(Some(listed)).await? {
                 remove_container(docker, &container.id.unwrap_or_default()).await?;
             }
             let of_owner = [("reference", vec![self.owner.clone()])].into();
             let listed = ListImagesOptionsBuilder::new().filters(&of_owner).build();
-            for name in docker.list_images(Some(listed)).await?.into_iter().flat_map(|image| image.repo_tags) {
+            for name in docker
+                .list_images(Some(listed))
+                .await?
+                .into_iter()
+                .flat_map(|image| image.repo_tags)
+            {
                 remove_image(docker, &name).await?;
             }
             Ok(())
@@ -116,7 +124,11 @@ impl Engine {
             }
         });
         let imported = call(&self.socket, TRANSFER_TIMEOUT, async |docker| {
-            let options = CreateImageOptionsBuilder::new().from_src("-").repo(&self.owner).tag(file).build();
+            let options = CreateImageOptionsBuilder::new()
+                .from_src("-")
+                .repo(&self.owner)
+                .tag(file)
+                .build();
             let body = bollard::body_try_stream(tokio_stream::iter(pieces));
             let mut messages = docker.create_image(Some(options), Some(body), None);
             while let Some(message) = messages.next().await {
@@ -125,24 +137,37 @@ impl Engine {
             Ok(())
         });
         let packed = packer.join().expect("packing does not panic");
-        imported.and_then(|()| packed.map_err(|error| format!("cannot pack the image for the Docker Engine: {error}")))
+        imported.and_then(|()| {
+            packed.map_err(|error| format!("cannot pack the image for the Docker Engine: {error}"))
+        })
     }
 
     /// Removes the image that was imported for `file`.
     pub fn forget(&self, file: &str) -> Result<(), String> {
-        call(&self.socket, TIMEOUT, async |docker| remove_image(docker, &self.image(file)).await)
+        call(&self.socket, TIMEOUT, async |docker| {
+            remove_image(docker, &self.image(file)).await
+        })
     }
 }
 
 /// Returns the id of the main process of a running container.
 pub fn process(socket: &Path, container: &str) -> Option<u32> {
-    let found = call(socket, TIMEOUT, async |docker| docker.inspect_container(container, None).await).ok()?;
-    found.state?.pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0)
+    let found = call(socket, TIMEOUT, async |docker| {
+        docker.inspect_container(container, None).await
+    })
+    .ok()?;
+    found
+        .state?
+        .pid
+        .and_then(|pid| u32::try_from(pid).ok())
+        .filter(|pid| *pid > 0)
 }
 
 /// Removes a container, after killing it if it runs. Succeeds if it does not exist.
 pub fn remove(socket: &Path, container: &str) -> Result<(), String> {
-    call(socket, REMOVE_TIMEOUT, async |docker| remove_container(docker, container).await)
+    call(socket, REMOVE_TIMEOUT, async |docker| {
+        remove_container(docker, container).await
+    })
 }
 
 /// Runs the container that `REQUEST` in the working directory describes, and returns its exit code. `None` means that
@@ -159,7 +184,10 @@ pub fn run(socket: &Path, container: &str) -> Option<i32> {
     let (code, error) = match ran {
         Ok(Ok(code)) => return Some(code),
         Ok(Err(error)) => {
-            log(&format!("the container is lost: {}", at_engine(socket, &text(&error))));
+            log(&format!(
+                "the container is lost: {}",
+                at_engine(socket, &text(&error))
+            ));
             return None;
         }
         Err(error @ Error::DockerResponseServerError { .. }) => (REFUSED, error),
@@ -177,13 +205,19 @@ fn call<T>(
     requests: impl AsyncFnOnce(&Docker) -> Result<T, Error>,
 ) -> Result<T, String> {
     let requests = async { requests(&connect(socket, timeout).await?).await };
-    let result =
-        block_on(async { tokio::time::timeout(timeout, requests).await.unwrap_or(Err(Error::RequestTimeoutError)) });
+    let result = block_on(async {
+        tokio::time::timeout(timeout, requests)
+            .await
+            .unwrap_or(Err(Error::RequestTimeoutError))
+    });
     result.map_err(|error| at_engine(socket, &text(&error)))
 }
 
 fn block_on<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(future)
 }
 
 fn at_engine(socket: &Path, error: &str) -> String {
@@ -195,19 +229,30 @@ pub async fn export(
     socket: &Path,
     image: &str,
 ) -> Result<Option<impl Stream<Item = Result<impl AsRef<[u8]>, String>> + Unpin>, String> {
-    let docker = connect(socket, TRANSFER_TIMEOUT).await.map_err(|error| text(&error))?;
+    let docker = connect(socket, TRANSFER_TIMEOUT)
+        .await
+        .map_err(|error| text(&error))?;
     match docker.inspect_image(image).await {
-        Err(Error::DockerResponseServerError { status_code: NOT_FOUND, .. }) => return Ok(None),
+        Err(Error::DockerResponseServerError {
+            status_code: NOT_FOUND,
+            ..
+        }) => return Ok(None),
         Err(error) => return Err(text(&error)),
         Ok(_) => {}
     }
-    Ok(Some(Box::pin(docker.export_image(image).map(|piece| piece.map_err(|error| text(&error))))))
+    Ok(Some(Box::pin(
+        docker
+            .export_image(image)
+            .map(|piece| piece.map_err(|error| text(&error))),
+    )))
 }
 
 /// Connects to the engine. Each response must begin within `timeout`.
 async fn connect(socket: &Path, timeout: Duration) -> Result<Docker, Error> {
     let version = bollard::API_DEFAULT_VERSION;
-    Docker::connect_with_unix(&socket.to_string_lossy(), timeout.as_secs(), version)?.negotiate_version().await
+    Docker::connect_with_unix(&socket.to_string_lossy(), timeout.as_secs(), version)?
+        .negotiate_version()
+        .await
 }
 
 /// The engine's own message if there is one, otherwise the library's.
@@ -219,13 +264,25 @@ fn text(error: &Error) -> String {
 }
 
 async fn remove_container(docker: &Docker, container: &str) -> Result<(), Error> {
-    let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
+    let options = RemoveContainerOptionsBuilder::new()
+        .force(true)
+        .v(true)
+        .build();
     let mut checks = 0..CHECKS_MAX;
     loop {
-        match docker.remove_container(container, Some(options.clone())).await {
-            Err(Error::DockerResponseServerError { status_code: NOT_FOUND, .. }) => return Ok(()),
+        match docker
+            .remove_container(container, Some(options.clone()))
+            .await
+        {
+            Err(Error::DockerResponseServerError {
+                status_code: NOT_FOUND,
+                ..
+            }) => return Ok(()),
             // Another process is removing it.
-            Err(Error::DockerResponseServerError { status_code: CONFLICT, .. }) if checks.next().is_some() => {
+            Err(Error::DockerResponseServerError {
+                status_code: CONFLICT,
+                ..
+            }) if checks.next().is_some() => {
                 tokio::time::sleep(CHECK_PAUSE).await;
             }
             removed => return removed,
@@ -236,7 +293,10 @@ async fn remove_container(docker: &Docker, container: &str) -> Result<(), Error>
 async fn remove_image(docker: &Docker, name: &str) -> Result<(), Error> {
     let options = RemoveImageOptionsBuilder::new().force(true).build();
     match docker.remove_image(name, Some(options), None).await {
-        Err(Error::DockerResponseServerError { status_code: NOT_FOUND, .. }) => Ok(()),
+        Err(Error::DockerResponseServerError {
+            status_code: NOT_FOUND,
+            ..
+        }) => Ok(()),
         removed => removed.map(drop),
     }
 }
@@ -253,29 +313,51 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
     let has_input = request.open_stdin == Some(true);
     let terminations = signal(SignalKind::terminate())?;
     let options = CreateContainerOptionsBuilder::new().name(name).build();
-    match docker.create_container(Some(options.clone()), request.clone()).await {
-        Err(Error::DockerResponseServerError { status_code: CONFLICT, .. }) => {
+    match docker
+        .create_container(Some(options.clone()), request.clone())
+        .await
+    {
+        Err(Error::DockerResponseServerError {
+            status_code: CONFLICT,
+            ..
+        }) => {
             // A container is left over in this place: the processes that should have removed it were killed.
             remove_container(docker, name).await?;
             docker.create_container(Some(options), request).await?
         }
         created => created?,
     };
-    let attached = AttachContainerOptionsBuilder::new().stdin(has_input).stdout(true).stderr(true).stream(true).build();
-    let AttachContainerResults { output, input } = docker.attach_container(name, Some(attached)).await?;
+    let attached = AttachContainerOptionsBuilder::new()
+        .stdin(has_input)
+        .stdout(true)
+        .stderr(true)
+        .stream(true)
+        .build();
+    let AttachContainerResults { output, input } =
+        docker.attach_container(name, Some(attached)).await?;
     docker.start_container(name, None).await?;
-    Ok(ContainerStreams { output, input: has_input.then_some(input), terminations })
+    Ok(ContainerStreams {
+        output,
+        input: has_input.then_some(input),
+        terminations,
+    })
 }
 
 /// Forwards input, output and SIGTERM, and measures the usage, until the container has ended.
 async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Result<i32, Error> {
-    let ContainerStreams { mut output, mut input, mut terminations } = streams;
+    let ContainerStreams {
+        mut output,
+        mut input,
+        mut terminations,
+    } = streams;
     let write_output = async {
         let mut first_error = None;
         while let Some(Ok(piece)) = output.next().await {
             let written = match piece {
                 LogOutput::StdErr { message } => io::stderr().write_all(&message),
-                LogOutput::StdOut { message } | LogOutput::Console { message } => write_unbuffered(&message),
+                LogOutput::StdOut { message } | LogOutput::Console { message } => {
+                    write_unbuffered(&message)
+                }
                 LogOutput::StdIn { .. } => Ok(()),
             };
             first_error = first_error.or(written.err());
@@ -296,8 +378,12 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
     };
     let forward_signals = async {
         while terminations.recv().await.is_some() {
-            let _ =
-                docker.kill_container(name, Some(KillContainerOptionsBuilder::new().signal("SIGTERM").build())).await;
+            let _ = docker
+                .kill_container(
+                    name,
+                    Some(KillContainerOptionsBuilder::new().signal("SIGTERM").build()),
+                )
+                .await;
         }
     };
     let mut usage = ContainerUsage::default();
@@ -306,10 +392,20 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
         loop {
             tokio::time::sleep(pause).await;
             pause = (pause + pause / 5).min(pause_max);
-            let options = StatsOptionsBuilder::new().stream(false).one_shot(true).build();
-            let Some(Ok(stats)) = docker.stats(name, Some(options)).next().await else { continue };
-            let cpu_ns = stats.cpu_stats.and_then(|cpu| cpu.cpu_usage).and_then(|cpu| cpu.total_usage);
-            let memory = stats.memory_stats.and_then(|memory| memory.max_usage.or(memory.usage));
+            let options = StatsOptionsBuilder::new()
+                .stream(false)
+                .one_shot(true)
+                .build();
+            let Some(Ok(stats)) = docker.stats(name, Some(options)).next().await else {
+                continue;
+            };
+            let cpu_ns = stats
+                .cpu_stats
+                .and_then(|cpu| cpu.cpu_usage)
+                .and_then(|cpu| cpu.total_usage);
+            let memory = stats
+                .memory_stats
+                .and_then(|memory| memory.max_usage.or(memory.usage));
             usage.cpu_us = usage.cpu_us.max(cpu_ns.unwrap_or(0) / 1000);
             usage.memory_bytes = usage.memory_bytes.max(memory.unwrap_or(0));
             // Written each time, because this process may be killed.
@@ -331,13 +427,19 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
         None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
     };
     // The exit code is known, so further errors are ignored.
-    let state = docker.inspect_container(name, None).await.ok().and_then(|found| found.state);
+    let state = docker
+        .inspect_container(name, None)
+        .await
+        .ok()
+        .and_then(|found| found.state);
     usage.is_out_of_memory = state.and_then(|state| state.oom_killed) == Some(true);
     let _ = write_usage(&usage);
     match write_error {
         // Outside a container, the program itself would have received the write error and failed.
         Some(error) if code == 0 => {
-            log(&format!("the output of the container is incomplete: {error}"));
+            log(&format!(
+                "the output of the container is incomplete: {error}"
+            ));
             Ok(1)
         }
         _ => Ok(code as i32),

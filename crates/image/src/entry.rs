@@ -32,22 +32,36 @@ impl TarEntry {
     pub(crate) fn of(entry: &mut Entry<'_, impl Read>) -> io::Result<Self> {
         let kind = entry.header().entry_type();
         // A global header applies to the whole archive, and usually has only a comment.
-        let extensions = if kind == EntryType::XGlobalHeader { None } else { entry.pax_extensions()? };
+        let extensions = if kind == EntryType::XGlobalHeader {
+            None
+        } else {
+            entry.pax_extensions()?
+        };
         for extension in extensions.into_iter().flatten() {
             let extension = extension?;
-            let is_number = || extension.value().is_ok_and(|value| value.parse::<u64>().is_ok());
+            let is_number = || {
+                extension
+                    .value()
+                    .is_ok_and(|value| value.parse::<u64>().is_ok())
+            };
             match extension.key_bytes() {
                 // The `tar` crate would silently ignore an invalid number.
                 b"size" | b"uid" | b"gid" if !is_number() => {
                     return Err(malformed("an invalid number in an extended header"));
                 }
-                key if key.starts_with(b"GNU.sparse.") => return Err(malformed("sparse files are not supported")),
+                key if key.starts_with(b"GNU.sparse.") => {
+                    return Err(malformed("sparse files are not supported"));
+                }
                 _ => {}
             }
         }
         let header = entry.header();
-        let id = |id: u64| u32::try_from(id).map_err(|_| malformed("the ID of an owner is too large"));
-        let (name, link) = (entry.path_bytes().into_owned(), entry.link_name_bytes().unwrap_or_default().into_owned());
+        let id =
+            |id: u64| u32::try_from(id).map_err(|_| malformed("the ID of an owner is too large"));
+        let (name, link) = (
+            entry.path_bytes().into_owned(),
+            entry.link_name_bytes().unwrap_or_default().into_owned(),
+        );
         if name.len().max(link.len()) > NAME_SIZE_MAX {
             return Err(malformed("a name is too long"));
         }
@@ -79,7 +93,8 @@ impl<R: Read> Read for Limited<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(buffer)?;
         let left = self.left.get().checked_sub(read as u64);
-        self.left.set(left.ok_or_else(|| malformed("the headers of an entry are too long"))?);
+        self.left
+            .set(left.ok_or_else(|| malformed("the headers of an entry are too long"))?);
         Ok(read)
     }
 }

@@ -19,7 +19,10 @@ impl ImageError {
     /// Classifies a read error. An OS error is a fault of this machine; any other means that the image is invalid.
     pub(crate) fn of_read(what: &str, error: io::Error) -> Self {
         match error.raw_os_error() {
-            Some(_) => Self::Machine { what: what.to_owned(), source: error },
+            Some(_) => Self::Machine {
+                what: what.to_owned(),
+                source: error,
+            },
             None => Self::Wrong(format!("{what}: {error}")),
         }
     }

@@ -11,11 +11,15 @@ use tar::{Builder, EntryType, Header};
 /// Writes an image archive from the layers (lowest first) and the configuration that a registry returned.
 pub fn pack(name: &str, config: &str, layers: &mut [File], to: &mut File) -> io::Result<()> {
     let mut archive = Builder::new(to);
-    let names: Vec<String> = (0..layers.len()).map(|number| format!("{number}.layer")).collect();
+    let names: Vec<String> = (0..layers.len())
+        .map(|number| format!("{number}.layer"))
+        .collect();
     for (name, layer) in names.iter().zip(layers) {
         archive.append_file(name, layer)?;
     }
-    let list = serde_json::json!([{ "Config": "config.json", "RepoTags": [name], "Layers": names }]).to_string();
+    let list =
+        serde_json::json!([{ "Config": "config.json", "RepoTags": [name], "Layers": names }])
+            .to_string();
     for (name, content) in [("config.json", config), ("manifest.json", &list)] {
         let mut header = Header::new_gnu();
         header.set_size(content.len() as u64);
@@ -40,7 +44,8 @@ pub(crate) fn pack_tree(root: &Path, to: impl Write) -> io::Result<()> {
         for entry in fs::read_dir(root.join(&directory))? {
             let entry = entry?;
             let (name, metadata) = (directory.join(entry.file_name()), entry.metadata()?);
-            let file = (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
+            let file = (metadata.is_file() && metadata.nlink() > 1)
+                .then(|| (metadata.dev(), metadata.ino()));
             if let Some(first) = file.and_then(|file| packed.get(&file)) {
                 let mut header = Header::new_gnu();
                 header.set_metadata(&metadata);
@@ -75,11 +80,23 @@ mod tests {
         pack_tree(root.path(), &mut packed).expect("it reads");
 
         let copy = tempfile::tempdir().expect("a directory");
-        tar::Archive::new(&packed[..]).unpack(copy.path()).expect("it is an archive");
-        let ino = |name: &str| fs::metadata(copy.path().join(name)).expect("it is there").ino();
+        tar::Archive::new(&packed[..])
+            .unpack(copy.path())
+            .expect("it is an archive");
+        let ino = |name: &str| {
+            fs::metadata(copy.path().join(name))
+                .expect("it is there")
+                .ino()
+        };
         assert_eq!(ino("bin/a"), ino("b"));
-        assert_eq!(fs::read(copy.path().join("b")).expect("it reads"), [7; 5000]);
-        assert_eq!(fs::read_link(copy.path().join("link")).expect("a link"), Path::new("/etc"));
+        assert_eq!(
+            fs::read(copy.path().join("b")).expect("it reads"),
+            [7; 5000]
+        );
+        assert_eq!(
+            fs::read_link(copy.path().join("link")).expect("a link"),
+            Path::new("/etc")
+        );
         assert!(packed.len() < 10_000, "{}", packed.len());
     }
 }

@@ -26,7 +26,11 @@ pub struct Port {
 
 impl Port {
     /// Listens on `address`, and forwards to the port `inside`. Connections wait until `find` returns the id of a process in the container.
-    pub fn open(address: SocketAddr, inside: u16, find: impl Fn() -> Option<u32> + Send + 'static) -> io::Result<Self> {
+    pub fn open(
+        address: SocketAddr,
+        inside: u16,
+        find: impl Fn() -> Option<u32> + Send + 'static,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -37,7 +41,10 @@ impl Port {
             let network = loop {
                 match network() {
                     Some(network) => break network,
-                    None if runtime.block_on(async { timeout(START_PAUSE, &mut closed).await }).is_ok() => {
+                    None if runtime
+                        .block_on(async { timeout(START_PAUSE, &mut closed).await })
+                        .is_ok() =>
+                    {
                         return Ok(());
                     }
                     None => {}

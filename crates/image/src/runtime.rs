@@ -100,16 +100,32 @@ impl Container<'_> {
     /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no limit; `processes`
     /// limits the number of simultaneous processes; without `has_input`, standard input is empty. The engine runs no
     /// hooks for devices.
-    pub fn request(&self, image: &str, memory: u64, cpus_milli: u32, processes: u32, has_input: bool) -> Vec<u8> {
+    pub fn request(
+        &self,
+        image: &str,
+        memory: u64,
+        cpus_milli: u32,
+        processes: u32,
+        has_input: bool,
+    ) -> Vec<u8> {
         let of_driver = |mount: &DeviceMount| BindMount {
             source: mount.host_path.clone(),
             path: mount.container_path.clone(),
             is_writable: mount.options.iter().any(|option| option == "rw"),
         };
-        let mounts: Vec<BindMount> =
-            self.mounts.iter().cloned().chain(self.edits.mounts.iter().map(of_driver)).collect();
+        let mounts: Vec<BindMount> = self
+            .mounts
+            .iter()
+            .cloned()
+            .chain(self.edits.mounts.iter().map(of_driver))
+            .collect();
         let device = |node: &DeviceNode| json!({ "PathOnHost": node.host_path(), "PathInContainer": node.path, "CgroupPermissions": "rw" });
-        let User { uid, gid, groups, home: _ } = self.user;
+        let User {
+            uid,
+            gid,
+            groups,
+            home: _,
+        } = self.user;
         let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
         let mount = |mount: &BindMount| json!({ "Type": "bind", "Source": mount.source, "Target": mount.path, "ReadOnly": !mount.is_writable });
         let request = json!({
@@ -144,7 +160,12 @@ impl Container<'_> {
 
     /// The `config.json` for an OCI runtime; `root` is the mounted root directory of the container.
     pub fn config(&self, root: &Path) -> Vec<u8> {
-        let User { uid, gid, groups, home: _ } = self.user;
+        let User {
+            uid,
+            gid,
+            groups,
+            home: _,
+        } = self.user;
         let capabilities: &[&str] = if *uid == 0 { CAPABILITIES } else { &[] };
         let mut config = json!({
             "ociVersion": "1.0.0",
@@ -176,8 +197,15 @@ impl Container<'_> {
                 "seccomp": seccomp(),
             },
         });
-        let variables = config["process"]["env"].as_array().into_iter().flatten().filter_map(|it| it.as_str());
-        if variables.filter_map(|it| it.strip_prefix("PORT=")?.parse::<u16>().ok()).any(|port| port < 1024) {
+        let variables = config["process"]["env"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it.as_str());
+        if variables
+            .filter_map(|it| it.strip_prefix("PORT=")?.parse::<u16>().ok())
+            .any(|port| port < 1024)
+        {
             // As Docker does. The container has a network of its own.
             config["linux"]["sysctl"] = json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
         }
@@ -187,8 +215,17 @@ impl Container<'_> {
     /// The variables of the devices, and the container's own, which win.
     fn variables(&self) -> Vec<&String> {
         let name = |variable: &String| variable.split('=').next().map(str::to_owned);
-        let is_new = |variable: &&String| self.environment.iter().all(|own| name(own) != name(variable));
-        self.edits.env.iter().filter(is_new).chain(self.environment).collect()
+        let is_new = |variable: &&String| {
+            self.environment
+                .iter()
+                .all(|own| name(own) != name(variable))
+        };
+        self.edits
+            .env
+            .iter()
+            .filter(is_new)
+            .chain(self.environment)
+            .collect()
     }
 
     fn hooks(&self) -> BTreeMap<&str, Vec<Value>> {
@@ -206,9 +243,28 @@ impl Container<'_> {
         let own = |kind: &str, at: &str, options: &[&str]| json!({ "destination": at, "type": kind, "source": kind, "options": options });
         let mut mounts = vec![
             own("proc", "/proc", &["nosuid", "noexec", "nodev"]),
-            own("tmpfs", "/dev", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-            own("devpts", "/dev/pts", &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]),
-            own("tmpfs", "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777"]),
+            own(
+                "tmpfs",
+                "/dev",
+                &["nosuid", "strictatime", "mode=755", "size=65536k"],
+            ),
+            own(
+                "devpts",
+                "/dev/pts",
+                &[
+                    "nosuid",
+                    "noexec",
+                    "newinstance",
+                    "ptmxmode=0666",
+                    "mode=0620",
+                    "gid=5",
+                ],
+            ),
+            own(
+                "tmpfs",
+                "/dev/shm",
+                &["nosuid", "noexec", "nodev", "mode=1777"],
+            ),
             own("mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"]),
             own("sysfs", "/sys", &["nosuid", "noexec", "nodev", "ro"]),
         ];
@@ -219,10 +275,19 @@ impl Container<'_> {
         }));
         let bind = |source: &str, at: &str, options: Vec<&str>| json!({ "destination": at, "type": "bind", "source": source, "options": options });
         for node in &self.edits.device_nodes {
-            mounts.push(bind(node.host_path(), &node.path, vec!["bind", "rw", "nosuid", "noexec"]));
+            mounts.push(bind(
+                node.host_path(),
+                &node.path,
+                vec!["bind", "rw", "nosuid", "noexec"],
+            ));
         }
         for mount in &self.edits.mounts {
-            let options = mount.options.iter().map(String::as_str).chain(["bind"]).collect();
+            let options = mount
+                .options
+                .iter()
+                .map(String::as_str)
+                .chain(["bind"])
+                .collect();
             mounts.push(bind(&mount.host_path, &mount.container_path, options));
         }
         mounts

@@ -72,21 +72,41 @@ pub(crate) struct FileTree {
 
 impl Default for DirectoryNode {
     fn default() -> Self {
-        Self { rights: Rights { mode: 0o755, uid: 0, gid: 0 }, children: BTreeMap::new() }
+        Self {
+            rights: Rights {
+                mode: 0o755,
+                uid: 0,
+                gid: 0,
+            },
+            children: BTreeMap::new(),
+        }
     }
 }
 
 impl Rights {
     pub(crate) fn of(entry: &TarEntry) -> Self {
         // The sticky bit protects the files of users in a shared directory such as /tmp.
-        let kept = if entry.kind == EntryType::Directory { 0o1777 } else { 0o777 };
-        Self { mode: entry.mode & kept, uid: entry.uid, gid: entry.gid }
+        let kept = if entry.kind == EntryType::Directory {
+            0o1777
+        } else {
+            0o777
+        };
+        Self {
+            mode: entry.mode & kept,
+            uid: entry.uid,
+            gid: entry.gid,
+        }
     }
 }
 
 impl FileTree {
     pub(crate) fn new() -> Self {
-        Self { root: DirectoryNode::default(), implied: 0, names_size: 0, layer: 0 }
+        Self {
+            root: DirectoryNode::default(),
+            implied: 0,
+            names_size: 0,
+            layer: 0,
+        }
     }
 
     /// Starts the next layer: its entries replace those of lower layers.
@@ -108,16 +128,20 @@ impl FileTree {
             return Ok(false);
         }
         let node = match entry.kind {
-            EntryType::Directory => {
-                TreeNode::Directory(DirectoryNode { rights: Rights::of(entry), ..DirectoryNode::default() })
-            }
+            EntryType::Directory => TreeNode::Directory(DirectoryNode {
+                rights: Rights::of(entry),
+                ..DirectoryNode::default()
+            }),
             EntryType::Regular | EntryType::Continuous => TreeNode::File(new_file),
             EntryType::Symlink if entry.link.is_empty() || entry.link.contains(&0) => {
                 return Err("the link has an invalid target".into());
             }
             EntryType::Symlink => {
                 self.names_size += entry.link.len() as u64;
-                TreeNode::Link { target: entry.link.as_slice().into(), rights: Rights::of(entry) }
+                TreeNode::Link {
+                    target: entry.link.as_slice().into(),
+                    rights: Rights::of(entry),
+                }
             }
             EntryType::Link => self.hard_link(&entry.link)?,
             EntryType::GNUSparse => return Err("sparse files are not supported".into()),
@@ -129,7 +153,13 @@ impl FileTree {
         let parent = self.directory(&path)?;
         let is_file = entry.kind != EntryType::Link && matches!(node, TreeNode::File(_));
         match (parent.children.get_mut(&name), node) {
-            (Some(Child { layer: seen, node: TreeNode::Directory(old) }), TreeNode::Directory(new)) => {
+            (
+                Some(Child {
+                    layer: seen,
+                    node: TreeNode::Directory(old),
+                }),
+                TreeNode::Directory(new),
+            ) => {
                 (*seen, old.rights) = (layer, new.rights);
             }
             (_, node) => drop(parent.children.insert(name, Child { layer, node })),
@@ -149,7 +179,9 @@ impl FileTree {
     fn remove(&mut self, path: &[Vec<u8>], name: &[u8]) -> Result<(), String> {
         let layer = self.layer;
         if name == OPAQUE {
-            self.directory(path)?.children.retain(|_, child| child.retain_layer(layer));
+            self.directory(path)?
+                .children
+                .retain(|_, child| child.retain_layer(layer));
             return Ok(());
         }
         if name.starts_with(MARK) {
@@ -160,7 +192,11 @@ impl FileTree {
             return Err("the whiteout has no valid name".into());
         }
         let parent = self.directory(path)?;
-        if parent.children.get_mut(name).is_some_and(|child| !child.retain_layer(layer)) {
+        if parent
+            .children
+            .get_mut(name)
+            .is_some_and(|child| !child.retain_layer(layer))
+        {
             parent.children.remove(name);
         }
         Ok(())
@@ -168,11 +204,18 @@ impl FileTree {
 
     /// Returns the node for a hard link to `target`: the same file, or a copy of the symbolic link.
     fn hard_link(&self, target: &[u8]) -> Result<TreeNode, String> {
-        let missing =
-            || format!("the target of the hard link, {}, does not exist in the image", String::from_utf8_lossy(target));
+        let missing = || {
+            format!(
+                "the target of the hard link, {}, does not exist in the image",
+                String::from_utf8_lossy(target)
+            )
+        };
         match self.at(&self.resolve(&components(target)?, false)?) {
             Some(TreeNode::File(number)) => Ok(TreeNode::File(*number)),
-            Some(TreeNode::Link { target, rights }) => Ok(TreeNode::Link { target: target.clone(), rights: *rights }),
+            Some(TreeNode::Link { target, rights }) => Ok(TreeNode::Link {
+                target: target.clone(),
+                rights: *rights,
+            }),
             Some(TreeNode::Directory(_)) | None => Err(missing()),
         }
     }
@@ -187,11 +230,16 @@ impl FileTree {
             let new = || {
                 self.implied += 1;
                 self.names_size += size;
-                Child { layer, node: TreeNode::Directory(DirectoryNode::default()) }
+                Child {
+                    layer,
+                    node: TreeNode::Directory(DirectoryNode::default()),
+                }
             };
             match &mut at.children.entry(name).or_insert_with(new).node {
                 TreeNode::Directory(directory) => at = directory,
-                TreeNode::File(_) | TreeNode::Link { .. } => return Err("its parent is not a directory".into()),
+                TreeNode::File(_) | TreeNode::Link { .. } => {
+                    return Err("its parent is not a directory".into());
+                }
             }
         }
         Ok(at)
@@ -220,16 +268,25 @@ impl FileTree {
                 at.pop();
                 continue;
             }
-            let parent = at.last().map_or(Some(&self.root), |(_, directory)| *directory);
-            let node = parent.and_then(|parent| parent.children.get(&name)).map(|child| &child.node);
+            let parent = at
+                .last()
+                .map_or(Some(&self.root), |(_, directory)| *directory);
+            let node = parent
+                .and_then(|parent| parent.children.get(&name))
+                .map(|child| &child.node);
             let target = match node {
                 Some(TreeNode::Link { target, .. }) if follow_last || !rest.is_empty() => target,
                 Some(TreeNode::Directory(_) | TreeNode::File(_) | TreeNode::Link { .. }) | None => {
-                    let directory =
-                        if let Some(TreeNode::Directory(directory)) = node { Some(directory) } else { None };
+                    let directory = if let Some(TreeNode::Directory(directory)) = node {
+                        Some(directory)
+                    } else {
+                        None
+                    };
                     at.push((name, directory));
                     if at.len() > DEPTH_MAX {
-                        return Err(format!("the path is more than {DEPTH_MAX} directories deep"));
+                        return Err(format!(
+                            "the path is more than {DEPTH_MAX} directories deep"
+                        ));
                     }
                     continue;
                 }
@@ -241,12 +298,16 @@ impl FileTree {
             if target.starts_with(b"/") {
                 at.clear();
             }
-            let names = target.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b"."));
+            let names = target
+                .split(|byte| *byte == b'/')
+                .filter(|name| !matches!(*name, b"" | b"."));
             let others = rest.len();
             rest.extend(names.rev().map(<[u8]>::to_vec));
             linked_names += rest.len() - others;
             if linked_names > LINKED_NAMES_MAX {
-                return Err(format!("the links in the path have more than {LINKED_NAMES_MAX} components"));
+                return Err(format!(
+                    "the links in the path have more than {LINKED_NAMES_MAX} components"
+                ));
             }
         }
         Ok(at.into_iter().map(|(name, _)| name).collect())
@@ -257,7 +318,9 @@ impl Child {
     /// Removes the nodes of lower layers; returns false if nothing is left.
     fn retain_layer(&mut self, layer: usize) -> bool {
         if let TreeNode::Directory(directory) = &mut self.node {
-            directory.children.retain(|_, child| child.retain_layer(layer));
+            directory
+                .children
+                .retain(|_, child| child.retain_layer(layer));
             return self.layer == layer || !directory.children.is_empty();
         }
         self.layer == layer
@@ -266,13 +329,18 @@ impl Child {
 
 /// Splits a path, which is relative to the root of the image even if it starts with a slash.
 fn components(path: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-    let names = path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b"."));
+    let names = path
+        .split(|byte| *byte == b'/')
+        .filter(|name| !matches!(*name, b"" | b"."));
     let names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
     if path.len() > NAME_SIZE_MAX || names.iter().any(|name| name.len() > COMPONENT_SIZE_MAX) {
         return Err("name too long".into());
     }
     if names.iter().any(|name| name == b"..") {
-        return Err(format!("{} points outside the image", String::from_utf8_lossy(path)));
+        return Err(format!(
+            "{} points outside the image",
+            String::from_utf8_lossy(path)
+        ));
     }
     if path.contains(&0) {
         return Err("the name contains a NUL byte".into());

@@ -85,28 +85,45 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
     // Trying is the only reliable test for the permission to change owners.
     let can_chown = lchown(&staging, Some(0), Some(0)).is_ok();
     let (tree, files) = (FileTree::new(), Vec::new());
-    let mut unpacking = Unpacking { staging, tree, files, entries: 0, contents_size: 0, limits, can_chown };
+    let mut unpacking = Unpacking {
+        staging,
+        tree,
+        files,
+        entries: 0,
+        contents_size: 0,
+        limits,
+        can_chown,
+    };
     let bytes_left = Cell::new(limits.bytes_max);
     for (number, (part, id)) in description.layers.into_iter().enumerate() {
         let name = format!("layer {}", number + 1);
         match unpacking.read(part, &id, &name, &bytes_left) {
             // The layer was cut off at the limit, which may appear as any error.
             Err(ImageError::Wrong(_)) if bytes_left.get() == 0 => {
-                return Err(ImageError::TooLarge { what: "bytes", max: limits.bytes_max });
+                return Err(ImageError::TooLarge {
+                    what: "bytes",
+                    max: limits.bytes_max,
+                });
             }
             read => read?,
         }
     }
     let image = unpacking.image(description.settings)?;
     let tree = std::mem::replace(&mut unpacking.tree, FileTree::new());
-    unpacking.write(&tree.root, &root).map_err(|(path, error)| unwritten(&root, &path, error))?;
+    unpacking
+        .write(&tree.root, &root)
+        .map_err(|(path, error)| unwritten(&root, &path, error))?;
     fs::remove_dir_all(&unpacking.staging).map_err(|error| machine(&unpacking.staging, error))?;
     Ok(image)
 }
 
 /// If the archive is compressed, returns an uncompressed copy and its length. The copy is needed because members are
 /// read out of order. It is unlinked, so it disappears when it is closed.
-fn decompressed(archive: &File, into: &Path, bytes_max: u64) -> Result<Option<(File, u64)>, ImageError> {
+fn decompressed(
+    archive: &File,
+    into: &Path,
+    bytes_max: u64,
+) -> Result<Option<(File, u64)>, ImageError> {
     let unread = |error| ImageError::of_read("the archive", error);
     let whole = ArchivePart::whole(archive).map_err(unread)?;
     if !is_compressed(whole).map_err(unread)? {
@@ -121,27 +138,51 @@ fn decompressed(archive: &File, into: &Path, bytes_max: u64) -> Result<Option<(F
     let mut plain = create().map_err(|error| machine(&path, error))?;
     let mut from = decompress(whole).map_err(unread)?.take(bytes_max);
     match io::copy(&mut from, &mut plain).map_err(unread)? {
-        length if length == bytes_max => Err(ImageError::TooLarge { what: "bytes", max: bytes_max }),
+        length if length == bytes_max => Err(ImageError::TooLarge {
+            what: "bytes",
+            max: bytes_max,
+        }),
         length => Ok(Some((plain, length))),
     }
 }
 
 impl Unpacking {
     /// Adds a layer to the tree, and writes its files to the staging directory.
-    fn read(&mut self, part: ArchivePart<'_>, id: &str, name: &str, left: &Cell<u64>) -> Result<(), ImageError> {
+    fn read(
+        &mut self,
+        part: ArchivePart<'_>,
+        id: &str,
+        name: &str,
+        left: &Cell<u64>,
+    ) -> Result<(), ImageError> {
         let unread = |error| ImageError::of_read(name, error);
-        let layer = Measured { from: decompress(part).map_err(unread)?, left, sha256: Sha256::new() };
+        let layer = Measured {
+            from: decompress(part).map_err(unread)?,
+            left,
+            sha256: Sha256::new(),
+        };
         let headers_left = Cell::new(HEADERS_SIZE_MAX);
-        let mut archive = tar::Archive::new(Limited { from: layer, left: &headers_left });
+        let mut archive = tar::Archive::new(Limited {
+            from: layer,
+            left: &headers_left,
+        });
         self.tree.begin_layer();
         for content in archive.entries().map_err(unread)? {
             let mut content = content.map_err(unread)?;
             let entry = TarEntry::of(&mut content).map_err(unread)?;
-            let wrong = |why| ImageError::Wrong(format!("{name}: '{}': {why}", String::from_utf8_lossy(&entry.name)));
+            let wrong = |why| {
+                ImageError::Wrong(format!(
+                    "{name}: '{}': {why}",
+                    String::from_utf8_lossy(&entry.name)
+                ))
+            };
             let is_file = self.tree.add(&entry, self.files.len()).map_err(wrong)?;
             self.entries += 1;
             if is_file {
-                let size = entry.size.checked_next_multiple_of(DISK_BLOCK_SIZE).unwrap_or(u64::MAX);
+                let size = entry
+                    .size
+                    .checked_next_multiple_of(DISK_BLOCK_SIZE)
+                    .unwrap_or(u64::MAX);
                 self.contents_size = self.contents_size.saturating_add(size);
             }
             self.check_limits()?;
@@ -159,14 +200,19 @@ impl Unpacking {
         let hash = layer.sha256.finalize();
         let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
         if format!("sha256:{hash}") != id {
-            return Err(ImageError::Wrong(format!("{name} has the hash sha256:{hash}, expected {id}")));
+            return Err(ImageError::Wrong(format!(
+                "{name} has the hash sha256:{hash}, expected {id}"
+            )));
         }
         Ok(())
     }
 
     /// Checks the limits before anything is written.
     fn check_limits(&self) -> Result<(), ImageError> {
-        let UnpackLimits { bytes_max, entries_max } = self.limits;
+        let UnpackLimits {
+            bytes_max,
+            entries_max,
+        } = self.limits;
         let entries = self.entries + self.tree.implied;
         let bytes = self.contents_size.saturating_add(entries * DISK_BLOCK_SIZE);
         let bounds = [
@@ -180,20 +226,33 @@ impl Unpacking {
         }
     }
 
-    fn write_staged(&mut self, entry: &TarEntry, content: &mut impl Read, name: &str) -> Result<(), ImageError> {
+    fn write_staged(
+        &mut self,
+        entry: &TarEntry,
+        content: &mut impl Read,
+        name: &str,
+    ) -> Result<(), ImageError> {
         let path = self.staging.join(self.files.len().to_string());
         let mut file = File::create_new(&path).map_err(|error| machine(&path, error))?;
-        let written = io::copy(content, &mut file).map_err(|error| ImageError::of_read(name, error))?;
+        let written =
+            io::copy(content, &mut file).map_err(|error| ImageError::of_read(name, error))?;
         if written < entry.size {
             return Err(ImageError::Wrong(format!("{name} is incomplete")));
         }
-        self.files.push(StagedFile { rights: Rights::of(entry), mtime: entry.mtime, placed: None });
+        self.files.push(StagedFile {
+            rights: Rights::of(entry),
+            mtime: entry.mtime,
+            placed: None,
+        });
         Ok(())
     }
 
     fn image(&self, settings: ProcessConfig) -> Result<Image, ImageError> {
         let name = settings.user.unwrap_or_default();
-        let user_files = [self.read_text(b"etc/passwd")?, self.read_text(b"etc/group")?];
+        let user_files = [
+            self.read_text(b"etc/passwd")?,
+            self.read_text(b"etc/group")?,
+        ];
         let user = user::find(&name, &user_files[0], &user_files[1]);
         Ok(Image {
             entrypoint: settings.entrypoint.unwrap_or_default(),
@@ -207,21 +266,32 @@ impl Unpacking {
 
     /// Reads a short file of the image; empty if it does not exist.
     fn read_text(&self, name: &[u8]) -> Result<String, ImageError> {
-        let Some(number) = self.tree.file(name) else { return Ok(String::new()) };
+        let Some(number) = self.tree.file(name) else {
+            return Ok(String::new());
+        };
         let path = self.staging.join(number.to_string());
         let mut bytes = Vec::new();
-        let read = File::open(&path).and_then(|file| file.take(USERS_SIZE_MAX).read_to_end(&mut bytes));
+        let read =
+            File::open(&path).and_then(|file| file.take(USERS_SIZE_MAX).read_to_end(&mut bytes));
         read.map_err(|error| machine(&path, error))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Creates the directory at `path` with all its contents. An error contains the path that failed.
-    fn write(&mut self, directory: &DirectoryNode, path: &Path) -> Result<(), (PathBuf, io::Error)> {
+    fn write(
+        &mut self,
+        directory: &DirectoryNode,
+        path: &Path,
+    ) -> Result<(), (PathBuf, io::Error)> {
         self.write_files(directory, path)?;
         self.finish(directory, path)
     }
 
-    fn write_files(&mut self, directory: &DirectoryNode, path: &Path) -> Result<(), (PathBuf, io::Error)> {
+    fn write_files(
+        &mut self,
+        directory: &DirectoryNode,
+        path: &Path,
+    ) -> Result<(), (PathBuf, io::Error)> {
         let at = |path: &Path, done: io::Result<()>| done.map_err(|error| (path.to_owned(), error));
         at(path, fs::create_dir(path))?;
         for (name, child) in &directory.children {
@@ -248,7 +318,9 @@ impl Unpacking {
             lchown(path, Some(uid), Some(gid))?;
         }
         // The time matters: Python, for example, recompiles a module whose modification time has changed.
-        let mtime = UNIX_EPOCH.checked_add(Duration::from_secs(content.mtime)).unwrap_or(UNIX_EPOCH);
+        let mtime = UNIX_EPOCH
+            .checked_add(Duration::from_secs(content.mtime))
+            .unwrap_or(UNIX_EPOCH);
         File::open(path)?.set_times(FileTimes::new().set_modified(mtime))?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
         content.placed = Some(path.to_owned());
@@ -258,7 +330,11 @@ impl Unpacking {
     /// Creates the symbolic links, and then sets the owners and permissions of directories.
     fn finish(&self, directory: &DirectoryNode, path: &Path) -> Result<(), (PathBuf, io::Error)> {
         let own = |path: &Path, rights: &Rights| {
-            if self.can_chown { lchown(path, Some(rights.uid), Some(rights.gid)) } else { Ok(()) }
+            if self.can_chown {
+                lchown(path, Some(rights.uid), Some(rights.gid))
+            } else {
+                Ok(())
+            }
         };
         for (name, child) in &directory.children {
             let path = path.join(std::ffi::OsStr::from_bytes(name));
@@ -266,20 +342,25 @@ impl Unpacking {
                 TreeNode::Directory(directory) => self.finish(directory, &path)?,
                 TreeNode::File(_) => {}
                 TreeNode::Link { target, rights } => {
-                    let made = symlink(std::ffi::OsStr::from_bytes(target), &path).and_then(|()| own(&path, rights));
+                    let made = symlink(std::ffi::OsStr::from_bytes(target), &path)
+                        .and_then(|()| own(&path, rights));
                     made.map_err(|error| (path, error))?;
                 }
             }
         }
-        let done = own(path, &directory.rights)
-            .and_then(|()| fs::set_permissions(path, Permissions::from_mode(directory.rights.mode)));
+        let done = own(path, &directory.rights).and_then(|()| {
+            fs::set_permissions(path, Permissions::from_mode(directory.rights.mode))
+        });
         done.map_err(|error| (path.to_owned(), error))
     }
 }
 
 /// Classifies an error from writing below `root`. An invalid name or too many links is a fault of the image.
 fn unwritten(root: &Path, path: &Path, error: io::Error) -> ImageError {
-    if matches!(error.kind(), ErrorKind::InvalidFilename | ErrorKind::TooManyLinks) {
+    if matches!(
+        error.kind(),
+        ErrorKind::InvalidFilename | ErrorKind::TooManyLinks
+    ) {
         let name = path.strip_prefix(root).unwrap_or(path);
         return ImageError::Wrong(format!("'{}': {error}", name.display()));
     }
@@ -287,7 +368,10 @@ fn unwritten(root: &Path, path: &Path, error: io::Error) -> ImageError {
 }
 
 fn machine(path: &Path, source: io::Error) -> ImageError {
-    ImageError::Machine { what: path.display().to_string(), source }
+    ImageError::Machine {
+        what: path.display().to_string(),
+        source,
+    }
 }
 
 /// Hashes an uncompressed layer, and fails when the limit for all layers is exceeded.

@@ -13,7 +13,9 @@ pub struct User {
 /// Resolves `USER` or `USER:GROUP`, given as names or numbers, as Docker does; empty for root. `passwd` and `group` are
 /// the contents of the image's files.
 pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String> {
-    let (user, named_group) = name.split_once(':').map_or((name, None), |(user, group)| (user, Some(group)));
+    let (user, named_group) = name
+        .split_once(':')
+        .map_or((name, None), |(user, group)| (user, Some(group)));
     let user = if user.is_empty() { "0" } else { user };
     let number = user.parse::<u32>().ok();
     // NAME:x:UID:GID:…:HOME:SHELL
@@ -21,22 +23,49 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
         Some(uid) => field::<u32>(line, 2) == Some(uid),
         None => line.first() == Some(&user),
     });
-    let known = known.and_then(|line| Some((line.first().copied()?, field(&line, 2)?, field(&line, 3)?, line)));
+    let known = known.and_then(|line| {
+        Some((
+            line.first().copied()?,
+            field(&line, 2)?,
+            field(&line, 3)?,
+            line,
+        ))
+    });
     let mut found = match (known, number) {
         (Some((name, uid, gid, line)), _) => {
-            let is_member =
-                |line: &Vec<&str>| line.get(3).is_some_and(|members| members.split(',').any(|it| it == name));
-            let groups = lines(group).filter(is_member).filter_map(|line| field(&line, 2)).collect();
-            User { uid, gid, groups, home: line.get(5).copied().unwrap_or("/").to_owned() }
+            let is_member = |line: &Vec<&str>| {
+                line.get(3)
+                    .is_some_and(|members| members.split(',').any(|it| it == name))
+            };
+            let groups = lines(group)
+                .filter(is_member)
+                .filter_map(|line| field(&line, 2))
+                .collect();
+            User {
+                uid,
+                gid,
+                groups,
+                home: line.get(5).copied().unwrap_or("/").to_owned(),
+            }
         }
-        (None, Some(uid)) => User { uid, gid: 0, groups: Vec::new(), home: "/".into() },
+        (None, Some(uid)) => User {
+            uid,
+            gid: 0,
+            groups: Vec::new(),
+            home: "/".into(),
+        },
         (None, None) => return Err(format!("user '{user}' is not in the image's /etc/passwd")),
     };
     if let Some(name) = named_group.filter(|group| !group.is_empty()) {
         // NAME:x:GID:MEMBERS
-        let named = || lines(group).find(|line| line.first() == Some(&name)).and_then(|line| field(&line, 2));
+        let named = || {
+            lines(group)
+                .find(|line| line.first() == Some(&name))
+                .and_then(|line| field(&line, 2))
+        };
         let gid = name.parse().ok().or_else(named);
-        found.gid = gid.ok_or_else(|| format!("group '{name}' is not in the image's /etc/group"))?;
+        found.gid =
+            gid.ok_or_else(|| format!("group '{name}' is not in the image's /etc/group"))?;
         found.groups.clear();
     }
     Ok(found)

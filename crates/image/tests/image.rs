@@ -33,7 +33,8 @@ fn later_layers_replace_and_remove_files_of_earlier_ones() {
         .file("opaque/sub/new", "")
         .file("lib/libc.so", "through the link")
         .hard_link("etc/c", "etc/b");
-    site.unpack(&image_of(vec![first, second])).expect("it unpacks");
+    site.unpack(&image_of(vec![first, second]))
+        .expect("it unpacks");
     let names = [
         "etc/",
         "etc/a",
@@ -49,18 +50,33 @@ fn later_layers_replace_and_remove_files_of_earlier_ones() {
         "usr/lib/libc.so",
     ];
     assert_eq!(site.names(), names);
-    assert_eq!((site.read("etc/a"), site.read("etc/c")), ("new".to_owned(), "kept".to_owned()));
+    assert_eq!(
+        (site.read("etc/a"), site.read("etc/c")),
+        ("new".to_owned(), "kept".to_owned())
+    );
     let inode = |name: &str| fs::metadata(site.path(name)).expect("it is there").ino();
     assert_eq!(inode("etc/b"), inode("etc/c"));
-    assert_eq!(fs::metadata(site.path("etc/a")).expect("it is there").mtime(), 1_000_000_000);
+    assert_eq!(
+        fs::metadata(site.path("etc/a"))
+            .expect("it is there")
+            .mtime(),
+        1_000_000_000
+    );
 }
 
 #[test]
 fn a_later_entry_may_have_another_type() {
     let site = Site::new();
-    let first = Layer::default().directory("a").file("a/x", "").symlink("b", "a");
-    let second = Layer::default().file("a", "now a file").directory("b").file("b/y", "");
-    site.unpack(&image_of(vec![first, second])).expect("it unpacks");
+    let first = Layer::default()
+        .directory("a")
+        .file("a/x", "")
+        .symlink("b", "a");
+    let second = Layer::default()
+        .file("a", "now a file")
+        .directory("b")
+        .file("b/y", "");
+    site.unpack(&image_of(vec![first, second]))
+        .expect("it unpacks");
     assert_eq!(site.names(), ["a", "b/", "b/y"]);
 }
 
@@ -68,19 +84,39 @@ fn a_later_entry_may_have_another_type() {
 fn the_configuration_defines_how_to_start_programs() {
     let site = Site::new();
     let passwd = "root:x:0:0::/root:/bin/sh\nweb:x:33:34::/var/www:/bin/sh\n";
-    let layer =
-        Layer::default().file("etc/passwd", passwd).file("etc/group", "web:x:34:\nmore:x:50:a,web\nno:x:51:b\n");
+    let layer = Layer::default()
+        .file("etc/passwd", passwd)
+        .file("etc/group", "web:x:34:\nmore:x:50:a,web\nno:x:51:b\n");
     let settings = r#"{"Entrypoint":["/bin/run","-v"],"Cmd":["a b"],"Env":["PATH=/bin","A=1"],"WorkingDir":"/srv",
         "User":"web"}"#;
-    let image = site.unpack(&image_with(settings, &layer)).expect("it unpacks");
-    assert_eq!((image.entrypoint, image.command), (vec!["/bin/run".into(), "-v".into()], vec!["a b".to_owned()]));
-    assert_eq!((image.environment.len(), image.working_directory.as_str()), (2, "/srv"));
+    let image = site
+        .unpack(&image_with(settings, &layer))
+        .expect("it unpacks");
+    assert_eq!(
+        (image.entrypoint, image.command),
+        (vec!["/bin/run".into(), "-v".into()], vec!["a b".to_owned()])
+    );
+    assert_eq!(
+        (image.environment.len(), image.working_directory.as_str()),
+        (2, "/srv")
+    );
     let user = image.user;
-    assert_eq!((user.uid, user.gid, user.groups, user.home.as_str()), (33, 34, vec![50], "/var/www"));
+    assert_eq!(
+        (user.uid, user.gid, user.groups, user.home.as_str()),
+        (33, 34, vec![50], "/var/www")
+    );
 
-    for (user, expected) in [("", (0, 0)), ("7", (7, 0)), ("33", (33, 34)), ("7:8", (7, 8)), ("root:more", (0, 50))] {
+    for (user, expected) in [
+        ("", (0, 0)),
+        ("7", (7, 0)),
+        ("33", (33, 34)),
+        ("7:8", (7, 8)),
+        ("root:more", (0, 50)),
+    ] {
         let settings = format!(r#"{{"Cmd":null,"User":"{user}"}}"#);
-        let image = Site::new().unpack(&image_with(&settings, &layer)).expect("it unpacks");
+        let image = Site::new()
+            .unpack(&image_with(&settings, &layer))
+            .expect("it unpacks");
         assert_eq!((image.user.uid, image.user.gid), expected, "{user}");
     }
     let refusal = Site::new().refusal(&image_with(r#"{"User":"nobody"}"#, &layer));
@@ -128,11 +164,19 @@ fn layers_of_an_oci_layout_may_be_compressed() {
     let config = config(std::slice::from_ref(&layer), "{}");
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&layer).expect("it packs");
-    let zstd = ruzstd::encoding::compress_to_vec(&layer[..], ruzstd::encoding::CompressionLevel::Fastest);
+    let zstd =
+        ruzstd::encoding::compress_to_vec(&layer[..], ruzstd::encoding::CompressionLevel::Fastest);
     // Several frames and a skippable one, as in seekable layers.
     let (head, tail) = layer.split_at(1_000);
-    let pack = |bytes| ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest);
-    let frames = [pack(head), b"\x50\x2a\x4d\x18\x03\0\0\0abc".to_vec(), pack(tail)].concat();
+    let pack = |bytes| {
+        ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+    };
+    let frames = [
+        pack(head),
+        b"\x50\x2a\x4d\x18\x03\0\0\0abc".to_vec(),
+        pack(tail),
+    ]
+    .concat();
     for packed in [layer, gzip.finish().expect("it packs"), zstd, frames] {
         let site = Site::new();
         site.unpack(&oci(&packed, &config, "")).expect("it unpacks");
@@ -145,7 +189,10 @@ fn a_whole_archive_may_be_compressed() {
     let archive = image_of(vec![Layer::default().file("a", "text")]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&archive).expect("it packs");
-    let zstd = ruzstd::encoding::compress_to_vec(&archive[..], ruzstd::encoding::CompressionLevel::Fastest);
+    let zstd = ruzstd::encoding::compress_to_vec(
+        &archive[..],
+        ruzstd::encoding::CompressionLevel::Fastest,
+    );
     for packed in [gzip.finish().expect("it packs"), zstd] {
         let site = Site::new();
         site.unpack(&packed).expect("it unpacks");
@@ -173,7 +220,10 @@ fn a_repeated_layer_may_be_a_link() {
         .add(EntryType::Regular, "one/layer.tar", 0o644, "", &layer)
         .symlink("two/layer.tar", "../one/layer.tar")
         .file("c.json", &config)
-        .file("manifest.json", r#"[{"Config":"c.json","Layers":["one/layer.tar","two/layer.tar"]}]"#)
+        .file(
+            "manifest.json",
+            r#"[{"Config":"c.json","Layers":["one/layer.tar","two/layer.tar"]}]"#,
+        )
         .end();
     let site = Site::new();
     site.unpack(&archive).expect("it unpacks");
@@ -186,14 +236,29 @@ fn long_names_are_not_truncated() {
     let pax = format!("path={name}/pax\n");
     let pax = format!("{} {pax}", pax.len() + 4);
     let layer = Layer::default()
-        .add(EntryType::GNULongName, "././@LongLink", 0o644, "", format!("{name}/gnu\0").as_bytes())
+        .add(
+            EntryType::GNULongName,
+            "././@LongLink",
+            0o644,
+            "",
+            format!("{name}/gnu\0").as_bytes(),
+        )
         .file("cut", "by GNU")
-        .add(EntryType::XHeader, "PaxHeaders/x", 0o644, "", pax.as_bytes())
+        .add(
+            EntryType::XHeader,
+            "PaxHeaders/x",
+            0o644,
+            "",
+            pax.as_bytes(),
+        )
         .file("cut", "by PAX");
     let site = Site::new();
     site.unpack(&image_of(vec![layer])).expect("it unpacks");
     assert_eq!(
-        (site.read(&format!("{name}/gnu")), site.read(&format!("{name}/pax"))),
+        (
+            site.read(&format!("{name}/gnu")),
+            site.read(&format!("{name}/pax"))
+        ),
         ("by GNU".into(), "by PAX".into())
     );
 }
@@ -201,20 +266,33 @@ fn long_names_are_not_truncated() {
 #[test]
 fn layers_from_a_registry_are_packed_as_an_image() {
     let site = Site::new();
-    let layers = [Layer::default().file("a", "below").end(), Layer::default().file("a", "above").end()];
+    let layers = [
+        Layer::default().file("a", "below").end(),
+        Layer::default().file("a", "above").end(),
+    ];
     let mut packed: Vec<fs::File> = Vec::new();
     for layer in &layers {
         let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
         compressed.write_all(layer).expect("compressed");
         let mut file = tempfile::tempfile().expect("made");
-        file.write_all(&compressed.finish().expect("compressed")).expect("written");
+        file.write_all(&compressed.finish().expect("compressed"))
+            .expect("written");
         file.rewind().expect("it has a beginning");
         packed.push(file);
     }
     let mut archive = tempfile::tempfile().expect("made");
-    image::pack("acme/hello:1", &config(&layers, r#"{"Cmd":["x"]}"#), &mut packed, &mut archive).expect("packed");
+    image::pack(
+        "acme/hello:1",
+        &config(&layers, r#"{"Cmd":["x"]}"#),
+        &mut packed,
+        &mut archive,
+    )
+    .expect("packed");
     let mut bytes = Vec::new();
-    archive.rewind().and_then(|()| archive.read_to_end(&mut bytes)).expect("read");
+    archive
+        .rewind()
+        .and_then(|()| archive.read_to_end(&mut bytes))
+        .expect("read");
     assert_eq!(site.unpack(&bytes).expect("it unpacks").command, ["x"]);
     assert_eq!(site.read("a"), "above");
 }

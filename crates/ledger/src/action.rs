@@ -30,19 +30,30 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
     if kind == Kind::RegisterReservation
         && let Some(data) = arguments.remove("data_reservation")
     {
-        let json = arguments.entry("json").or_insert(canonical_json(&data.to_string())?.into());
-        let is_same = json.as_str().and_then(|json| serde_json::from_str(json).ok()) == Some(data);
+        let json = arguments
+            .entry("json")
+            .or_insert(canonical_json(&data.to_string())?.into());
+        let is_same = json
+            .as_str()
+            .and_then(|json| serde_json::from_str(json).ok())
+            == Some(data);
         ensure!(is_same, "json_mismatch", "json and data_reservation differ");
     }
     let fields = kind.action().arguments;
-    if let Some(unknown) = arguments.keys().find(|name| fields.iter().all(|(known, _)| known != name)) {
+    if let Some(unknown) = arguments
+        .keys()
+        .find(|name| fields.iter().all(|(known, _)| known != name))
+    {
         reject!("field_unknown", "unknown argument '{unknown}'");
     }
     let (mut body, mut needed) = (Vec::new(), 0);
     for (place, (name, of)) in fields.iter().enumerate() {
         let value = arguments.remove(*name).or_else(|| of.default());
         let value = require!(value, "field_invalid", "'{name}' is missing");
-        let named = |why: Rejection| Rejection { message: format!("{name}: {}", why.message), ..why };
+        let named = |why: Rejection| Rejection {
+            message: format!("{name}: {}", why.message),
+            ..why
+        };
         body.extend(pack_json(&value, of).map_err(named)?);
         if place < kind.first_arguments() || Some(value) != of.default() {
             needed = body.len();
@@ -54,50 +65,91 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
 
 fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
     let invalid = |code, expected: &str| Rejection::new(code, format!("{value} is not {expected}"));
-    let text = || value.as_str().ok_or_else(|| invalid("field_invalid", "a string"));
+    let text = || {
+        value
+            .as_str()
+            .ok_or_else(|| invalid("field_invalid", "a string"))
+    };
     Ok(match of {
         Type::U16 => pack(&number::<u16>(value)?),
         Type::U32 => pack(&number::<u32>(value)?),
         Type::U64 => pack(&number::<u64>(value)?),
-        Type::Flag => pack(&value.as_bool().ok_or_else(|| invalid("field_invalid", "true or false"))?),
+        Type::Flag => pack(
+            &value
+                .as_bool()
+                .ok_or_else(|| invalid("field_invalid", "true or false"))?,
+        ),
         Type::Name => pack(&text()?.parse::<crate::Name>()?),
         Type::Asset => pack(&text()?.parse::<crate::Asset>()?),
         Type::Rate => pack(&text()?.parse::<crate::Rate>()?),
         Type::SizeRate => {
-            let hourly = text()?.strip_suffix(SIZE_UNIT).filter(|amount| amount.contains(' '));
-            let expected = || invalid("rate_invalid", &format!("a rate such as '0.1 ZIG{SIZE_UNIT}'"));
+            let hourly = text()?
+                .strip_suffix(SIZE_UNIT)
+                .filter(|amount| amount.contains(' '));
+            let expected = || {
+                invalid(
+                    "rate_invalid",
+                    &format!("a rate such as '0.1 ZIG{SIZE_UNIT}'"),
+                )
+            };
             pack(&crate::Asset::money_units(hourly.ok_or_else(expected)?)?)
         }
         Type::Money if value.is_number() => pack(&number::<u64>(value)?),
         Type::Money => pack(&crate::Asset::money_units(text()?)?),
-        Type::Text if text()?.contains('\0') => return Err(invalid("text_invalid", "a string without NUL")),
-        Type::Text => pack(&text()?),
-        Type::Bytes => pack(&text::from_base64(text()?).ok_or_else(|| invalid("field_invalid", "base64"))?),
-        Type::Uuid => pack(&halves_of(text::from_uuid(text()?).ok_or_else(|| invalid("field_invalid", "a uuid"))?)),
-        Type::Key => pack(&from_hex::<32>(text()?).ok_or_else(|| invalid("pubkey_invalid", "a public key in hex"))?),
-        Type::Hash => pack(&from_hex::<32>(text()?).ok_or_else(|| invalid("field_invalid", "a SHA-256 hash in hex"))?),
-        Type::Signature => {
-            pack(&from_hex::<64>(text()?).ok_or_else(|| invalid("signature_malformed", "a signature in hex"))?)
+        Type::Text if text()?.contains('\0') => {
+            return Err(invalid("text_invalid", "a string without NUL"));
         }
+        Type::Text => pack(&text()?),
+        Type::Bytes => {
+            pack(&text::from_base64(text()?).ok_or_else(|| invalid("field_invalid", "base64"))?)
+        }
+        Type::Uuid => pack(&halves_of(
+            text::from_uuid(text()?).ok_or_else(|| invalid("field_invalid", "a uuid"))?,
+        )),
+        Type::Key => pack(
+            &from_hex::<32>(text()?)
+                .ok_or_else(|| invalid("pubkey_invalid", "a public key in hex"))?,
+        ),
+        Type::Hash => pack(
+            &from_hex::<32>(text()?)
+                .ok_or_else(|| invalid("field_invalid", "a SHA-256 hash in hex"))?,
+        ),
+        Type::Signature => pack(
+            &from_hex::<64>(text()?)
+                .ok_or_else(|| invalid("signature_malformed", "a signature in hex"))?,
+        ),
         Type::Address => {
             let expected = "an address: 0x and 40 hex digits";
             pack(&text::from_address(text()?).ok_or_else(|| invalid("field_invalid", expected))?)
         }
         Type::Word(words) => {
-            let index = words.iter().position(|word| word.eq_ignore_ascii_case(text().unwrap_or_default()));
-            vec![index.ok_or_else(|| invalid("field_invalid", &format!("one of {}", words.join(", "))))? as u8]
+            let index = words
+                .iter()
+                .position(|word| word.eq_ignore_ascii_case(text().unwrap_or_default()));
+            vec![
+                index.ok_or_else(|| {
+                    invalid("field_invalid", &format!("one of {}", words.join(", ")))
+                })? as u8,
+            ]
         }
         Type::Roles => pack(&roles(value)?),
         Type::Optional(_) if value.is_null() => vec![0],
         Type::Optional(of) => [vec![1], pack_json(value, of)?].concat(),
         Type::List(of) => {
-            let items = value.as_array().ok_or_else(|| invalid("field_invalid", "a list"))?;
-            let packed = items.iter().map(|item| pack_json(item, of)).collect::<Result<Vec<_>, _>>()?;
+            let items = value
+                .as_array()
+                .ok_or_else(|| invalid("field_invalid", "a list"))?;
+            let packed = items
+                .iter()
+                .map(|item| pack_json(item, of))
+                .collect::<Result<Vec<_>, _>>()?;
             [pack(&(items.len() as u32)), packed.concat()].concat()
         }
         Type::Or(of, _) => pack_json(value, of)?,
         Type::Pairs => {
-            let pairs = value.as_object().ok_or_else(|| invalid("field_invalid", "an object of strings"))?;
+            let pairs = value
+                .as_object()
+                .ok_or_else(|| invalid("field_invalid", "an object of strings"))?;
             let pair = |(name, text)| Ok([pack(name), pack_json(text, &Type::Text)?].concat());
             let packed = pairs.iter().map(pair).collect::<Result<Vec<_>>>()?;
             [pack(&(pairs.len() as u32)), packed.concat()].concat()
@@ -107,24 +159,46 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
 
 /// Reads a number, or a string of digits: many JSON parsers lose precision above 2^53.
 fn number<T: TryFrom<u64>>(value: &Value) -> Result<T> {
-    let digits = value.as_str().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let digits = value
+        .as_str()
+        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.map_or_else(|| value.as_u64(), |digits| digits.parse().ok());
-    let (number, bits) = (number.and_then(|number| T::try_from(number).ok()), 8 * size_of::<T>());
-    Ok(require!(number, "field_invalid", "{value} is not a whole number from 0 to 2^{bits} - 1"))
+    let (number, bits) = (
+        number.and_then(|number| T::try_from(number).ok()),
+        8 * size_of::<T>(),
+    );
+    Ok(require!(
+        number,
+        "field_invalid",
+        "{value} is not a whole number from 0 to 2^{bits} - 1"
+    ))
 }
 
 fn roles(value: &Value) -> Result<u16> {
-    let Some(words) = value.as_array() else { return number(value) };
+    let Some(words) = value.as_array() else {
+        return number(value);
+    };
     words.iter().try_fold(0, |bits, word| {
         let index = ROLES.iter().position(|known| word == known);
-        Ok(bits | 1 << require!(index, "roles_invalid", "{word} is not one of {}", ROLES.join(", ")))
+        Ok(bits
+            | 1 << require!(
+                index,
+                "roles_invalid",
+                "{word} is not one of {}",
+                ROLES.join(", ")
+            ))
     })
 }
 
 /// The names of the roles in these bits.
 pub(crate) fn role_names(roles: u16) -> Value {
     let has = |(index, _): &(usize, &str)| roles >> index & 1 == 1;
-    ROLES.into_iter().enumerate().filter(has).map(|(_, word)| word).collect()
+    ROLES
+        .into_iter()
+        .enumerate()
+        .filter(has)
+        .map(|(_, word)| word)
+        .collect()
 }
 
 /// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (ledger spec §5.1).
@@ -141,13 +215,25 @@ pub fn result(kind: Kind, packed: &[u8]) -> Result<Value> {
 pub fn decode(kind: Kind, body: &[u8]) -> Result<Value> {
     let fields = kind.action().arguments;
     // The default of each appended argument is one zero byte.
-    let padded = (0..=fields.len() - kind.first_arguments()).map(|count| [body, &vec![0; count]].concat());
-    padded.map(|body| unpack_fields(fields, &body)).reduce(Result::or).expect("there is at least one")
+    let padded =
+        (0..=fields.len() - kind.first_arguments()).map(|count| [body, &vec![0; count]].concat());
+    padded
+        .map(|body| unpack_fields(fields, &body))
+        .reduce(Result::or)
+        .expect("there is at least one")
 }
 
 fn unpack_fields(fields: &[ActionField], packed: &[u8]) -> Result<Value> {
-    let field = |from: &mut ArgumentReader<'_>, (name, of): &ActionField| ((*name).to_owned(), unpack_json(of, from));
-    arguments::unpack(packed, |from| fields.iter().map(|it| field(from, it)).collect::<Map<_, _>>().into())
+    let field = |from: &mut ArgumentReader<'_>, (name, of): &ActionField| {
+        ((*name).to_owned(), unpack_json(of, from))
+    };
+    arguments::unpack(packed, |from| {
+        fields
+            .iter()
+            .map(|it| field(from, it))
+            .collect::<Map<_, _>>()
+            .into()
+    })
 }
 
 fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
@@ -167,13 +253,18 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
         Type::Key | Type::Hash => text::hex(&from.array::<32>()).into(),
         Type::Signature => text::hex(&from.array::<64>()).into(),
         Type::Address => text::address(from.array()).into(),
-        Type::Word(words) => words.get(usize::from(from.word(words.len()))).copied().into(),
+        Type::Word(words) => words
+            .get(usize::from(from.word(words.len())))
+            .copied()
+            .into(),
         Type::Roles => role_names(from.u16()),
         Type::Optional(of) => from.optional(|from| unpack_json(of, from)).into(),
         Type::List(of) => from.list(1, |from| unpack_json(of, from)).into(),
         Type::Or(of, _) => unpack_json(of, from),
         Type::Pairs => {
-            let pairs = from.list(8, |from| (from.any_text().to_owned(), from.any_text().into()));
+            let pairs = from.list(8, |from| {
+                (from.any_text().to_owned(), from.any_text().into())
+            });
             Value::Object(pairs.into_iter().collect())
         }
     }
@@ -182,5 +273,9 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
 /// Converts a number to JSON. From 2^53 on, where many JSON parsers lose precision, it becomes a string of digits.
 pub fn number_json(number: u64) -> Value {
     const EXACT_MAX: u64 = (1 << 53) - 1;
-    if number > EXACT_MAX { number.to_string().into() } else { number.into() }
+    if number > EXACT_MAX {
+        number.to_string().into()
+    } else {
+        number.into()
+    }
 }

@@ -44,10 +44,22 @@ impl Ledger {
     /// Checks cluster, sender, signature and nonce. Returns the key that has signed, and the earlier reply if this very
     /// command was answered before.
     fn check_command(&self, command: &SignedCommand<'_>) -> Result<(PublicKey, Option<Reply>)> {
-        let SignedCommand { account: sender, nonce, .. } = *command;
-        ensure!(command.cluster == self.cluster, "cluster_mismatch", "the command was signed for another cluster");
+        let SignedCommand {
+            account: sender,
+            nonce,
+            ..
+        } = *command;
+        ensure!(
+            command.cluster == self.cluster,
+            "cluster_mismatch",
+            "the command was signed for another cluster"
+        );
         let Some(account) = self.accounts.by_name.get(&sender) else {
-            let key = require!(command.registered_key(), "sender_unknown", "unknown account '{sender}'");
+            let key = require!(
+                command.registered_key(),
+                "sender_unknown",
+                "unknown account '{sender}'"
+            );
             ensure!(
                 command.is_signed_by(&key),
                 "signature_invalid",
@@ -55,17 +67,33 @@ impl Ledger {
             );
             ensure!(nonce > 0, "nonce_replayed", "nonces start at 1");
             // Without an account there is no nonce to use up, so a registration that would fail stays out of the log.
-            return self.check_registration(sender, command.body).map(|_| (key, None));
+            return self
+                .check_registration(sender, command.body)
+                .map(|_| (key, None));
         };
-        let signer =
-            require!(command.signer_in(account), "signature_invalid", "not signed by a valid key of '{sender}'");
+        let signer = require!(
+            command.signer_in(account),
+            "signature_invalid",
+            "not signed by a valid key of '{sender}'"
+        );
         let digest = command.digest();
-        let is_same = |answered: &&AnsweredCommand| (answered.nonce, answered.digest) == (nonce, digest);
+        let is_same =
+            |answered: &&AnsweredCommand| (answered.nonce, answered.digest) == (nonce, digest);
         if let Some(answered) = account.replies.iter().find(is_same) {
-            return Ok((signer.pubkey, Some(Reply { is_replayed: true, ..answered.reply.clone() })));
+            return Ok((
+                signer.pubkey,
+                Some(Reply {
+                    is_replayed: true,
+                    ..answered.reply.clone()
+                }),
+            ));
         }
         let last = signer.last_nonce;
-        ensure!(nonce > last, "nonce_replayed", "nonce {nonce} of '{sender}' must be above {last}, the last one used");
+        ensure!(
+            nonce > last,
+            "nonce_replayed",
+            "nonce {nonce} of '{sender}' must be above {last}, the last one used"
+        );
         Ok((signer.pubkey, None))
     }
 
@@ -75,21 +103,46 @@ impl Ledger {
     }
 
     /// Applies a command that may offer a node. `machine` is the sender's worker that `offered_node` names.
-    pub fn apply_on(&mut self, bytes: &[u8], machine: Option<&OwnedWorker>, epoch_us: u64) -> Applied {
+    pub fn apply_on(
+        &mut self,
+        bytes: &[u8],
+        machine: Option<&OwnedWorker>,
+        epoch_us: u64,
+    ) -> Applied {
         self.advance_time(epoch_us);
-        let checked = SignedCommand::decode(bytes).and_then(|command| Ok((command, self.check_command(&command)?)));
+        let checked = SignedCommand::decode(bytes)
+            .and_then(|command| Ok((command, self.check_command(&command)?)));
         let (command, key) = match checked {
             Ok((command, (key, None))) => (command, key),
-            Ok((_, (_, Some(reply)))) => return Applied { reply, events: Vec::new(), record: Vec::new() },
+            Ok((_, (_, Some(reply)))) => {
+                return Applied {
+                    reply,
+                    events: Vec::new(),
+                    record: Vec::new(),
+                };
+            }
             Err(rejection) => return self.unchanged(Err(rejection)),
         };
-        let SignedCommand { account, nonce, body, .. } = command;
+        let SignedCommand {
+            account,
+            nonce,
+            body,
+            ..
+        } = command;
         let (digest, outcome) = (command.digest(), self.perform(&command, key, machine));
         let input = match machine {
             _ if command.kind == Kind::RunTask as u16 => {
-                let body =
-                    outcome.as_ref().map(|_| without_private_arguments(body)).map_err(|why| why.code.to_string());
-                LedgerInput::TaskRun(RedactedRun { account, key, nonce, digest, body })
+                let body = outcome
+                    .as_ref()
+                    .map(|_| without_private_arguments(body))
+                    .map_err(|why| why.code.to_string());
+                LedgerInput::TaskRun(RedactedRun {
+                    account,
+                    key,
+                    nonce,
+                    digest,
+                    body,
+                })
             }
             Some(machine) => LedgerInput::Offer(bytes.into(), machine.clone()),
             None => LedgerInput::Command(bytes.into()),
@@ -101,22 +154,46 @@ impl Ledger {
     /// Repeats the effects of a task's run from the journal.
     pub(crate) fn replay_run(&mut self, run: RedactedRun, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
-        let RedactedRun { account, key, nonce, digest, ref body } = run;
+        let RedactedRun {
+            account,
+            key,
+            nonce,
+            digest,
+            ref body,
+        } = run;
         let outcome = match body {
             Ok(body) => self.run_task(account, &digest, body).map(|ids| pack(&ids)),
-            Err(code) => Err(Rejection { code: code.clone().into(), message: String::new() }),
+            Err(code) => Err(Rejection {
+                code: code.clone().into(),
+                message: String::new(),
+            }),
         };
         let reply = self.answer(account, key, nonce, digest, outcome);
         self.applied(LedgerInput::TaskRun(run), reply)
     }
 
     /// Uses up the nonce of a command, and keeps its reply.
-    fn answer(&mut self, sender: Name, key: PublicKey, nonce: u64, digest: Digest, outcome: Result<Vec<u8>>) -> Reply {
+    fn answer(
+        &mut self,
+        sender: Name,
+        key: PublicKey,
+        nonce: u64,
+        digest: Digest,
+        outcome: Result<Vec<u8>>,
+    ) -> Reply {
         self.logged.push(digest);
         let reply = self.reply(outcome);
         if let Some(account) = self.accounts.by_name.get_mut(&sender) {
-            account.keys.iter_mut().filter(|known| known.pubkey == key).for_each(|known| known.last_nonce = nonce);
-            account.replies.push_back(AnsweredCommand { nonce, digest, reply: reply.clone() });
+            account
+                .keys
+                .iter_mut()
+                .filter(|known| known.pubkey == key)
+                .for_each(|known| known.last_nonce = nonce);
+            account.replies.push_back(AnsweredCommand {
+                nonce,
+                digest,
+                reply: reply.clone(),
+            });
             if account.replies.len() > REPLIES_MAX {
                 account.replies.pop_front();
             }
@@ -150,8 +227,17 @@ impl Ledger {
         key: PublicKey,
         machine: Option<&OwnedWorker>,
     ) -> Result<Vec<u8>> {
-        let SignedCommand { account: sender, body, kind, .. } = *command;
-        match require!(Kind::from_number(kind), "kind_unknown", "no command has kind {kind:#06x}") {
+        let SignedCommand {
+            account: sender,
+            body,
+            kind,
+            ..
+        } = *command;
+        match require!(
+            Kind::from_number(kind),
+            "kind_unknown",
+            "no command has kind {kind:#06x}"
+        ) {
             Kind::RegisterAccount => return Ok(pack(&self.register_account(sender, body)?)),
             Kind::SetRoles => self.set_roles(sender, body)?,
             Kind::GrantCode => self.grant_code(sender, body)?,
@@ -163,7 +249,10 @@ impl Ledger {
             Kind::AddProtocol => self.add_protocol(sender, body)?,
             Kind::FundProtocol => self.fund_protocol(sender, body)?,
             Kind::DeleteProtocol => self.delete_protocol(sender, body)?,
-            Kind::PayProtocol => reject!("contract_only", "registry.payout is called by jobs.payout only"),
+            Kind::PayProtocol => reject!(
+                "contract_only",
+                "registry.payout is called by jobs.payout only"
+            ),
             Kind::ConnectRegistry => self.connect_registry(sender, body)?,
             Kind::RegisterWorker => self.register_worker(sender, body)?,
             Kind::RegisterDispatcher => self.register_dispatcher(sender, body)?,
@@ -175,10 +264,19 @@ impl Ledger {
             Kind::Payout => return Ok(pack(&self.payout(sender, body)?)),
             Kind::PushCold => self.push_cold(sender, body)?,
             Kind::LoadCold => self.load_cold(sender, body)?,
-            Kind::RegisterMarketWorker | Kind::OfferNode => return Ok(pack(&self.make_offer(command, key, machine)?)),
+            Kind::RegisterMarketWorker | Kind::OfferNode => {
+                return Ok(pack(&self.make_offer(command, key, machine)?));
+            }
             Kind::ChangePrice => self.change_price(sender, body)?,
             Kind::UnregisterMarketWorker => self.unregister_market_worker(sender, body)?,
-            Kind::BuyContract => return Ok(pack(&self.buy_contract(sender, key, command.nonce, body)?)),
+            Kind::BuyContract => {
+                return Ok(pack(&self.buy_contract(
+                    sender,
+                    key,
+                    command.nonce,
+                    body,
+                )?));
+            }
             Kind::Acknowledge => self.acknowledge(sender, body)?,
             Kind::SetPorts => self.set_ports(sender, body)?,
             Kind::AttachJob => self.attach_job(sender, body)?,
@@ -186,7 +284,9 @@ impl Ledger {
             Kind::EndAgreement => self.end_agreement_early(sender, body)?,
             Kind::SetCheck => self.set_check(sender, body)?,
             Kind::ExtendReservation => return Ok(pack(&self.extend_reservation(sender, body)?)),
-            Kind::RegisterReservation => return Ok(pack(&self.register_reservation(sender, body)?)),
+            Kind::RegisterReservation => {
+                return Ok(pack(&self.register_reservation(sender, body)?));
+            }
             Kind::SignCustomer => self.sign_customer(body)?,
             Kind::SignProvision => self.sign_reservation(body, Purpose::Provision)?,
             Kind::SignFarmer => self.sign_reservation(body, Purpose::Farmer)?,

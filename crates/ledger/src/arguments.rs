@@ -11,11 +11,22 @@ use crate::reply::ensure;
 use crate::{Asset, Name, Rate, Rejection, Result, Symbol};
 
 /// Reads the arguments of an action. Trailing bytes are an error.
-pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut ArgumentReader<'a>) -> T) -> Result<T> {
-    let mut reader = ArgumentReader { rest: body, is_malformed: false, invalid: None };
+pub(crate) fn unpack<'a, T>(
+    body: &'a [u8],
+    read: impl FnOnce(&mut ArgumentReader<'a>) -> T,
+) -> Result<T> {
+    let mut reader = ArgumentReader {
+        rest: body,
+        is_malformed: false,
+        invalid: None,
+    };
     let arguments = read(&mut reader);
     let is_whole = !reader.is_malformed && reader.rest.is_empty();
-    ensure!(is_whole, "body_malformed", "the body does not match the arguments of this action");
+    ensure!(
+        is_whole,
+        "body_malformed",
+        "the body does not match the arguments of this action"
+    );
     reader.invalid.map_or(Ok(arguments), Err)
 }
 
@@ -85,7 +96,11 @@ impl<'a> ArgumentReader<'a> {
 
     /// An optional argument that was added to an action later. A body may end before it.
     pub(crate) fn appended<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        if self.rest.is_empty() { None } else { self.optional(read) }
+        if self.rest.is_empty() {
+            None
+        } else {
+            self.optional(read)
+        }
     }
 
     /// A flag that was added to an action later.
@@ -103,35 +118,70 @@ impl<'a> ArgumentReader<'a> {
         let count = self.u32() as usize;
         // Checked before memory is reserved for the items.
         self.is_malformed |= count > self.rest.len() / size_min;
-        (0..if self.is_malformed { 0 } else { count }).map(|_| read(self)).collect()
+        (0..if self.is_malformed { 0 } else { count })
+            .map(|_| read(self))
+            .collect()
     }
 
     /// An amount of the market's token, in smallest units.
     pub(crate) fn amount(&mut self) -> u64 {
         let amount = self.u64();
-        let overflow = || Rejection::new("amount_overflow", format!("{amount} units exceed the limit of 2^62 - 1"));
-        self.checked(if amount <= AMOUNT_MAX as u64 { Ok(amount) } else { Err(overflow()) }, 0)
+        let overflow = || {
+            Rejection::new(
+                "amount_overflow",
+                format!("{amount} units exceed the limit of 2^62 - 1"),
+            )
+        };
+        self.checked(
+            if amount <= AMOUNT_MAX as u64 {
+                Ok(amount)
+            } else {
+                Err(overflow())
+            },
+            0,
+        )
     }
 
     pub(crate) fn name(&mut self) -> Name {
         let name = Name(self.u64());
         self.checked(
-            if name.0 == 0 { Err(Rejection::new("name_invalid", "a name must not be empty")) } else { Ok(name) },
+            if name.0 == 0 {
+                Err(Rejection::new("name_invalid", "a name must not be empty"))
+            } else {
+                Ok(name)
+            },
             name,
         )
     }
 
     pub(crate) fn asset(&mut self) -> Asset {
         let (amount, symbol) = (i64::from_le_bytes(self.array()), self.u64());
-        let placeholder = Asset { amount: 0, symbol: Symbol::new(0x4100).expect("A is a symbol") };
-        let invalid = || Rejection::new("asset_invalid", format!("{symbol:#x} is not a valid token symbol"));
-        let asset = Symbol::new(symbol).ok_or_else(invalid).and_then(|symbol| Asset::new(amount, symbol));
+        let placeholder = Asset {
+            amount: 0,
+            symbol: Symbol::new(0x4100).expect("A is a symbol"),
+        };
+        let invalid = || {
+            Rejection::new(
+                "asset_invalid",
+                format!("{symbol:#x} is not a valid token symbol"),
+            )
+        };
+        let asset = Symbol::new(symbol)
+            .ok_or_else(invalid)
+            .and_then(|symbol| Asset::new(amount, symbol));
         self.checked(asset, placeholder)
     }
 
     pub(crate) fn rate(&mut self) -> Rate {
         let hourly = self.asset();
-        self.checked(Rate::new(hourly), Rate::new(Asset { amount: 0, ..hourly }).expect("zero is a rate"))
+        self.checked(
+            Rate::new(hourly),
+            Rate::new(Asset {
+                amount: 0,
+                ..hourly
+            })
+            .expect("zero is a rate"),
+        )
     }
 
     pub(crate) fn bytes(&mut self) -> &'a [u8] {
@@ -141,7 +191,9 @@ impl<'a> ArgumentReader<'a> {
 
     /// Any UTF-8 without NUL.
     pub(crate) fn any_text(&mut self) -> &'a str {
-        let text = std::str::from_utf8(self.bytes()).ok().filter(|text| !text.contains('\0'));
+        let text = std::str::from_utf8(self.bytes())
+            .ok()
+            .filter(|text| !text.contains('\0'));
         self.is_malformed |= text.is_none();
         text.unwrap_or_default()
     }
@@ -157,9 +209,15 @@ impl<'a> ArgumentReader<'a> {
         let text = self.any_text();
         let is_control = |character: char| character < '\u{20}' || character == '\u{7f}';
         let checked = if text.len() < *size.start() {
-            Err(Rejection::new("text_invalid", "a text argument is too short"))
+            Err(Rejection::new(
+                "text_invalid",
+                "a text argument is too short",
+            ))
         } else if text.contains(is_control) {
-            Err(Rejection::new("text_invalid", format!("{text:?} contains a control character")))
+            Err(Rejection::new(
+                "text_invalid",
+                format!("{text:?} contains a control character"),
+            ))
         } else {
             expect_size(text, *size.end())
         };
@@ -169,6 +227,10 @@ impl<'a> ArgumentReader<'a> {
 
 fn expect_size(text: &str, size_max: usize) -> Result<&str> {
     let size = text.len();
-    ensure!(size <= size_max, "field_too_long", "text has {size} bytes, limit is {size_max}");
+    ensure!(
+        size <= size_max,
+        "field_too_long",
+        "text has {size} bytes, limit is {size_max}"
+    );
     Ok(text)
 }

@@ -22,8 +22,12 @@ impl Symbol {
 
     pub fn new(raw: u64) -> Option<Self> {
         let [precision, code @ ..] = raw.to_le_bytes();
-        let length = code.iter().position(|byte| *byte == 0).unwrap_or(code.len());
-        let is_code = code[..length].iter().all(u8::is_ascii_uppercase) && code[length..].iter().all(|byte| *byte == 0);
+        let length = code
+            .iter()
+            .position(|byte| *byte == 0)
+            .unwrap_or(code.len());
+        let is_code = code[..length].iter().all(u8::is_ascii_uppercase)
+            && code[length..].iter().all(|byte| *byte == 0);
         (precision <= PRECISION_MAX && length > 0 && is_code).then_some(Self(raw))
     }
 
@@ -41,7 +45,12 @@ impl Symbol {
     }
 
     pub(crate) fn letters(self) -> String {
-        self.code().to_le_bytes().iter().take_while(|byte| **byte != 0).map(|byte| char::from(*byte)).collect()
+        self.code()
+            .to_le_bytes()
+            .iter()
+            .take_while(|byte| **byte != 0)
+            .map(|byte| char::from(*byte))
+            .collect()
     }
 }
 
@@ -61,13 +70,20 @@ pub struct Asset {
 impl Asset {
     pub fn new(amount: i64, symbol: Symbol) -> Result<Self> {
         let is_valid = amount.unsigned_abs() <= AMOUNT_MAX as u64;
-        ensure!(is_valid, "amount_overflow", "{amount} units exceed the limit of 2^62 - 1");
+        ensure!(
+            is_valid,
+            "amount_overflow",
+            "{amount} units exceed the limit of 2^62 - 1"
+        );
         Ok(Self { amount, symbol })
     }
 
     /// An amount of `Symbol::MONEY` in smallest units.
     pub fn money(units: u64) -> Self {
-        Self { amount: units as i64, symbol: Symbol::MONEY }
+        Self {
+            amount: units as i64,
+            symbol: Symbol::MONEY,
+        }
     }
 
     /// Parses an amount of `Symbol::MONEY` to smallest units. The text may omit decimals. A bare integer is already in
@@ -77,7 +93,11 @@ impl Asset {
             return Ok(units);
         }
         let amount = text.parse::<Self>()?.scaled(Symbol::MONEY)?.amount;
-        Ok(require!(u64::try_from(amount).ok(), "asset_invalid", "amount {text} must not be negative"))
+        Ok(require!(
+            u64::try_from(amount).ok(),
+            "asset_invalid",
+            "amount {text} must not be negative"
+        ))
     }
 
     /// Converts the amount to the number of decimals that `symbol` has.
@@ -85,10 +105,23 @@ impl Asset {
         let digits = symbol.precision().checked_sub(self.symbol.precision());
         let digits = digits.filter(|_| self.symbol.code() == symbol.code());
         let digits = if self.amount == 0 { Some(0) } else { digits };
-        let digits = require!(digits, "symbol_mismatch", "{self} does not match the token {symbol}");
-        let amount = 10_i64.checked_pow(digits as u32).and_then(|factor| self.amount.checked_mul(factor));
+        let digits = require!(
+            digits,
+            "symbol_mismatch",
+            "{self} does not match the token {symbol}"
+        );
+        let amount = 10_i64
+            .checked_pow(digits as u32)
+            .and_then(|factor| self.amount.checked_mul(factor));
         let amount = amount.filter(|amount| amount.unsigned_abs() <= AMOUNT_MAX as u64);
-        Ok(Self { amount: require!(amount, "amount_overflow", "{self} exceeds the limit of 2^62 - 1 units"), symbol })
+        Ok(Self {
+            amount: require!(
+                amount,
+                "amount_overflow",
+                "{self} exceeds the limit of 2^62 - 1 units"
+            ),
+            symbol,
+        })
     }
 
     /// Two little-endian halves: amount and symbol.
@@ -100,10 +133,21 @@ impl Asset {
 impl fmt::Display for Asset {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let precision = self.symbol.precision();
-        let digits = format!("{:0width$}", self.amount.unsigned_abs(), width = precision + 1);
+        let digits = format!(
+            "{:0width$}",
+            self.amount.unsigned_abs(),
+            width = precision + 1
+        );
         let (whole, fraction) = digits.split_at(digits.len() - precision);
-        let (sign, point) = (if self.amount < 0 { "-" } else { "" }, if precision > 0 { "." } else { "" });
-        write!(to, "{sign}{whole}{point}{fraction} {}", self.symbol.letters())
+        let (sign, point) = (
+            if self.amount < 0 { "-" } else { "" },
+            if precision > 0 { "." } else { "" },
+        );
+        write!(
+            to,
+            "{sign}{whole}{point}{fraction} {}",
+            self.symbol.letters()
+        )
     }
 }
 
@@ -111,13 +155,24 @@ impl FromStr for Asset {
     type Err = Rejection;
 
     fn from_str(text: &str) -> Result<Self> {
-        let invalid = || Rejection::new("asset_invalid", format!("'{text}' is not an amount such as '12.3456 ZIG'"));
+        let invalid = || {
+            Rejection::new(
+                "asset_invalid",
+                format!("'{text}' is not an amount such as '12.3456 ZIG'"),
+            )
+        };
         let (number, code) = text.split_once(' ').ok_or_else(invalid)?;
-        let (sign, digits) = number.strip_prefix('-').map_or((1, number), |digits| (-1, digits));
+        let (sign, digits) = number
+            .strip_prefix('-')
+            .map_or((1, number), |digits| (-1, digits));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
         let is_shaped = !whole.is_empty() && is_number(whole) && is_number(fraction);
-        if !is_shaped || digits.ends_with('.') || code.len() > 7 || fraction.len() > usize::from(PRECISION_MAX) {
+        if !is_shaped
+            || digits.ends_with('.')
+            || code.len() > 7
+            || fraction.len() > usize::from(PRECISION_MAX)
+        {
             return Err(invalid());
         }
         let mut raw = [0; 8];
@@ -125,7 +180,14 @@ impl FromStr for Asset {
         raw[1..=code.len()].copy_from_slice(code.as_bytes());
         let symbol = Symbol::new(u64::from_le_bytes(raw)).ok_or_else(invalid)?;
         let units = format!("{whole}{fraction}").parse::<i64>().ok();
-        Self::new(sign * require!(units, "amount_overflow", "{text} exceeds the limit of 2^62 - 1 units"), symbol)
+        Self::new(
+            sign * require!(
+                units,
+                "amount_overflow",
+                "{text} exceeds the limit of 2^62 - 1 units"
+            ),
+            symbol,
+        )
     }
 }
 
@@ -137,21 +199,60 @@ mod tests {
     fn s0_f2_asset_matches_the_specification() {
         let asset: Asset = "12.3456 ZIG".parse().unwrap();
         assert_eq!((asset.amount, asset.symbol.raw()), (123456, 0x47495a04));
-        assert_eq!(asset.encode(), [0x40, 0xe2, 1, 0, 0, 0, 0, 0, 4, 0x5a, 0x49, 0x47, 0, 0, 0, 0]);
-        assert_eq!((asset.symbol.to_string().as_str(), asset.to_string().as_str()), ("4,ZIG", "12.3456 ZIG"));
+        assert_eq!(
+            asset.encode(),
+            [
+                0x40, 0xe2, 1, 0, 0, 0, 0, 0, 4, 0x5a, 0x49, 0x47, 0, 0, 0, 0
+            ]
+        );
+        assert_eq!(
+            (
+                asset.symbol.to_string().as_str(),
+                asset.to_string().as_str()
+            ),
+            ("4,ZIG", "12.3456 ZIG")
+        );
     }
 
     #[test]
     fn amounts_are_parsed_and_formatted() {
-        for text in ["0.0001 ZIG", "-3.5000 ZIG", "7 A", "180000.0000 ZIG", "0.000000000000000001 ABCDEFG"] {
+        for text in [
+            "0.0001 ZIG",
+            "-3.5000 ZIG",
+            "7 A",
+            "180000.0000 ZIG",
+            "0.000000000000000001 ABCDEFG",
+        ] {
             assert_eq!(text.parse::<Asset>().unwrap().to_string(), text);
         }
-        for text in ["1", "1.0 zig", "1. ZIG", ".5 ZIG", "1.0 ABCDEFGH", "1.0 ", "1e3 ZIG", "--1 ZIG"] {
-            assert_eq!(text.parse::<Asset>().unwrap_err().code, "asset_invalid", "{text}");
+        for text in [
+            "1",
+            "1.0 zig",
+            "1. ZIG",
+            ".5 ZIG",
+            "1.0 ABCDEFGH",
+            "1.0 ",
+            "1e3 ZIG",
+            "--1 ZIG",
+        ] {
+            assert_eq!(
+                text.parse::<Asset>().unwrap_err().code,
+                "asset_invalid",
+                "{text}"
+            );
         }
-        assert_eq!("4611686018427387903 A".parse::<Asset>().unwrap().amount, AMOUNT_MAX);
-        assert_eq!("4611686018427387904 A".parse::<Asset>().unwrap_err().code, "amount_overflow");
-        assert_eq!("99999999999999999999 A".parse::<Asset>().unwrap_err().code, "amount_overflow");
+        assert_eq!(
+            "4611686018427387903 A".parse::<Asset>().unwrap().amount,
+            AMOUNT_MAX
+        );
+        assert_eq!(
+            "4611686018427387904 A".parse::<Asset>().unwrap_err().code,
+            "amount_overflow"
+        );
+        assert_eq!(
+            "99999999999999999999 A".parse::<Asset>().unwrap_err().code,
+            "amount_overflow"
+        );
     }
 
     #[test]

@@ -27,7 +27,12 @@ pub struct SignedCommand<'a> {
 
 impl<'a> SignedCommand<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self> {
-        ensure!(bytes.len() <= SIZE_MAX, "command_too_large", "command has {} bytes, limit is {SIZE_MAX}", bytes.len());
+        ensure!(
+            bytes.len() <= SIZE_MAX,
+            "command_too_large",
+            "command has {} bytes, limit is {SIZE_MAX}",
+            bytes.len()
+        );
         let malformed = || Rejection::new("envelope_malformed", "not a signed command");
         let (message, signature) = bytes.split_last_chunk().ok_or_else(malformed)?;
         let (head, body) = message.split_at_checked(HEAD_SIZE).ok_or_else(malformed)?;
@@ -37,7 +42,15 @@ impl<'a> SignedCommand<'a> {
             return Err(malformed());
         }
         let cluster = halves_of(cluster);
-        Ok(Self { cluster, account, nonce, kind, body, message, signature: *signature })
+        Ok(Self {
+            cluster,
+            account,
+            nonce,
+            kind,
+            body,
+            message,
+            signature: *signature,
+        })
     }
 
     /// The hash by which a resent command is recognized.
@@ -57,7 +70,8 @@ impl<'a> SignedCommand<'a> {
     /// The key in a self-registration. The account may not have it yet, so the command is verified with this key.
     pub(crate) fn registered_key(&self) -> Option<PublicKey> {
         let (name, rest) = self.body.split_first_chunk::<8>()?;
-        let is_own = self.kind == Kind::RegisterAccount as u16 && u64::from_le_bytes(*name) == self.account.0;
+        let is_own = self.kind == Kind::RegisterAccount as u16
+            && u64::from_le_bytes(*name) == self.account.0;
         rest.first_chunk().copied().filter(|_| is_own)
     }
 }
@@ -68,7 +82,14 @@ pub fn message(cluster: [u8; 16], account: Name, nonce: u64, kind: u16, body: &[
 }
 
 /// Makes a signed command. `cluster` is in text order.
-pub fn sign(cluster: [u8; 16], account: Name, nonce: u64, kind: Kind, body: &[u8], secret: &[u8; 32]) -> Vec<u8> {
+pub fn sign(
+    cluster: [u8; 16],
+    account: Name,
+    nonce: u64,
+    kind: Kind,
+    body: &[u8],
+    secret: &[u8; 32],
+) -> Vec<u8> {
     let mut command = message(cluster, account, nonce, kind as u16, body);
     command.extend(signature(secret, &command));
     command

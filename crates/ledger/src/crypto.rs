@@ -26,7 +26,10 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> Digest {
 /// Verifies a signature strictly (RFC 8032 without cofactor), so that nobody can alter a valid signature into a second
 /// valid one.
 pub(crate) fn is_signed_by(key: &PublicKey, message: &[u8], signature: &SignatureBytes) -> bool {
-    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &Signature::from_bytes(signature)).is_ok())
+    VerifyingKey::from_bytes(key).is_ok_and(|key| {
+        key.verify_strict(message, &Signature::from_bytes(signature))
+            .is_ok()
+    })
 }
 
 /// True if the key is a curve point that is not of small order. Signatures for small-order keys can be forged.
@@ -46,13 +49,21 @@ pub fn public_key(secret: &[u8; 32]) -> PublicKey {
 
 /// Parses a public key of 64 hexadecimal digits.
 pub fn public_key_of(text: &str) -> Result<PublicKey> {
-    Ok(require!(from_hex(text), "pubkey_invalid", "public key '{text}' must be 64 lower-case hex digits"))
+    Ok(require!(
+        from_hex(text),
+        "pubkey_invalid",
+        "public key '{text}' must be 64 lower-case hex digits"
+    ))
 }
 
 /// The digest by which the outputs of two runs of a chunk are compared (ledger spec K-5).
 ///
 /// It covers the exit code and the BLAKE3 hashes of standard output and of each output file, by path.
-pub fn output_digest(exit_code: i32, stdout: &[u8; 32], outputs: &BTreeMap<&[u8], [u8; 32]>) -> Digest {
+pub fn output_digest(
+    exit_code: i32,
+    stdout: &[u8; 32],
+    outputs: &BTreeMap<&[u8], [u8; 32]>,
+) -> Digest {
     sha256(&[b"ZGO1", &pack(&(exit_code, stdout, outputs))])
 }
 
@@ -81,6 +92,9 @@ mod tests {
         let stdout = hash("0b8b60248fad7ac6dfac221b7e01a8b91c772421a15b387dd1fb2d6a94aee438");
         let file = hash("a16072b1b0f8588ee724b9d9fef7771759b1a884dedd56b869049e07fee3559b");
         let digest = output_digest(0, &stdout, &BTreeMap::from([(&b"out.txt"[..], file)]));
-        assert_eq!(digest, hash("986e13ac908b8e5c758230bb5950d8868e3e2eac112bdf0bc46cc75a7b1034dd"));
+        assert_eq!(
+            digest,
+            hash("986e13ac908b8e5c758230bb5950d8868e3e2eac112bdf0bc46cc75a7b1034dd")
+        );
     }
 }

@@ -58,26 +58,56 @@ impl Genesis {
 
     /// Returns `None` if the bytes are malformed or the parameters invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        borsh::from_slice(bytes).ok().filter(|genesis: &Self| genesis.check().is_ok())
+        borsh::from_slice(bytes)
+            .ok()
+            .filter(|genesis: &Self| genesis.check().is_ok())
     }
 
     /// Checks that there is an operator, that names and keys are unique, and that no period is zero.
     pub fn check(&self) -> Result<()> {
-        let MarketRules { ack_blocks, heartbeat_window, .. } = self.market;
-        ensure!(self.meter_flush_ticks > 0, "length_invalid", "meter_flush_ticks must be at least 1");
+        let MarketRules {
+            ack_blocks,
+            heartbeat_window,
+            ..
+        } = self.market;
+        ensure!(
+            self.meter_flush_ticks > 0,
+            "length_invalid",
+            "meter_flush_ticks must be at least 1"
+        );
         ensure!(
             ack_blocks.max(heartbeat_window) <= u32::MAX.into(),
             "length_invalid",
             "ack_blocks and heartbeat_window must be below 2^32"
         );
-        ensure!(!self.operators.is_empty(), "account_unknown", "at least one operator is required");
-        let people = self.operators.iter().chain(&self.gateways).map(|(name, key)| (*name, Some(*key)));
+        ensure!(
+            !self.operators.is_empty(),
+            "account_unknown",
+            "at least one operator is required"
+        );
+        let people = self
+            .operators
+            .iter()
+            .chain(&self.gateways)
+            .map(|(name, key)| (*name, Some(*key)));
         let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for (name, key) in people.chain([self.jobs_contract, self.registry_contract]) {
-            ensure!(name.0 != 0, "account_exists", "an account has an empty name");
-            ensure!(names.insert(name), "account_exists", "two accounts have the name '{name}'");
+            ensure!(
+                name.0 != 0,
+                "account_exists",
+                "an account has an empty name"
+            );
+            ensure!(
+                names.insert(name),
+                "account_exists",
+                "two accounts have the name '{name}'"
+            );
             let is_valid = key.is_none_or(|key| is_usable(&key) && keys.insert(key));
-            ensure!(is_valid, "pubkey_invalid", "'{name}' needs a valid Ed25519 key that no other account has");
+            ensure!(
+                is_valid,
+                "pubkey_invalid",
+                "'{name}' needs a valid Ed25519 key that no other account has"
+            );
         }
         Ok(())
     }

@@ -38,41 +38,79 @@ impl Replay {
 
     /// Applies the next record.
     pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
-        let JournalRecord { number, epoch_us, input, hash, effects: _ } = record;
+        let JournalRecord {
+            number,
+            epoch_us,
+            input,
+            hash,
+            effects: _,
+        } = record;
         let expected = self.number() + 1;
         if number != expected {
-            return Err(JournalError::OutOfPlace { expected, found: number });
+            return Err(JournalError::OutOfPlace {
+                expected,
+                found: number,
+            });
         }
         match (&mut self.ledger, input) {
-            (ledger @ None, LedgerInput::Genesis(genesis)) => *ledger = Some(Ledger::new(&genesis, epoch_us).0),
-            (None, _) | (Some(_), LedgerInput::Genesis(_)) => return Err(JournalError::Different { number }),
+            (ledger @ None, LedgerInput::Genesis(genesis)) => {
+                *ledger = Some(Ledger::new(&genesis, epoch_us).0)
+            }
+            (None, _) | (Some(_), LedgerInput::Genesis(_)) => {
+                return Err(JournalError::Different { number });
+            }
             (Some(ledger), LedgerInput::Command(command)) => drop(ledger.apply(&command, epoch_us)),
             (Some(ledger), LedgerInput::TaskRun(run)) => drop(ledger.replay_run(run, epoch_us)),
             (Some(ledger), LedgerInput::Tick) => drop(ledger.tick(epoch_us)),
-            (Some(ledger), LedgerInput::NodesUp(nodes)) => drop(ledger.on_nodes_up(&nodes, epoch_us)),
+            (Some(ledger), LedgerInput::NodesUp(nodes)) => {
+                drop(ledger.on_nodes_up(&nodes, epoch_us))
+            }
             (Some(ledger), LedgerInput::Offer(command, machine)) => {
                 drop(ledger.apply_on(&command, Some(&machine), epoch_us))
             }
             (Some(ledger), LedgerInput::Checked(address, results)) => {
                 drop(ledger.end_check(address, &results, epoch_us))
             }
-            (Some(ledger), LedgerInput::AgreementEnded(address)) => drop(ledger.end_agreement(address, epoch_us)),
-            (Some(ledger), LedgerInput::NodesSuspect(nodes)) => drop(ledger.suspend(&nodes, epoch_us)),
-            (Some(ledger), LedgerInput::ProjectOpened(name)) => drop(ledger.open_project(name, epoch_us)),
+            (Some(ledger), LedgerInput::AgreementEnded(address)) => {
+                drop(ledger.end_agreement(address, epoch_us))
+            }
+            (Some(ledger), LedgerInput::NodesSuspect(nodes)) => {
+                drop(ledger.suspend(&nodes, epoch_us))
+            }
+            (Some(ledger), LedgerInput::ProjectOpened(name)) => {
+                drop(ledger.open_project(name, epoch_us))
+            }
             (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {
                 drop(ledger.report_workload(at, state, &message, &data, epoch_us));
             }
-            (Some(ledger), LedgerInput::KeyAdded(name, key, login)) => drop(ledger.add_key(name, key, login, epoch_us)),
-            (Some(ledger), LedgerInput::LoginsEnded(logins)) => drop(ledger.end_logins(&logins, epoch_us)),
-            (Some(ledger), LedgerInput::AccountClosed(name, heir)) => drop(ledger.close_account(name, heir, epoch_us)),
+            (Some(ledger), LedgerInput::KeyAdded(name, key, login)) => {
+                drop(ledger.add_key(name, key, login, epoch_us))
+            }
+            (Some(ledger), LedgerInput::LoginsEnded(logins)) => {
+                drop(ledger.end_logins(&logins, epoch_us))
+            }
+            (Some(ledger), LedgerInput::AccountClosed(name, heir)) => {
+                drop(ledger.close_account(name, heir, epoch_us))
+            }
             (Some(ledger), LedgerInput::Work(work)) => drop(ledger.meter(&work, epoch_us)),
             (Some(ledger), LedgerInput::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
-            (Some(ledger), LedgerInput::RunEnded(job, end)) => drop(ledger.end_run(job, end, epoch_us)),
-            (Some(ledger), LedgerInput::ShardStored(stored)) => drop(ledger.push_stored(&stored, epoch_us)),
+            (Some(ledger), LedgerInput::RunEnded(job, end)) => {
+                drop(ledger.end_run(job, end, epoch_us))
+            }
+            (Some(ledger), LedgerInput::ShardStored(stored)) => {
+                drop(ledger.push_stored(&stored, epoch_us))
+            }
             (Some(ledger), LedgerInput::RulesChanged(_)) => drop(ledger.change_rules()),
         }
-        let is_same = self.ledger.as_ref().is_some_and(|ledger| (ledger.number(), ledger.hash()) == (number, hash));
-        if is_same { Ok(()) } else { Err(JournalError::Different { number }) }
+        let is_same = self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| (ledger.number(), ledger.hash()) == (number, hash));
+        if is_same {
+            Ok(())
+        } else {
+            Err(JournalError::Different { number })
+        }
     }
 }
 
@@ -102,7 +140,10 @@ impl Audit {
     pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
         let (number, expected) = (record.number, self.number + 1);
         if number != expected {
-            return Err(JournalError::OutOfPlace { expected, found: number });
+            return Err(JournalError::OutOfPlace {
+                expected,
+                found: number,
+            });
         }
         if record.chained(&self.hash) != record.hash {
             return Err(JournalError::Unchained { number });
@@ -112,7 +153,12 @@ impl Audit {
         if self.failure.is_none() {
             self.failure = self.replay.take(record).err();
         }
-        if let Some(change @ JournalRecord { input: LedgerInput::RulesChanged(state), .. }) = &change
+        if let Some(
+            change @ JournalRecord {
+                input: LedgerInput::RulesChanged(state),
+                ..
+            },
+        ) = &change
             && self.failure.is_some()
         {
             self.replay.ledger = Ledger::decode(state);

@@ -10,17 +10,37 @@ use crate::{Rejection, Result};
 
 /// Parses a signed object without leading whitespace, and sorts its keys.
 pub(crate) fn parse(text: &str) -> Result<Value> {
-    ensure!(text.starts_with('{'), "json_invalid", "the JSON must begin with '{{'");
+    ensure!(
+        text.starts_with('{'),
+        "json_invalid",
+        "the JSON must begin with '{{'"
+    );
     let invalid = |error: serde_json::Error| Rejection::new("json_invalid", error.to_string());
-    let mut value = read(text, UniqueNames { allows_fractions: false }).map_err(invalid)?;
+    let mut value = read(
+        text,
+        UniqueNames {
+            allows_fractions: false,
+        },
+    )
+    .map_err(invalid)?;
     value.sort_all_objects();
     Ok(value)
 }
 
 /// Finds a duplicate key in any object of this text.
 pub fn repeated_name(text: &str) -> Option<String> {
-    let error = read(text, UniqueNames { allows_fractions: true }).err()?.to_string();
-    let name = error.strip_prefix('\'')?.split_once("' is a duplicate key")?.0;
+    let error = read(
+        text,
+        UniqueNames {
+            allows_fractions: true,
+        },
+    )
+    .err()?
+    .to_string();
+    let name = error
+        .strip_prefix('\'')?
+        .split_once("' is a duplicate key")?
+        .0;
     Some(name.to_owned())
 }
 
@@ -67,7 +87,11 @@ impl<'de> Visitor<'de> for UniqueNames {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        if self.allows_fractions { Ok(value.into()) } else { Err(E::invalid_type(Unexpected::Float(value), &self)) }
+        if self.allows_fractions {
+            Ok(value.into())
+        } else {
+            Err(E::invalid_type(Unexpected::Float(value), &self))
+        }
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
@@ -102,10 +126,22 @@ mod tests {
     #[test]
     fn signed_json_has_no_repeated_names_and_no_fractions() {
         assert!(parse(r#"{"a":[1,-2,{"b":null,"c":true}],"d":"zürich ✓"}"#).is_ok());
-        for text in [r#"{"a":1,"a":1}"#, r#"{"a":1.5}"#, r#"{"a":1e3}"#, " {}", "[]", "{} x", r#"{"a":1,}"#, ""] {
+        for text in [
+            r#"{"a":1,"a":1}"#,
+            r#"{"a":1.5}"#,
+            r#"{"a":1e3}"#,
+            " {}",
+            "[]",
+            "{} x",
+            r#"{"a":1,}"#,
+            "",
+        ] {
             assert_eq!(parse(text).unwrap_err().code, "json_invalid", "{text}");
         }
-        assert_eq!(repeated_name(r#"[1.5,{"a":{"b":1,"b":2}}]"#).as_deref(), Some("b"));
+        assert_eq!(
+            repeated_name(r#"[1.5,{"a":{"b":1,"b":2}}]"#).as_deref(),
+            Some("b")
+        );
         assert_eq!(repeated_name(r#"[1.5,{"a":{"b":1},"b":2}]"#), None);
     }
 }

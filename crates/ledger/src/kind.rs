@@ -52,8 +52,8 @@ impl Type {
             List(_) | Roles => Some(Value::Array(Vec::new())),
             Pairs => Some(Value::Object(Map::new())),
             Or(_, text) => Some(text.into()),
-            U16 | U32 | U64 | Name | Asset | Rate | SizeRate | Money | Text | Bytes | Uuid | Key | Hash | Signature
-            | Address | Word(_) => None,
+            U16 | U32 | U64 | Name | Asset | Rate | SizeRate | Money | Text | Bytes | Uuid
+            | Key | Hash | Signature | Address | Word(_) => None,
         }
     }
 }
@@ -69,8 +69,8 @@ pub struct ActionFields {
 }
 
 use Type::{
-    Address, Asset, Bytes, Flag, Hash, Key, List, Money, Name, Optional, Or, Pairs, Rate, Roles, Signature, SizeRate,
-    Text, U16, U32, U64, Uuid, Word,
+    Address, Asset, Bytes, Flag, Hash, Key, List, Money, Name, Optional, Or, Pairs, Rate, Roles,
+    Signature, SizeRate, Text, U16, U32, U64, Uuid, Word,
 };
 
 /// Roles of accounts, from the lowest bit on.
@@ -185,18 +185,32 @@ impl Kind {
             Self::ChangePrice,
             Self::UnregisterMarketWorker,
         ];
-        let appended = if self == Self::RegisterWorker { 2 } else { usize::from(with_one.contains(&self)) };
+        let appended = if self == Self::RegisterWorker {
+            2
+        } else {
+            usize::from(with_one.contains(&self))
+        };
         self.action().arguments.len() - appended
     }
 
     pub fn from_number(number: u16) -> Option<Self> {
-        Self::ALL.iter().map(|(kind, _)| *kind).find(|kind| *kind as u16 == number)
+        Self::ALL
+            .iter()
+            .map(|(kind, _)| *kind)
+            .find(|kind| *kind as u16 == number)
     }
 
     /// Finds a kind by the name of its action.
     pub fn from_name(name: &str) -> Result<Self> {
-        let name = if name == "register_user" { "regaccount" } else { name };
-        let found = Self::ALL.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind);
+        let name = if name == "register_user" {
+            "regaccount"
+        } else {
+            name
+        };
+        let found = Self::ALL
+            .iter()
+            .find(|(_, known)| *known == name)
+            .map(|(kind, _)| *kind);
         Ok(require!(found, "kind_unknown", "unknown action '{name}'"))
     }
 }

@@ -75,7 +75,12 @@ pub struct Ledger {
 impl Ledger {
     /// Creates a ledger, and the first record of its journal.
     pub fn new(genesis: &Genesis, epoch_us: u64) -> (Self, Vec<u8>) {
-        let Genesis { cluster, jobs_contract, registry_contract, .. } = *genesis;
+        let Genesis {
+            cluster,
+            jobs_contract,
+            registry_contract,
+            ..
+        } = *genesis;
         let mut ledger = Self {
             number: 0,
             hash: Digest::default(),
@@ -95,7 +100,10 @@ impl Ledger {
             accounts: Accounts::default(),
             tokens: Tokens::default(),
             registry: Registry::default(),
-            jobs: Jobs { is_connected: true, ..Jobs::default() },
+            jobs: Jobs {
+                is_connected: true,
+                ..Jobs::default()
+            },
             earnings: Earnings::default(),
             market: Market::new(genesis.market.clone()),
             leases: LeaseTable::default(),
@@ -107,18 +115,42 @@ impl Ledger {
             },
             tasks: Tasks::default(),
         };
-        ledger.accounts.grants.insert((registry_contract.0, registry_contract.0));
+        ledger
+            .accounts
+            .grants
+            .insert((registry_contract.0, registry_contract.0));
         let created = ledger.epoch();
         let mut open = |name, pubkey, roles| {
-            ledger.accounts.open(name, Account { roles, created, ..Account::with_key(pubkey) });
+            ledger.accounts.open(
+                name,
+                Account {
+                    roles,
+                    created,
+                    ..Account::with_key(pubkey)
+                },
+            );
         };
-        genesis.operators.iter().for_each(|(name, key)| open(*name, Some(*key), OPERATOR));
-        genesis.gateways.iter().for_each(|(name, key)| open(*name, Some(*key), GATEWAY));
-        [jobs_contract, registry_contract].into_iter().for_each(|(name, key)| open(name, key, 0));
+        genesis
+            .operators
+            .iter()
+            .for_each(|(name, key)| open(*name, Some(*key), OPERATOR));
+        genesis
+            .gateways
+            .iter()
+            .for_each(|(name, key)| open(*name, Some(*key), GATEWAY));
+        [jobs_contract, registry_contract]
+            .into_iter()
+            .for_each(|(name, key)| open(name, key, 0));
         let (token, _) = genesis.market.token;
         // Otherwise the first user to register this name could issue the market's token.
         if !ledger.accounts.by_name.contains_key(&token) {
-            ledger.accounts.open(token, Account { created, ..Account::default() });
+            ledger.accounts.open(
+                token,
+                Account {
+                    created,
+                    ..Account::default()
+                },
+            );
         }
         let record = ledger.record(LedgerInput::Genesis(genesis.clone()), &[]);
         (ledger, record)
@@ -171,11 +203,20 @@ impl Ledger {
     /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be rare. An offer
     /// waits for blocks while the ledger and `is_up` disagree about its node.
     pub fn is_idle_until(&self, epoch: u64, is_up: impl Fn(NodeUuid) -> bool) -> bool {
-        let are_offers_current = self.market.offers.iter().all(|(node, offer)| self.is_up(offer) == is_up(*node));
-        let is_market_idle = are_offers_current && self.market.open.is_empty() && self.leases.open.is_empty();
-        let is_all_paid =
-            (self.jobs.metered.is_empty() || !self.jobs.is_connected) && self.payable_debts().next().is_none();
-        let is_due = self.reservations.due.first().is_some_and(|(at, _)| *at <= epoch);
+        let are_offers_current = self
+            .market
+            .offers
+            .iter()
+            .all(|(node, offer)| self.is_up(offer) == is_up(*node));
+        let is_market_idle =
+            are_offers_current && self.market.open.is_empty() && self.leases.open.is_empty();
+        let is_all_paid = (self.jobs.metered.is_empty() || !self.jobs.is_connected)
+            && self.payable_debts().next().is_none();
+        let is_due = self
+            .reservations
+            .due
+            .first()
+            .is_some_and(|(at, _)| *at <= epoch);
         // Blocks report the containers that still run after their leases.
         let has_workloads = self.active_workloads().next().is_some();
         is_market_idle && is_all_paid && !is_due && !has_workloads && self.logged.is_empty()
@@ -194,8 +235,19 @@ impl Ledger {
     pub(crate) fn next_block(&mut self) {
         self.height += 1;
         self.block_us = self.epoch_us;
-        let commands = sha256(&self.logged.iter().map(|digest| &digest[..]).collect::<Vec<_>>());
-        let hash = sha256(&[b"ZGB1", &self.block_hash(), &self.height.to_le_bytes(), &commands]);
+        let commands = sha256(
+            &self
+                .logged
+                .iter()
+                .map(|digest| &digest[..])
+                .collect::<Vec<_>>(),
+        );
+        let hash = sha256(&[
+            b"ZGB1",
+            &self.block_hash(),
+            &self.height.to_le_bytes(),
+            &commands,
+        ]);
         self.logged.clear();
         self.block_hashes.push_back(hash);
         if self.block_hashes.len() > BLOCK_HASHES_MAX {
@@ -219,8 +271,17 @@ impl Ledger {
     ) {
         self.seq += 1;
         let (seq, height, epoch) = (self.seq, self.height, self.epoch());
-        let fields = fields.into_iter().map(|(name, value)| (name.into(), value)).collect();
-        let event = LedgerEvent { seq, height, epoch, kind: kind.into(), fields };
+        let fields = fields
+            .into_iter()
+            .map(|(name, value)| (name.into(), value))
+            .collect();
+        let event = LedgerEvent {
+            seq,
+            height,
+            epoch,
+            kind: kind.into(),
+            fields,
+        };
         if self.recent.len() == EVENTS_MAX {
             self.recent.pop_front();
         }
@@ -230,25 +291,49 @@ impl Ledger {
 
     /// Records that an account has earned something.
     pub(crate) fn earn(&mut self, account: Name, customer: Name, work: Work) {
-        self.earnings.add(Earning { seq: self.seq, epoch: self.epoch(), customer, account, work });
+        self.earnings.add(Earning {
+            seq: self.seq,
+            epoch: self.epoch(),
+            customer,
+            account,
+            work,
+        });
     }
 
     /// The account that owns the cluster's nodes: that of its first operator.
     pub fn cluster_account(&self) -> Name {
-        self.accounts.name_of(1).expect("the genesis has an operator")
+        self.accounts
+            .name_of(1)
+            .expect("the genesis has an operator")
     }
 
     pub(crate) fn reply(&self, outcome: Result<Vec<u8>>) -> Reply {
-        Reply { is_replayed: false, height: self.height, epoch: self.epoch(), seq: self.seq, outcome }
+        Reply {
+            is_replayed: false,
+            height: self.height,
+            epoch: self.epoch(),
+            seq: self.seq,
+            outcome,
+        }
     }
 
     /// Adds an input, its reply and its events to the hash, and returns its record.
     fn record(&mut self, input: LedgerInput<'_>, reply: &[u8]) -> Vec<u8> {
         self.number += 1;
         let effects = sha256(&[&pack(&(reply, &self.events))]);
-        let record = JournalRecord { number: self.number, epoch_us: self.epoch_us, input, effects, hash: self.hash };
+        let record = JournalRecord {
+            number: self.number,
+            epoch_us: self.epoch_us,
+            input,
+            effects,
+            hash: self.hash,
+        };
         self.hash = record.chained(&self.hash);
-        JournalRecord { hash: self.hash, ..record }.encode()
+        JournalRecord {
+            hash: self.hash,
+            ..record
+        }
+        .encode()
     }
 
     /// Completes an input other than a command.
@@ -260,12 +345,20 @@ impl Ledger {
     /// Completes an input that changed the ledger.
     pub(crate) fn applied(&mut self, input: LedgerInput<'_>, reply: Reply) -> Applied {
         let record = self.record(input, &reply.encode_without_message());
-        Applied { reply, events: std::mem::take(&mut self.events), record }
+        Applied {
+            reply,
+            events: std::mem::take(&mut self.events),
+            record,
+        }
     }
 
     /// Completes an input that changed nothing. It is not recorded.
     pub(crate) fn unchanged(&self, outcome: Result<()>) -> Applied {
-        Applied { reply: self.reply(outcome.map(|()| Vec::new())), events: Vec::new(), record: Vec::new() }
+        Applied {
+            reply: self.reply(outcome.map(|()| Vec::new())),
+            events: Vec::new(),
+            record: Vec::new(),
+        }
     }
 
     /// Panics if the state is inconsistent.
@@ -279,19 +372,41 @@ impl Ledger {
 
     fn check_market(&self) {
         self.leases.check_invariants();
-        let Market { rules, agreements, open, .. } = &self.market;
+        let Market {
+            rules,
+            agreements,
+            open,
+            ..
+        } = &self.market;
         let (contract, symbol) = rules.token;
         let escrows: u64 = self.leases.open_ones().map(|lease| lease.escrow).sum();
         let funds = self.registry.protocols.values();
-        let funds = funds.filter(|protocol| (protocol.tokencontract, protocol.fund.symbol) == (contract, symbol));
+        let funds = funds.filter(|protocol| {
+            (protocol.tokencontract, protocol.fund.symbol) == (contract, symbol)
+        });
         let locked = escrows as i64 + funds.map(|protocol| protocol.fund.amount).sum::<i64>();
-        assert_eq!(self.tokens.locked(contract, symbol), locked, "all escrow belongs to leases and protocols");
+        assert_eq!(
+            self.tokens.locked(contract, symbol),
+            locked,
+            "all escrow belongs to leases and protocols"
+        );
         for agreement in agreements.values() {
             for worker in &agreement.workers {
                 assert_eq!(worker.has_left, !self.leases.open.contains(&worker.lease));
             }
-            assert!(agreement.is_open() || agreement.leases().all(|lease| !self.leases.open.contains(&lease)));
+            assert!(
+                agreement.is_open()
+                    || agreement
+                        .leases()
+                        .all(|lease| !self.leases.open.contains(&lease))
+            );
         }
-        assert_eq!(agreements.values().filter(|agreement| agreement.is_open()).count(), open.len());
+        assert_eq!(
+            agreements
+                .values()
+                .filter(|agreement| agreement.is_open())
+                .count(),
+            open.len()
+        );
     }
 }

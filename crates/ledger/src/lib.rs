@@ -27,7 +27,10 @@
 //! | values and encodings | `name`, `asset`, `rate`, `repository`, `reply`, `arguments`, `packed`, `text`, `word`, `json`, `crypto` |
 
 #![forbid(unsafe_code)]
-#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 
 pub mod action;
 mod apply;
@@ -71,7 +74,8 @@ use reply::Result;
 pub use reply::{Rejection, Reply};
 pub use table::accounts::{Account, AccountKey, Login, OPERATOR};
 pub use table::agreement::{
-    Address, Agreement, AgreementCheck, AgreementState, AgreementWorker, CheckResult, Tester, majority,
+    Address, Agreement, AgreementCheck, AgreementState, AgreementWorker, CheckResult, Tester,
+    majority,
 };
 pub use table::jobs::{Contribution, ContributorRole, MeteredWork};
 pub use table::market::{MarketRules, NodeUuid, Offer, OwnedWorker, Prices, Reputation};

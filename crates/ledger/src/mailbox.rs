@@ -69,29 +69,82 @@ impl Mailbox {
             return Err(malformed());
         }
         let (cluster, from, to, topic, ttl) = unpack(&head[MAGIC.len()..], |from| {
-            (from.uuid(), Name(from.u64()), from.array(), from.array(), from.u32())
+            (
+                from.uuid(),
+                Name(from.u64()),
+                from.array(),
+                from.array(),
+                from.u32(),
+            )
         })?;
-        ensure!(cluster == ledger.cluster, "cluster_mismatch", "the letter was signed for another cluster");
-        let sender = require!(ledger.account(from), "sender_unknown", "unknown account '{from}'");
-        ensure!((1..=TTL_MAX).contains(&ttl), "ttl_invalid", "ttl must be 1 to {TTL_MAX} blocks, not {ttl}");
+        ensure!(
+            cluster == ledger.cluster,
+            "cluster_mismatch",
+            "the letter was signed for another cluster"
+        );
+        let sender = require!(
+            ledger.account(from),
+            "sender_unknown",
+            "unknown account '{from}'"
+        );
+        ensure!(
+            (1..=TTL_MAX).contains(&ttl),
+            "ttl_invalid",
+            "ttl must be 1 to {TTL_MAX} blocks, not {ttl}"
+        );
         let size = payload.len();
-        ensure!(size <= PAYLOAD_MAX, "field_too_long", "payload has {size} bytes, limit is {PAYLOAD_MAX}");
+        ensure!(
+            size <= PAYLOAD_MAX,
+            "field_too_long",
+            "payload has {size} bytes, limit is {PAYLOAD_MAX}"
+        );
         let signed = signed_bytes(head, payload);
         let is_signed = sender.signer_of(&signed, signature).is_some();
-        ensure!(is_signed, "signature_invalid", "not signed by a valid key of '{from}'");
+        ensure!(
+            is_signed,
+            "signature_invalid",
+            "not signed by a valid key of '{from}'"
+        );
 
         self.clear(ledger.height());
         let id = sha256(&[&signed]);
         if self.letters.contains_key(&(to, id)) {
             return Ok(id);
         }
-        let (received, max) = (self.read(to, None, ledger.height()).count(), LETTERS_PER_RECIPIENT_MAX);
-        ensure!(received < max, "mailbox_full", "this key already has {max} letters");
-        let (sent, max) = (self.letters.values().filter(|it| it.from == from).count(), LETTERS_PER_SENDER_MAX);
-        ensure!(sent < max, "mailbox_full", "'{from}' already has {max} letters in the mailbox");
-        ensure!(self.letters.len() < LETTERS_MAX, "mailbox_full", "the mailbox already has {LETTERS_MAX} letters");
+        let (received, max) = (
+            self.read(to, None, ledger.height()).count(),
+            LETTERS_PER_RECIPIENT_MAX,
+        );
+        ensure!(
+            received < max,
+            "mailbox_full",
+            "this key already has {max} letters"
+        );
+        let (sent, max) = (
+            self.letters.values().filter(|it| it.from == from).count(),
+            LETTERS_PER_SENDER_MAX,
+        );
+        ensure!(
+            sent < max,
+            "mailbox_full",
+            "'{from}' already has {max} letters in the mailbox"
+        );
+        ensure!(
+            self.letters.len() < LETTERS_MAX,
+            "mailbox_full",
+            "the mailbox already has {LETTERS_MAX} letters"
+        );
         let (expires, payload) = (ledger.height() + u64::from(ttl), payload.to_vec());
-        self.letters.insert((to, id), Letter { from, topic, expires, payload, signature: *signature });
+        self.letters.insert(
+            (to, id),
+            Letter {
+                from,
+                topic,
+                expires,
+                payload,
+                signature: *signature,
+            },
+        );
         Ok(id)
     }
 
@@ -109,9 +162,19 @@ impl Mailbox {
     }
 
     /// The letters to a key that have not expired, in the order of their ids.
-    pub fn read(&self, to: PublicKey, topic: Option<Address>, height: u64) -> impl Iterator<Item = (&Digest, &Letter)> {
-        let all = self.letters.range((to, [0; 32])..=(to, [0xff; 32])).map(|((_, id), letter)| (id, letter));
-        all.filter(move |(_, letter)| letter.expires > height && topic.is_none_or(|topic| topic == letter.topic))
+    pub fn read(
+        &self,
+        to: PublicKey,
+        topic: Option<Address>,
+        height: u64,
+    ) -> impl Iterator<Item = (&Digest, &Letter)> {
+        let all = self
+            .letters
+            .range((to, [0; 32])..=(to, [0xff; 32]))
+            .map(|((_, id), letter)| (id, letter));
+        all.filter(move |(_, letter)| {
+            letter.expires > height && topic.is_none_or(|topic| topic == letter.topic)
+        })
     }
 }
 
@@ -133,7 +196,10 @@ pub struct Draft<'a> {
 impl Draft<'_> {
     /// Makes the signed letter. `cluster` is in text order.
     pub fn sign(&self, cluster: [u8; 16], secret: &[u8; 32]) -> Vec<u8> {
-        self.with_signature(cluster, &signature(secret, &signed_bytes(&self.head(cluster), self.payload)))
+        self.with_signature(
+            cluster,
+            &signature(secret, &signed_bytes(&self.head(cluster), self.payload)),
+        )
     }
 
     /// Makes the letter with a signature that was made elsewhere.
@@ -142,13 +208,22 @@ impl Draft<'_> {
     }
 
     fn head(&self, cluster: [u8; 16]) -> Vec<u8> {
-        pack(&(MAGIC, halves_of(cluster), self.from, self.to, self.topic, self.ttl))
+        pack(&(
+            MAGIC,
+            halves_of(cluster),
+            self.from,
+            self.to,
+            self.topic,
+            self.ttl,
+        ))
     }
 }
 
 /// The X25519 key with which a payload is sealed for an account. `None` = `key` is not a point on the curve.
 pub fn sealing_key(key: &PublicKey) -> Option<[u8; 32]> {
-    VerifyingKey::from_bytes(key).ok().map(|key| key.to_montgomery().to_bytes())
+    VerifyingKey::from_bytes(key)
+        .ok()
+        .map(|key| key.to_montgomery().to_bytes())
 }
 
 /// The secret X25519 key with which an account opens payloads sealed for it.

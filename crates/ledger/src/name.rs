@@ -13,14 +13,28 @@ const ALPHABET: &[u8; 32] = b".12345abcdefghijklmnopqrstuvwxyz";
 const LENGTH_MAX: usize = 13;
 
 /// Zero is the empty name, which no account has.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct Name(pub u64);
 
 impl Name {
     /// The id of a cluster's account in the ledger's formats: its user name if that can be packed, otherwise `u.` and ten
     /// characters of the name's hash. The masters refuse a new account whose id is taken. Empty for the operators.
     pub fn of(account: AccountId) -> Self {
-        let Some(name) = account.name() else { return Self::default() };
+        let Some(name) = account.name() else {
+            return Self::default();
+        };
         name.parse().unwrap_or_else(|_| {
             let mut alias = String::from("u.");
             for byte in &Sha256::digest(name)[..10] {
@@ -40,13 +54,21 @@ impl FromStr for Name {
     type Err = Rejection;
 
     fn from_str(text: &str) -> Result<Self> {
-        let invalid = || Rejection::new("name_invalid", format!("name '{text}' must be 1 to 13 of a-z, 1-5 and '.'"));
+        let invalid = || {
+            Rejection::new(
+                "name_invalid",
+                format!("name '{text}' must be 1 to 13 of a-z, 1-5 and '.'"),
+            )
+        };
         if text.is_empty() || text.len() > LENGTH_MAX || text.ends_with('.') {
             return Err(invalid());
         }
         let mut value = 0;
         for (position, character) in text.bytes().enumerate() {
-            let digit = ALPHABET.iter().position(|known| *known == character).ok_or_else(invalid)? as u64;
+            let digit = ALPHABET
+                .iter()
+                .position(|known| *known == character)
+                .ok_or_else(invalid)? as u64;
             // Twelve characters take 5 bits each from the top. The last one has only 4.
             value |= match position {
                 0..12 => digit << (59 - 5 * position),
@@ -64,7 +86,9 @@ impl fmt::Display for Name {
             0..12 => self.0 >> (59 - 5 * position) & 31,
             _ => self.0 & 15,
         };
-        let text: String = (0..LENGTH_MAX).map(|position| char::from(ALPHABET[digit(position) as usize])).collect();
+        let text: String = (0..LENGTH_MAX)
+            .map(|position| char::from(ALPHABET[digit(position) as usize]))
+            .collect();
         to.write_str(text.trim_end_matches('.'))
     }
 }
@@ -86,8 +110,20 @@ mod tests {
             assert_eq!(text.parse(), Ok(Name(value)));
             assert_eq!(Name(value).to_string(), text);
         }
-        for text in ["wörker", "Alice", "node6", "a.", "zzzzzzzzzzzzz", "", "aaaaaaaaaaaaaa"] {
-            assert_eq!(text.parse::<Name>().unwrap_err().code, "name_invalid", "{text}");
+        for text in [
+            "wörker",
+            "Alice",
+            "node6",
+            "a.",
+            "zzzzzzzzzzzzz",
+            "",
+            "aaaaaaaaaaaaaa",
+        ] {
+            assert_eq!(
+                text.parse::<Name>().unwrap_err().code,
+                "name_invalid",
+                "{text}"
+            );
         }
     }
 }

@@ -18,7 +18,11 @@ pub struct Rate(Asset);
 
 impl Rate {
     pub fn new(hourly: Asset) -> Result<Self> {
-        ensure!(hourly.amount >= 0, "rate_invalid", "the rate must not be negative: {hourly}");
+        ensure!(
+            hourly.amount >= 0,
+            "rate_invalid",
+            "the rate must not be negative: {hourly}"
+        );
         Ok(Self(hourly))
     }
 
@@ -64,13 +68,22 @@ impl FromStr for Rate {
 
     fn from_str(text: &str) -> Result<Self> {
         let hourly = text.strip_suffix(UNIT);
-        Self::new(require!(hourly, "rate_invalid", "'{text}' is not a rate such as '1 ZIG{UNIT}'").parse()?)
+        Self::new(
+            require!(
+                hourly,
+                "rate_invalid",
+                "'{text}' is not a rate such as '1 ZIG{UNIT}'"
+            )
+            .parse()?,
+        )
     }
 }
 
 /// An earned amount, including fractions of a token's smallest unit. It is stored as smallest units multiplied by the
 /// number of microseconds in an hour, so that no rounding is needed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize,
+)]
 pub struct Due(u128);
 
 impl Due {
@@ -85,7 +98,10 @@ impl Due {
 
     /// The time in microseconds needed to earn this amount at `hourly` units per hour.
     pub(crate) fn time_at(self, hourly: u128) -> u64 {
-        self.0.checked_div(hourly).and_then(|time| time.try_into().ok()).unwrap_or(u64::MAX)
+        self.0
+            .checked_div(hourly)
+            .and_then(|time| time.try_into().ok())
+            .unwrap_or(u64::MAX)
     }
 
     pub(crate) fn plus(self, other: Self) -> Self {
@@ -114,26 +130,52 @@ mod tests {
             ("0.0001 ZIG/cpu-hour", 7 * hour, 7),
             ("3 A/cpu-hour", hour / 3, 1),
             ("0 A/cpu-hour", u64::MAX, 0),
-            ("4611686018427387903 A/cpu-hour", i64::MAX as u64, AMOUNT_MAX),
+            (
+                "4611686018427387903 A/cpu-hour",
+                i64::MAX as u64,
+                AMOUNT_MAX,
+            ),
         ] {
             assert_eq!(rate(text).earned(time).units(), units, "{text} {time}");
         }
         // Small payments add up to a large one.
         let third = rate("1 A/cpu-hour").earned(hour / 3);
-        assert_eq!(third.plus(third).plus(third), rate("1 A/cpu-hour").earned(hour));
+        assert_eq!(
+            third.plus(third).plus(third),
+            rate("1 A/cpu-hour").earned(hour)
+        );
     }
 
     #[test]
     fn e23_rates_have_a_unit_and_the_decimals_of_the_token() {
         let zig = "0.0000 ZIG".parse::<Asset>().unwrap().symbol;
-        assert_eq!(rate("1 ZIG/cpu-hour").of(zig).unwrap().to_string(), "1.0000 ZIG/cpu-hour");
-        assert_eq!(rate("0 GOLD/cpu-hour").of(zig).unwrap().to_string(), "0.0000 ZIG/cpu-hour");
-        for (text, code) in [("1 GOLD/cpu-hour", "symbol_mismatch"), ("0.00001 ZIG/cpu-hour", "symbol_mismatch")] {
+        assert_eq!(
+            rate("1 ZIG/cpu-hour").of(zig).unwrap().to_string(),
+            "1.0000 ZIG/cpu-hour"
+        );
+        assert_eq!(
+            rate("0 GOLD/cpu-hour").of(zig).unwrap().to_string(),
+            "0.0000 ZIG/cpu-hour"
+        );
+        for (text, code) in [
+            ("1 GOLD/cpu-hour", "symbol_mismatch"),
+            ("0.00001 ZIG/cpu-hour", "symbol_mismatch"),
+        ] {
             assert_eq!(rate(text).of(zig).unwrap_err().code, code, "{text}");
         }
-        assert_eq!(rate("4611686018427387903 ZIG/cpu-hour").of(zig).unwrap_err().code, "amount_overflow");
+        assert_eq!(
+            rate("4611686018427387903 ZIG/cpu-hour")
+                .of(zig)
+                .unwrap_err()
+                .code,
+            "amount_overflow"
+        );
         for text in ["-1 ZIG/cpu-hour", "1 ZIG", "1 ZIG/hour", "0.5"] {
-            assert_eq!(text.parse::<Rate>().unwrap_err().code, "rate_invalid", "{text}");
+            assert_eq!(
+                text.parse::<Rate>().unwrap_err().code,
+                "rate_invalid",
+                "{text}"
+            );
         }
     }
 }

@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::crypto::sha256;
 use crate::packed::pack;
 use crate::{
-    Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker, PublicKey, ResultState,
-    StoredShard, TaskRunEnd,
+    Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker,
+    PublicKey, ResultState, StoredShard, TaskRunEnd,
 };
 
 /// A reservation and the number of its workload.
@@ -87,7 +87,10 @@ pub struct JournalRecord<'a> {
 impl JournalRecord<'_> {
     /// The value that `hash` must have, given that of the record before.
     pub(crate) fn chained(&self, before: &Digest) -> Digest {
-        sha256(&[before, &pack(&(self.number, self.epoch_us, &self.input, self.effects))])
+        sha256(&[
+            before,
+            &pack(&(self.number, self.epoch_us, &self.input, self.effects)),
+        ])
     }
 
     pub fn encode(&self) -> Vec<u8> {

@@ -25,7 +25,10 @@ impl Rejection {
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_MAX));
-        Self { code: Cow::Borrowed(code), message }
+        Self {
+            code: Cow::Borrowed(code),
+            message,
+        }
     }
 }
 
@@ -77,7 +80,12 @@ type PackedReply = (bool, bool, u64, u64, u64, String, String, Vec<u8>);
 
 impl Reply {
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(self.outcome.as_ref().err().map_or("", |rejection| &rejection.message))
+        self.encode_with(
+            self.outcome
+                .as_ref()
+                .err()
+                .map_or("", |rejection| &rejection.message),
+        )
     }
 
     /// The encoding that goes into the ledger's hash.
@@ -90,16 +98,44 @@ impl Reply {
             Ok(result) => ("", result.as_slice()),
             Err(rejection) => (rejection.code.as_ref(), &[][..]),
         };
-        let Self { is_replayed, height, epoch, seq, ref outcome } = *self;
-        pack(&(outcome.is_err(), is_replayed, height, epoch, seq, code, message, result))
+        let Self {
+            is_replayed,
+            height,
+            epoch,
+            seq,
+            ref outcome,
+        } = *self;
+        pack(&(
+            outcome.is_err(),
+            is_replayed,
+            height,
+            epoch,
+            seq,
+            code,
+            message,
+            result,
+        ))
     }
 
     /// Returns `None` if the bytes are not exactly one reply.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (is_rejected, is_replayed, height, epoch, seq, code, message, result): PackedReply =
             borsh::from_slice(bytes).ok()?;
-        let outcome = if is_rejected { Err(Rejection { code: code.into(), message }) } else { Ok(result) };
-        Some(Self { is_replayed, height, epoch, seq, outcome })
+        let outcome = if is_rejected {
+            Err(Rejection {
+                code: code.into(),
+                message,
+            })
+        } else {
+            Ok(result)
+        };
+        Some(Self {
+            is_replayed,
+            height,
+            epoch,
+            seq,
+            outcome,
+        })
     }
 }
 
@@ -111,9 +147,22 @@ mod tests {
     fn the_hash_covers_the_code_of_a_rejection_but_not_its_message() {
         let hashed = |code, message| {
             let outcome = Err(Rejection::new(code, message));
-            Reply { is_replayed: false, height: 1, epoch: 2, seq: 3, outcome }.encode_without_message()
+            Reply {
+                is_replayed: false,
+                height: 1,
+                epoch: 2,
+                seq: 3,
+                outcome,
+            }
+            .encode_without_message()
         };
-        assert_eq!(hashed("overdrawn", "too little"), hashed("overdrawn", "the balance is too low"));
-        assert_ne!(hashed("overdrawn", "too little"), hashed("not_authorized", "too little"));
+        assert_eq!(
+            hashed("overdrawn", "too little"),
+            hashed("overdrawn", "the balance is too low")
+        );
+        assert_ne!(
+            hashed("overdrawn", "too little"),
+            hashed("not_authorized", "too little")
+        );
     }
 }

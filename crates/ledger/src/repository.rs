@@ -8,21 +8,33 @@ use crate::text::from_uuid;
 ///
 /// A reference of the form `file:UUID` names a stored file: an image archive or a program.
 pub fn whole_repository(text: &str) -> Result<String> {
-    ensure!(!text.is_empty(), "repository_missing", "repository is required");
-    Ok(require!(complete(text), "repository_invalid", "not an image reference: {text}"))
+    ensure!(
+        !text.is_empty(),
+        "repository_missing",
+        "repository is required"
+    );
+    Ok(require!(
+        complete(text),
+        "repository_invalid",
+        "not an image reference: {text}"
+    ))
 }
 
 /// Host and port of the registry that an image reference names.
 pub(crate) fn registry_of(text: &str) -> &str {
     let first = text.split_once('/').map(|(first, _)| first);
-    first.filter(|first| first.contains(['.', ':']) || *first == "localhost").unwrap_or("docker.io")
+    first
+        .filter(|first| first.contains(['.', ':']) || *first == "localhost")
+        .unwrap_or("docker.io")
 }
 
 fn complete(text: &str) -> Option<String> {
     if let Some(file) = text.strip_prefix("file:") {
         return from_uuid(file).map(|_| text.to_owned());
     }
-    let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
+    let (rest, digest) = text
+        .split_once('@')
+        .map_or((text, None), |(rest, digest)| (rest, Some(digest)));
     // A colon followed by a path introduces a port, not a tag.
     let (path, tag) = match rest.rsplit_once(':') {
         Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
@@ -35,12 +47,17 @@ fn complete(text: &str) -> Option<String> {
         && tag.is_none_or(is_tag)
         && (!has_host || is_host(parts.remove(0)))
         && parts.iter().all(|part| is_part(part));
-    let suffix = if tag.is_none() && digest.is_none() { ":latest" } else { "" };
+    let suffix = if tag.is_none() && digest.is_none() {
+        ":latest"
+    } else {
+        ""
+    };
     is_valid.then(|| format!("{text}{suffix}"))
 }
 
 fn is_digest(text: &str) -> bool {
-    text.strip_prefix("sha256:").is_some_and(|digits| crate::text::from_hex::<32>(digits).is_some())
+    text.strip_prefix("sha256:")
+        .is_some_and(|digits| crate::text::from_hex::<32>(digits).is_some())
 }
 
 fn is_tag(tag: &str) -> bool {

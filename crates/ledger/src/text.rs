@@ -20,7 +20,14 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 /// Formats a uuid whose bytes are in text order.
 pub fn uuid(bytes: [u8; 16]) -> String {
     let digits = hex(&bytes);
-    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+    [
+        &digits[..8],
+        &digits[8..12],
+        &digits[12..16],
+        &digits[16..20],
+        &digits[20..],
+    ]
+    .join("-")
 }
 
 /// Parses a uuid into bytes in text order.

@@ -47,7 +47,10 @@ impl Ledger {
     pub fn view_with(&self, mailbox: &Mailbox, path: &str) -> Result<View> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let query = ViewParameters::parse(query)?;
-        let parts = path.split('/').map(decode).collect::<Result<Vec<String>, _>>()?;
+        let parts = path
+            .split('/')
+            .map(decode)
+            .collect::<Result<Vec<String>, _>>()?;
         match parts.iter().map(String::as_str).collect::<Vec<&str>>()[..] {
             ["ledger"] => query.row(self.ledger_json()),
             ["events"] => self.events_page(query),
@@ -62,20 +65,30 @@ impl Ledger {
             ["contracts", "jobs", "reg"] => {
                 query.row(json!({ "registry_contract": self.connected_registry().to_string() }))
             }
-            ["contracts", "jobs", "workers"] => self.contributions_page(ContributorRole::Worker, query),
-            ["contracts", "jobs", "workers", who, researcher] => {
-                query.row(self.contribution_json(ContributorRole::Worker, who.parse()?, researcher.parse()?)?)
+            ["contracts", "jobs", "workers"] => {
+                self.contributions_page(ContributorRole::Worker, query)
             }
-            ["contracts", "jobs", "dispatchers"] => self.contributions_page(ContributorRole::Dispatcher, query),
+            ["contracts", "jobs", "workers", who, researcher] => query.row(
+                self.contribution_json(ContributorRole::Worker, who.parse()?, researcher.parse()?)?,
+            ),
+            ["contracts", "jobs", "dispatchers"] => {
+                self.contributions_page(ContributorRole::Dispatcher, query)
+            }
             ["contracts", "jobs", "dispatchers", who, researcher] => {
-                query.row(self.contribution_json(ContributorRole::Dispatcher, who.parse()?, researcher.parse()?)?)
+                query.row(self.contribution_json(
+                    ContributorRole::Dispatcher,
+                    who.parse()?,
+                    researcher.parse()?,
+                )?)
             }
             ["contracts", "jobs", "jobs"] => self.rows_page(query),
             ["contracts", "jobs", "shards"] => query.row(self.shards_json()),
             ["contracts", "jobs", "shards", shard] => query.row(self.shard_json(shard)?),
             ["protocols"] => self.protocols_page(query),
             ["protocols", owner] => query.row(self.main_protocol_json(owner.parse()?)?),
-            ["protocols", owner, researcher] => query.row(self.protocol_json(owner.parse()?, researcher.parse()?)?),
+            ["protocols", owner, researcher] => {
+                query.row(self.protocol_json(owner.parse()?, researcher.parse()?)?)
+            }
             ["market", "workers"] => self.market_workers_page(query),
             ["market", "workers", name] => query.row(self.market_worker_json(name)?),
             ["market", "quote"] => self.quote_json(query),
@@ -112,8 +125,14 @@ impl Ledger {
     /// The last events. Older ones are not kept.
     fn events_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<u64>)?;
-        let first = self.recent.partition_point(|event| Some(event.seq) <= after);
-        Ok(page.fill(self.recent.range(first..).map(|event| (event.seq.to_string(), event_json(event)))))
+        let first = self
+            .recent
+            .partition_point(|event| Some(event.seq) <= after);
+        Ok(page.fill(
+            self.recent
+                .range(first..)
+                .map(|event| (event.seq.to_string(), event_json(event))),
+        ))
     }
 }
 
@@ -142,15 +161,28 @@ impl ViewParameters {
             // Forms encode a space as '+'.
             Ok((decode(name)?, decode(&value.replace('+', " "))?))
         };
-        text.split('&').filter(|part| !part.is_empty()).map(pair).collect::<Result<_, _>>().map(Self)
+        text.split('&')
+            .filter(|part| !part.is_empty())
+            .map(pair)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
     /// Takes a parameter. An empty value counts as missing, because forms send empty fields too.
     fn take<T>(&mut self, name: &str, read: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
-        let Some(place) = self.0.iter().position(|(known, _)| known == name) else { return Ok(None) };
+        let Some(place) = self.0.iter().position(|(known, _)| known == name) else {
+            return Ok(None);
+        };
         let (_, value) = self.0.remove(place);
-        let named = |why: Rejection| Rejection { message: format!("{name}: {}", why.message), ..why };
-        if value.is_empty() && name != "limit" { Ok(None) } else { read(&value).map(Some).map_err(named) }
+        let named = |why: Rejection| Rejection {
+            message: format!("{name}: {}", why.message),
+            ..why
+        };
+        if value.is_empty() && name != "limit" {
+            Ok(None)
+        } else {
+            read(&value).map(Some).map_err(named)
+        }
     }
 
     fn finish(self) -> Result<()> {
@@ -169,12 +201,24 @@ impl ViewParameters {
     /// Returns the key after which the page starts, and the page. Call it after taking all filters.
     fn page<K>(mut self, read: impl Fn(&str) -> Result<K>) -> Result<(Option<K>, ViewPage)> {
         let limit = self.take("limit", |text| {
-            let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-            Ok(require!(limit, "limit_invalid", "must be 1 to {LIMIT_MAX}, not '{text}'"))
+            let limit = text
+                .parse()
+                .ok()
+                .filter(|limit| (1..=LIMIT_MAX).contains(limit));
+            Ok(require!(
+                limit,
+                "limit_invalid",
+                "must be 1 to {LIMIT_MAX}, not '{text}'"
+            ))
         })?;
         let after = self.take("after", read)?;
         self.finish()?;
-        Ok((after, ViewPage { limit: limit.unwrap_or(LIMIT_DEFAULT) }))
+        Ok((
+            after,
+            ViewPage {
+                limit: limit.unwrap_or(LIMIT_DEFAULT),
+            },
+        ))
     }
 }
 
@@ -190,23 +234,37 @@ impl ViewPage {
             size += row.to_string().len();
             // Include the first row even if it exceeds the size limit, so that paging makes progress.
             if body.len() == self.limit || size > PAGE_SIZE_MAX && !body.is_empty() {
-                return View { body: body.into(), next: last };
+                return View {
+                    body: body.into(),
+                    next: last,
+                };
             }
             body.push(row);
             last = Some(key);
         }
-        View { body: body.into(), next: None }
+        View {
+            body: body.into(),
+            next: None,
+        }
     }
 }
 
 /// Decodes `%41` to `A`.
 fn decode(text: &str) -> Result<String> {
-    Ok(require!(text::unescaped(text), "field_invalid", "'{text}' has an invalid '%' sequence"))
+    Ok(require!(
+        text::unescaped(text),
+        "field_invalid",
+        "'{text}' has an invalid '%' sequence"
+    ))
 }
 
 /// Parses a value that has no error code of its own.
 fn value<T: FromStr>(text: &str) -> Result<T> {
-    Ok(require!(text.parse().ok(), "field_invalid", "invalid value '{text}'"))
+    Ok(require!(
+        text.parse().ok(),
+        "field_invalid",
+        "invalid value '{text}'"
+    ))
 }
 
 /// Parses a key of two parts.
@@ -218,8 +276,16 @@ fn pair<A: FromStr, B: FromStr>(text: &str) -> Result<(A, B)> {
 /// Parses a comma-separated list of known words, in any case.
 fn words(text: &str, known: &[&'static str]) -> Result<Vec<&'static str>> {
     let find = |word: &str| {
-        let found = known.iter().copied().find(|known| known.eq_ignore_ascii_case(word));
-        Ok(require!(found, "state_unknown", "'{word}' is not one of {}", known.join(", ")))
+        let found = known
+            .iter()
+            .copied()
+            .find(|known| known.eq_ignore_ascii_case(word));
+        Ok(require!(
+            found,
+            "state_unknown",
+            "'{word}' is not one of {}",
+            known.join(", ")
+        ))
     };
     text.split(',').map(find).collect()
 }
@@ -231,7 +297,10 @@ fn is_wanted<T: PartialEq>(filter: Option<T>, value: T) -> bool {
 
 /// The rows after a key, or all rows.
 fn after_key<K: Ord, V>(rows: &BTreeMap<K, V>, after: Option<K>) -> impl Iterator<Item = (&K, &V)> {
-    rows.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    rows.range((
+        after.map_or(Bound::Unbounded, Bound::Excluded),
+        Bound::Unbounded,
+    ))
 }
 
 /// Like `after_key`, for keys that start with a name; `of` restricts the rows to one name.

@@ -117,14 +117,32 @@ fn arguments_survive_encoding_and_decoding() {
     for (kind, named) in Kind::ALL {
         assert_eq!(Kind::from_name(named), Ok(kind));
         let arguments = kind.action().arguments;
-        let whole: Map<String, Value> = arguments.iter().map(|(name, of)| ((*name).to_owned(), sample(of))).collect();
+        let whole: Map<String, Value> = arguments
+            .iter()
+            .map(|(name, of)| ((*name).to_owned(), sample(of)))
+            .collect();
         let body = encoded(kind, Value::Object(whole.clone()));
-        assert_eq!(action::decode(kind, &body), Ok(Value::Object(whole.clone())), "{named}");
-        assert_eq!(action::decode(kind, &[&body[..], &[0]].concat()).unwrap_err().code, "body_malformed", "{named}");
+        assert_eq!(
+            action::decode(kind, &body),
+            Ok(Value::Object(whole.clone())),
+            "{named}"
+        );
+        assert_eq!(
+            action::decode(kind, &[&body[..], &[0]].concat())
+                .unwrap_err()
+                .code,
+            "body_malformed",
+            "{named}"
+        );
 
         // Leaving out optional arguments is the same as giving their defaults.
-        let needed = arguments.iter().filter(|(_, of)| of.default().is_none()).map(|(name, _)| *name);
-        let needed: Map<String, Value> = needed.map(|name| (name.to_owned(), whole[name].clone())).collect();
+        let needed = arguments
+            .iter()
+            .filter(|(_, of)| of.default().is_none())
+            .map(|(name, _)| *name);
+        let needed: Map<String, Value> = needed
+            .map(|name| (name.to_owned(), whole[name].clone()))
+            .collect();
         let body = encoded(kind, Value::Object(needed));
         let shown = action::decode(kind, &body).unwrap();
         assert_eq!(encoded(kind, shown), body, "{named}");
@@ -144,7 +162,10 @@ fn the_ledger_unpacks_the_arguments_of_every_action() {
         let body = encoded(kind, Value::Object(arguments.iter().map(small).collect()));
         let command = world.command("alice", kind, Body(body));
         let refusal = world.apply(&command).reply.outcome.err();
-        assert!(refusal.is_none_or(|why| why.code != "body_malformed"), "{named}");
+        assert!(
+            refusal.is_none_or(|why| why.code != "body_malformed"),
+            "{named}"
+        );
     }
 }
 
@@ -154,39 +175,188 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
     let protocol = json!({"title":"Pi","owner":"alice","researcher":"alice","fundaccount":"alice","fund":"5.0000 ZIG","tokencontract":"zgtoken","dispatcher_pay":"0.1 ZIG/cpu-hour","pay":"0.5 ZIG/cpu-hour"});
     let account = json!({"account":"dora","pubkey":"0f".repeat(32)});
     let status = json!({"task_id":1,"status":"READY"});
-    let attach =
-        json!({"agreement":"0xe703775d0ecd2094821d47f4859c7a92ec7b4009","job":"01234567-89ab-cdef-0123-456789abcdef"});
+    let attach = json!({"agreement":"0xe703775d0ecd2094821d47f4859c7a92ec7b4009","job":"01234567-89ab-cdef-0123-456789abcdef"});
     let sign = json!({"reservation_id":7,"signature":"0f".repeat(64)});
     let load = json!({"shard":1,"file":"01234567-89ab-cdef-0123-456789abcdef","content":"Zg=="});
     let buy = json!({"length":40,"value":400});
     for (kind, arguments, name, value, code) in [
-        (Kind::Transfer, &transfer, "to", json!("Bob"), "name_invalid"),
-        (Kind::Transfer, &transfer, "to", json!("wörker"), "name_invalid"),
+        (
+            Kind::Transfer,
+            &transfer,
+            "to",
+            json!("Bob"),
+            "name_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "to",
+            json!("wörker"),
+            "name_invalid",
+        ),
         (Kind::Transfer, &transfer, "to", json!(3), "field_invalid"),
-        (Kind::Transfer, &transfer, "to", Value::Null, "field_invalid"),
-        (Kind::Transfer, &transfer, "quantity", json!("1.0000"), "asset_invalid"),
-        (Kind::Transfer, &transfer, "quantity", json!("1.0000 ZÏG"), "asset_invalid"),
-        (Kind::Transfer, &transfer, "quantity", json!("١ ZIG"), "asset_invalid"),
-        (Kind::Transfer, &transfer, "quantity", json!("9223372036854775808 ZIG"), "amount_overflow"),
-        (Kind::Transfer, &transfer, "quantity", json!("4611686018427387904 ZIG"), "amount_overflow"),
-        (Kind::Transfer, &transfer, "memo", json!("a\0b"), "text_invalid"),
-        (Kind::Transfer, &transfer, "colour", json!("red"), "field_unknown"),
-        (Kind::AddProtocol, &protocol, "pay", json!("-1 ZIG/cpu-hour"), "rate_invalid"),
-        (Kind::AddProtocol, &protocol, "pay", json!("0.5"), "rate_invalid"),
-        (Kind::AddProtocol, &protocol, "pay", json!("1 zig/cpu-hour"), "asset_invalid"),
-        (Kind::RegisterAccount, &account, "pubkey", json!("0F".repeat(32)), "pubkey_invalid"),
-        (Kind::RegisterAccount, &account, "roles", json!(["king"]), "roles_invalid"),
-        (Kind::SetTaskStatus, &status, "status", json!("maybe"), "field_invalid"),
-        (Kind::BuyContract, &buy, "redundancy", json!("4294967296"), "field_invalid"),
+        (
+            Kind::Transfer,
+            &transfer,
+            "to",
+            Value::Null,
+            "field_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "quantity",
+            json!("1.0000"),
+            "asset_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "quantity",
+            json!("1.0000 ZÏG"),
+            "asset_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "quantity",
+            json!("١ ZIG"),
+            "asset_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "quantity",
+            json!("9223372036854775808 ZIG"),
+            "amount_overflow",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "quantity",
+            json!("4611686018427387904 ZIG"),
+            "amount_overflow",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "memo",
+            json!("a\0b"),
+            "text_invalid",
+        ),
+        (
+            Kind::Transfer,
+            &transfer,
+            "colour",
+            json!("red"),
+            "field_unknown",
+        ),
+        (
+            Kind::AddProtocol,
+            &protocol,
+            "pay",
+            json!("-1 ZIG/cpu-hour"),
+            "rate_invalid",
+        ),
+        (
+            Kind::AddProtocol,
+            &protocol,
+            "pay",
+            json!("0.5"),
+            "rate_invalid",
+        ),
+        (
+            Kind::AddProtocol,
+            &protocol,
+            "pay",
+            json!("1 zig/cpu-hour"),
+            "asset_invalid",
+        ),
+        (
+            Kind::RegisterAccount,
+            &account,
+            "pubkey",
+            json!("0F".repeat(32)),
+            "pubkey_invalid",
+        ),
+        (
+            Kind::RegisterAccount,
+            &account,
+            "roles",
+            json!(["king"]),
+            "roles_invalid",
+        ),
+        (
+            Kind::SetTaskStatus,
+            &status,
+            "status",
+            json!("maybe"),
+            "field_invalid",
+        ),
+        (
+            Kind::BuyContract,
+            &buy,
+            "redundancy",
+            json!("4294967296"),
+            "field_invalid",
+        ),
         (Kind::AttachJob, &attach, "job", json!("7"), "field_invalid"),
-        (Kind::AttachJob, &attach, "agreement", json!("e703775d0ecd2094821d47f4859c7a92ec7b4009"), "field_invalid"),
-        (Kind::SignCustomer, &sign, "signature", json!("0F".repeat(64)), "signature_malformed"),
-        (Kind::SignCustomer, &sign, "signature", json!("0".repeat(127)), "signature_malformed"),
-        (Kind::LoadCold, &load, "content", json!("Zh=="), "field_invalid"),
-        (Kind::BuyContract, &buy, "length", json!(-1), "field_invalid"),
-        (Kind::BuyContract, &buy, "length", json!(1.5), "field_invalid"),
-        (Kind::BuyContract, &buy, "length", json!("18446744073709551616"), "field_invalid"),
-        (Kind::BuyContract, &buy, "workers", json!(["bob", ""]), "name_invalid"),
+        (
+            Kind::AttachJob,
+            &attach,
+            "agreement",
+            json!("e703775d0ecd2094821d47f4859c7a92ec7b4009"),
+            "field_invalid",
+        ),
+        (
+            Kind::SignCustomer,
+            &sign,
+            "signature",
+            json!("0F".repeat(64)),
+            "signature_malformed",
+        ),
+        (
+            Kind::SignCustomer,
+            &sign,
+            "signature",
+            json!("0".repeat(127)),
+            "signature_malformed",
+        ),
+        (
+            Kind::LoadCold,
+            &load,
+            "content",
+            json!("Zh=="),
+            "field_invalid",
+        ),
+        (
+            Kind::BuyContract,
+            &buy,
+            "length",
+            json!(-1),
+            "field_invalid",
+        ),
+        (
+            Kind::BuyContract,
+            &buy,
+            "length",
+            json!(1.5),
+            "field_invalid",
+        ),
+        (
+            Kind::BuyContract,
+            &buy,
+            "length",
+            json!("18446744073709551616"),
+            "field_invalid",
+        ),
+        (
+            Kind::BuyContract,
+            &buy,
+            "workers",
+            json!(["bob", ""]),
+            "name_invalid",
+        ),
     ] {
         encoded(kind, arguments.clone());
         let mut wrong = arguments.clone();
@@ -195,17 +365,28 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
         assert_eq!(rejection.code, code, "{wrong}");
         assert!(rejection.message.contains(name), "{rejection:?}");
     }
-    let price = |price: Value| encode(Kind::ChangePrice, json!({ "price": price })).map_err(|why| why.code);
-    for same in [json!(10), json!("10"), json!("0.001 ZIG"), json!("0.0010 ZIG")] {
+    let price =
+        |price: Value| encode(Kind::ChangePrice, json!({ "price": price })).map_err(|why| why.code);
+    for same in [
+        json!(10),
+        json!("10"),
+        json!("0.001 ZIG"),
+        json!("0.0010 ZIG"),
+    ] {
         assert_eq!(price(same), Ok(10_u64.to_le_bytes().to_vec()));
     }
-    for (wrong, code) in
-        [("1 GOLD", "symbol_mismatch"), ("0.00001 ZIG", "symbol_mismatch"), ("-1 ZIG", "asset_invalid")]
-    {
+    for (wrong, code) in [
+        ("1 GOLD", "symbol_mismatch"),
+        ("0.00001 ZIG", "symbol_mismatch"),
+        ("-1 ZIG", "asset_invalid"),
+    ] {
         assert_eq!(price(json!(wrong)).unwrap_err(), code, "{wrong}");
     }
     let missing = encode(Kind::BuyContract, json!({"value":400})).unwrap_err();
-    assert_eq!((&*missing.code, &*missing.message), ("field_invalid", "'length' is missing"));
+    assert_eq!(
+        (&*missing.code, &*missing.message),
+        ("field_invalid", "'length' is missing")
+    );
     assert_eq!(Kind::from_name("mint").unwrap_err().code, "kind_unknown");
 }
 
@@ -223,11 +404,20 @@ fn e51_a_reservation_has_one_canonical_text() {
     }
     let order: Value = serde_json::from_str(r#"{"b":"é","a":1}"#).unwrap();
     let both = |json: &str| {
-        let packed = encode(Kind::RegisterReservation, json!({"customer_tid":41,"json":json,"data_reservation":order}));
+        let packed = encode(
+            Kind::RegisterReservation,
+            json!({"customer_tid":41,"json":json,"data_reservation":order}),
+        );
         packed.map_err(|rejection| rejection.code)
     };
-    let alone = encoded(Kind::RegisterReservation, json!({"customer_tid":41,"data_reservation":order}));
+    let alone = encoded(
+        Kind::RegisterReservation,
+        json!({"customer_tid":41,"data_reservation":order}),
+    );
     assert_eq!(both(one), Ok(alone));
-    assert!(both(r#"{"b": "é", "a": 1}"#).is_ok(), "the text need not be canonical");
+    assert!(
+        both(r#"{"b": "é", "a": 1}"#).is_ok(),
+        "the text need not be canonical"
+    );
     assert_eq!(both(r#"{"a":2,"b":"é"}"#).unwrap_err(), "json_mismatch");
 }

@@ -10,7 +10,8 @@ fn under_other_rules() -> (Ledger, Vec<u8>) {
     let mut ahead = ledger.clone();
     ahead.tick(NOW);
     // The encoding begins with the number and the hash.
-    let mut ledger = Ledger::decode(&[&ledger.encode()[..40], &ahead.encode()[40..]].concat()).expect("a ledger");
+    let mut ledger = Ledger::decode(&[&ledger.encode()[..40], &ahead.encode()[40..]].concat())
+        .expect("a ledger");
     journal.extend(ledger.tick(NOW).record);
     (ledger, journal)
 }
@@ -47,18 +48,41 @@ fn a_record_before_a_change_cannot_be_altered() {
 #[test]
 fn unchanged_rules_are_replayed_from_the_beginning() {
     let (mut ledger, mut journal) = Ledger::new(&genesis(), NOW);
-    journal.extend([ledger.tick(NOW), ledger.change_rules(), ledger.tick(NOW)].map(|it| it.record).concat());
+    journal.extend(
+        [ledger.tick(NOW), ledger.change_rules(), ledger.tick(NOW)]
+            .map(|it| it.record)
+            .concat(),
+    );
     assert_eq!(audit(&journal), Ok((Some(ledger), None)));
 }
 
 #[test]
 fn a_change_of_rules_does_not_publish_the_arguments_of_tasks() {
     let mut world = World::new();
-    world.accept("operator", Kind::CreateTask, Body::default().text("redis").text("").text(""));
+    world.accept(
+        "operator",
+        Kind::CreateTask,
+        Body::default().text("redis").text("").text(""),
+    );
     let status = |status: u8| Body::default().u64(1).raw(&[status]);
-    world.accept("operator", Kind::SetTaskStatus, status(1).raw(&[0]).u64(0).text(""));
-    world.accept("operator", Kind::SetTaskStatus, status(2).raw(&[1]).raw(&[7; 32]).u64(9).text(""));
-    let run = Body::default().u64(1).u64(1).u32(1).text("secret").u32(1).text("A").text("secret");
+    world.accept(
+        "operator",
+        Kind::SetTaskStatus,
+        status(1).raw(&[0]).u64(0).text(""),
+    );
+    world.accept(
+        "operator",
+        Kind::SetTaskStatus,
+        status(2).raw(&[1]).raw(&[7; 32]).u64(9).text(""),
+    );
+    let run = Body::default()
+        .u64(1)
+        .u64(1)
+        .u32(1)
+        .text("secret")
+        .u32(1)
+        .text("A")
+        .text("secret");
     world.accept("alice", Kind::RunTask, run.raw(&[0]).text(""));
     let secrets = |bytes: Vec<u8>| bytes.windows(6).filter(|it| it == b"secret").count();
     assert_eq!(secrets(world.ledger.change_rules().record), 0);

@@ -12,11 +12,22 @@ fn an_account() -> impl Strategy<Value = &'static str> {
 
 /// Small, ordinary and extreme amounts.
 fn an_amount() -> impl Strategy<Value = i64> {
-    prop_oneof![0..20_i64, 1..20_000_000_i64, Just(i64::MAX), Just(i64::MIN), Just((1 << 62) - 1)]
+    prop_oneof![
+        0..20_i64,
+        1..20_000_000_i64,
+        Just(i64::MAX),
+        Just(i64::MIN),
+        Just((1 << 62) - 1)
+    ]
 }
 
 fn a_time() -> impl Strategy<Value = u64> {
-    prop_oneof![0..4_u64, 1..1_000_000_u64, Just(i64::MAX as u64), Just(u64::MAX)]
+    prop_oneof![
+        0..4_u64,
+        1..1_000_000_u64,
+        Just(i64::MAX as u64),
+        Just(u64::MAX)
+    ]
 }
 
 #[derive(Clone, Debug)]
@@ -28,28 +39,58 @@ struct Request {
 
 fn a_request() -> impl Strategy<Value = Request> {
     let symbol = asset("1.0000 ZIG").symbol.raw();
-    (an_account(), an_account(), an_account(), an_amount(), a_time(), 0..12_u8).prop_map(
-        move |(sender, one, other, amount, time, what)| {
+    (
+        an_account(),
+        an_account(),
+        an_account(),
+        an_amount(),
+        a_time(),
+        0..12_u8,
+    )
+        .prop_map(move |(sender, one, other, amount, time, what)| {
             let start = Body::default;
             let money = |body: Body| body.u64(amount as u64).u64(symbol).text("");
             let (kind, body) = match what {
-                0..3 => (Kind::Transfer, money(start().name("zgtoken").name(one).name(other))),
+                0..3 => (
+                    Kind::Transfer,
+                    money(start().name("zgtoken").name(one).name(other)),
+                ),
                 3 => (Kind::IssueToken, money(start().name("zgtoken").name(one))),
                 4 => (Kind::RetireToken, money(start().name("zgtoken"))),
                 5 => {
-                    let body =
-                        start().text("t").name(one).name("alice").text("").name(other).u64(amount as u64).u64(symbol);
-                    (Kind::AddProtocol, body.name("zgtoken").u32(0x3f800000).u32(0x3f000000))
+                    let body = start()
+                        .text("t")
+                        .name(one)
+                        .name("alice")
+                        .text("")
+                        .name(other)
+                        .u64(amount as u64)
+                        .u64(symbol);
+                    (
+                        Kind::AddProtocol,
+                        body.name("zgtoken").u32(0x3f800000).u32(0x3f000000),
+                    )
                 }
                 6 => (Kind::DeleteProtocol, start().name(one).name("alice")),
                 7 => (Kind::RegisterWorker, start().name(one).name("alice")),
                 8 | 9 => (Kind::NewJob, start().name("alice").name(one).u64(time)),
-                10 => (Kind::Payout, start().name(one).name(sender).name("alice").name(other).text("worker")),
+                10 => (
+                    Kind::Payout,
+                    start()
+                        .name(one)
+                        .name(sender)
+                        .name("alice")
+                        .name(other)
+                        .text("worker"),
+                ),
                 _ => (Kind::GrantCode, start().name(one).name("clusterreg")),
             };
-            Request { sender, kind, body: body.0 }
-        },
-    )
+            Request {
+                sender,
+                kind,
+                body: body.0,
+            }
+        })
 }
 
 proptest! {

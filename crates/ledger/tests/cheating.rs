@@ -48,9 +48,17 @@ impl Market {
     /// Somebody sends a command, which may be refused.
     fn command(&mut self) {
         let who = PEOPLE[self.chance.below(6) as usize];
-        let known = self.bought.keys().filter(|address| self.world.ledger.agreement(**address).unwrap().is_open());
-        let address =
-            Body::default().raw(known.copied().nth(self.chance.below(2) as usize).as_ref().unwrap_or(&[0; 20]));
+        let known = self
+            .bought
+            .keys()
+            .filter(|address| self.world.ledger.agreement(**address).unwrap().is_open());
+        let address = Body::default().raw(
+            known
+                .copied()
+                .nth(self.chance.below(2) as usize)
+                .as_ref()
+                .unwrap_or(&[0; 20]),
+        );
         let length = 1 + self.chance.below(90);
         let (kind, body) = match self.chance.below(8) {
             0 => return self.offer(who),
@@ -63,22 +71,45 @@ impl Market {
                 (Kind::BuyContract, named(Kind::BuyContract, wanted))
             }
         };
-        let returned = self.world.submit(who, kind, body).ok().filter(|_| kind == Kind::BuyContract);
-        if let Some(address) = returned.map(|it| *it.first_chunk().unwrap()).filter(|address| *address != [0; 20]) {
+        let returned = self
+            .world
+            .submit(who, kind, body)
+            .ok()
+            .filter(|_| kind == Kind::BuyContract);
+        if let Some(address) = returned
+            .map(|it| *it.first_chunk().unwrap())
+            .filter(|address| *address != [0; 20])
+        {
             self.bought.insert(address, self.prices.clone());
         }
     }
 
     /// Adds a block in which some nodes are down.
     fn block(&mut self) {
-        let up: Vec<&str> = PEOPLE.into_iter().filter(|_| self.chance.below(10) > 0).collect();
-        self.world.ledger.on_nodes_up(&up.iter().copied().map(node_of).collect::<Vec<_>>(), NOW);
+        let up: Vec<&str> = PEOPLE
+            .into_iter()
+            .filter(|_| self.chance.below(10) > 0)
+            .collect();
+        self.world
+            .ledger
+            .on_nodes_up(&up.iter().copied().map(node_of).collect::<Vec<_>>(), NOW);
         for (address, prices) in &self.bought {
             let agreement = self.world.ledger.agreement(*address).unwrap();
-            let testers = self.world.ledger.current_testers(agreement).filter(|_| agreement.check.is_some());
-            let held = agreement.serving().map(|it| (it.account, 8)).chain(testers.map(|it| (it.account, 1)));
+            let testers = self
+                .world
+                .ledger
+                .current_testers(agreement)
+                .filter(|_| agreement.check.is_some());
+            let held = agreement
+                .serving()
+                .map(|it| (it.account, 8))
+                .chain(testers.map(|it| (it.account, 1)));
             for (seller, cpus) in held.map(|(seller, cpus)| (seller.to_string(), cpus)) {
-                let pay = if up.contains(&&*seller) { cpus * prices[&seller] } else { 0 };
+                let pay = if up.contains(&&*seller) {
+                    cpus * prices[&seller]
+                } else {
+                    0
+                };
                 *self.gains.entry(seller).or_default() += pay;
                 *self.gains.entry(agreement.client.to_string()).or_default() -= pay;
             }
@@ -99,7 +130,9 @@ impl Market {
                 };
                 (node_of(who), result)
             });
-            self.world.ledger.end_check(address, &results.collect::<Vec<_>>(), NOW);
+            self.world
+                .ledger
+                .end_check(address, &results.collect::<Vec<_>>(), NOW);
         }
     }
 }
@@ -107,28 +140,46 @@ impl Market {
 #[test]
 fn everybody_gets_the_price_of_the_time_that_a_node_was_held_and_up() {
     let mut world = World::with_money();
-    (20..).zip(&PEOPLE[1..]).for_each(|(key, who)| world.register(who, key));
+    (20..)
+        .zip(&PEOPLE[1..])
+        .for_each(|(key, who)| world.register(who, key));
     PEOPLE.iter().for_each(|who| world.give(who, MONEY as u64));
     let (prices, bought, gains) = Default::default();
-    let mut market = Market { world, chance: Chance(1), prices, bought, gains };
+    let mut market = Market {
+        world,
+        chance: Chance(1),
+        prices,
+        bought,
+        gains,
+    };
     PEOPLE.iter().for_each(|who| market.offer(who));
     for _ in 0..3_000 {
         market.command();
         market.block();
         market.answer_checks();
     }
-    while market.bought.keys().any(|address| market.world.ledger.agreement(*address).unwrap().is_open()) {
+    while market
+        .bought
+        .keys()
+        .any(|address| market.world.ledger.agreement(*address).unwrap().is_open())
+    {
         market.block();
     }
     assert!(market.bought.len() > 100, "{}", market.bought.len());
     for who in PEOPLE {
         assert_eq!(market.world.units(who) - MONEY, market.gains[who], "{who}");
     }
-    let agreements = market.bought.keys().map(|address| market.world.ledger.agreement(*address).unwrap());
+    let agreements = market
+        .bought
+        .keys()
+        .map(|address| market.world.ledger.agreement(*address).unwrap());
     let failed: Vec<String> = agreements
         .flat_map(|it| &it.workers)
         .filter(|it| it.has_failed_check)
         .map(|it| it.account.to_string())
         .collect();
-    assert!(!failed.is_empty() && failed.iter().all(|who| PEOPLE[HONEST..].contains(&&**who)), "{failed:?}");
+    assert!(
+        !failed.is_empty() && failed.iter().all(|who| PEOPLE[HONEST..].contains(&&**who)),
+        "{failed:?}"
+    );
 }

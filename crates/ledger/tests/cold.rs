@@ -13,9 +13,12 @@ const FILE: [u8; 16] = [7; 16];
 /// Returns the job times for which bob's row falls into `SHARD`.
 fn times() -> impl Iterator<Item = u64> {
     let is_in_shard = |time: &u64| {
-        let digest =
-            Sha256::new().chain_update(name("bob").0.to_le_bytes()).chain_update(time.to_le_bytes()).finalize();
-        u64::from_le_bytes(*digest.first_chunk().expect("a hash has 32 bytes")) % 1024 == u64::from(SHARD)
+        let digest = Sha256::new()
+            .chain_update(name("bob").0.to_le_bytes())
+            .chain_update(time.to_le_bytes())
+            .finalize();
+        u64::from_le_bytes(*digest.first_chunk().expect("a hash has 32 bytes")) % 1024
+            == u64::from(SHARD)
     };
     (1..).filter(is_in_shard)
 }
@@ -26,7 +29,10 @@ fn at_work(times: &[u64]) -> World {
     for time in times {
         // Bypass `accept`, which would check all invariants after every command.
         let command = world.command("clusterjobs", Kind::NewJob, job(*time));
-        assert_eq!(world.ledger.apply(&command, NOW).reply.outcome, Ok(Vec::new()));
+        assert_eq!(
+            world.ledger.apply(&command, NOW).reply.outcome,
+            Ok(Vec::new())
+        );
     }
     world
 }
@@ -52,17 +58,30 @@ fn a_long_shard_moves_to_a_file_and_its_keys_remain() {
     let applied = world.ledger.push_stored(&stored(&before), NOW);
     assert_eq!(applied.events[0].kind, "jobs.shard_cold");
     world.ledger.check_invariants();
-    assert_eq!((long(&world.ledger), world.ledger.rows().count()), (vec![], 0));
-    assert_eq!(world.submit("clusterjobs", Kind::NewJob, job(*last)), Err("job_exists"));
+    assert_eq!(
+        (long(&world.ledger), world.ledger.rows().count()),
+        (vec![], 0)
+    );
+    assert_eq!(
+        world.submit("clusterjobs", Kind::NewJob, job(*last)),
+        Err("job_exists")
+    );
     // H-7: the shard's hash still covers the rows.
     let (content, empty) = (before.shard_content(SHARD), Sha256::digest([0; 4 * 64]));
     let root = Sha256::digest([empty, Sha256::digest(&content)].concat());
     assert_eq!(world.ledger.shard_root(SHARD)[..], root[..]);
 
     // Loading the file restores the archive.
-    let load = Body::default().u16(SHARD).raw(&FILE).u32(content.len() as u32).raw(&content);
+    let load = Body::default()
+        .u16(SHARD)
+        .raw(&FILE)
+        .u32(content.len() as u32)
+        .raw(&content);
     world.accept("clusterjobs", Kind::LoadCold, load);
-    assert_eq!((world.ledger.jobs_root(), long(&world.ledger)), (before.jobs_root(), vec![SHARD]));
+    assert_eq!(
+        (world.ledger.jobs_root(), long(&world.ledger)),
+        (before.jobs_root(), vec![SHARD])
+    );
 }
 
 #[test]
@@ -72,15 +91,30 @@ fn the_journal_records_the_file_of_a_cold_segment() {
     let mut ledger = before.clone();
     let record = ledger.push_stored(&stored(&before), NOW).record;
     let record = JournalRecord::decode(&mut &record[..]).expect("a complete record");
-    let mut replay = Replay { ledger: Some(before.clone()) };
+    let mut replay = Replay {
+        ledger: Some(before.clone()),
+    };
     replay.take(record.clone()).unwrap();
     assert!(replay.ledger == Some(ledger));
 
     let number = record.number;
-    for other in [StoredShard { file: [8; 16], ..stored(&before) }, StoredShard { digest: [0; 32], ..stored(&before) }]
-    {
-        let mut replay = Replay { ledger: Some(before.clone()) };
-        let record = JournalRecord { input: LedgerInput::ShardStored(other), ..record.clone() };
+    for other in [
+        StoredShard {
+            file: [8; 16],
+            ..stored(&before)
+        },
+        StoredShard {
+            digest: [0; 32],
+            ..stored(&before)
+        },
+    ] {
+        let mut replay = Replay {
+            ledger: Some(before.clone()),
+        };
+        let record = JournalRecord {
+            input: LedgerInput::ShardStored(other),
+            ..record.clone()
+        };
         assert_eq!(replay.take(record), Err(JournalError::Different { number }));
     }
 }
@@ -94,17 +128,44 @@ fn an_outdated_shard_file_is_refused() {
     let ledger = world.ledger.clone();
     for (wrong, code) in [
         (before, "shard_hash_mismatch"),
-        (StoredShard { shard: SHARD + 1, ..stored(&ledger) }, "shard_hash_mismatch"),
-        (StoredShard::new(1024, FILE, &ledger.shard_content(1024)), "shard_unknown"),
+        (
+            StoredShard {
+                shard: SHARD + 1,
+                ..stored(&ledger)
+            },
+            "shard_hash_mismatch",
+        ),
+        (
+            StoredShard::new(1024, FILE, &ledger.shard_content(1024)),
+            "shard_unknown",
+        ),
     ] {
         let applied = world.ledger.push_stored(&wrong, NOW);
-        assert_eq!(applied.reply.outcome.expect_err("the file is outdated").code, code);
+        assert_eq!(
+            applied
+                .reply
+                .outcome
+                .expect_err("the file is outdated")
+                .code,
+            code
+        );
         assert!(applied.record.is_empty() && applied.events.is_empty() && world.ledger == ledger);
     }
     // Without a registry the contract refuses every change, so no shard is reported as long.
     assert!(world.ledger.long_shards(3).eq([SHARD]));
-    world.accept("clusterjobs", Kind::ConnectRegistry, Body::default().name("x"));
+    world.accept(
+        "clusterjobs",
+        Kind::ConnectRegistry,
+        Body::default().name("x"),
+    );
     assert_eq!(world.ledger.long_shards(3).count(), 0);
     let applied = world.ledger.push_stored(&stored(&world.ledger), NOW);
-    assert_eq!(applied.reply.outcome.expect_err("the file is outdated").code, "not_connected");
+    assert_eq!(
+        applied
+            .reply
+            .outcome
+            .expect_err("the file is outdated")
+            .code,
+        "not_connected"
+    );
 }

@@ -16,7 +16,13 @@ fn topic() -> Address {
 
 /// An unsigned letter from alice to the key K(n).
 fn draft(n: u8, ttl: u32, payload: &[u8]) -> Draft<'_> {
-    Draft { from: name("alice"), to: public(n), topic: topic(), ttl, payload }
+    Draft {
+        from: name("alice"),
+        to: public(n),
+        topic: topic(),
+        ttl,
+        payload,
+    }
 }
 
 fn letter(to: u8, ttl: u32, payload: &[u8]) -> Vec<u8> {
@@ -26,12 +32,19 @@ fn letter(to: u8, ttl: u32, payload: &[u8]) -> Vec<u8> {
 /// Posts a letter, and returns its id or the code of its rejection.
 fn post(mailbox: &mut Mailbox, ledger: &Ledger, letter: &[u8]) -> Result<Vec<u8>, String> {
     let reply = mailbox.post(ledger, letter);
-    assert_eq!((reply.is_replayed, reply.height, reply.epoch), (false, ledger.height(), ledger.epoch()));
-    reply.outcome.map_err(|rejection| rejection.code.into_owned())
+    assert_eq!(
+        (reply.is_replayed, reply.height, reply.epoch),
+        (false, ledger.height(), ledger.epoch())
+    );
+    reply
+        .outcome
+        .map_err(|rejection| rejection.code.into_owned())
 }
 
 fn letters(mailbox: &Mailbox, ledger: &Ledger, query: &str) -> Vec<Value> {
-    let page = ledger.view_with(mailbox, &format!("market/mailbox?{query}")).expect(query);
+    let page = ledger
+        .view_with(mailbox, &format!("market/mailbox?{query}"))
+        .expect(query);
     page.body.as_array().expect("a list").clone()
 }
 
@@ -45,7 +58,10 @@ fn h9_letter_matches_the_specification() {
     let (payload, signed, signature) = (hex(H9_PAYLOAD), hex(H9_SIGNED), hex(H9_SIGNATURE));
     let sent = letter(3, 100, &payload);
     assert_eq!(sent, [&signed[..84], &payload, &signature].concat());
-    assert_eq!(draft(3, 100, &payload).with_signature(CLUSTER, signature[..].try_into().unwrap()), sent);
+    assert_eq!(
+        draft(3, 100, &payload).with_signature(CLUSTER, signature[..].try_into().unwrap()),
+        sent
+    );
     let id = sha2::Sha256::digest(&signed).to_vec();
     assert_eq!(post(&mut mailbox, &world.ledger, &sent), Ok(id.clone()));
     let shown = json!({
@@ -59,27 +75,47 @@ fn h9_letter_matches_the_specification() {
     assert_eq!(letters(&mailbox, &world.ledger, &to(3)), [shown]);
 
     let sealing = mailbox::sealing_key(&public(3)).expect("a valid key");
-    assert_eq!(sealing.to_vec(), hex("75e270df2952c57ba8367ba8618c178f9fe50db2799d304e74e918d985686146"));
+    assert_eq!(
+        sealing.to_vec(),
+        hex("75e270df2952c57ba8367ba8618c178f9fe50db2799d304e74e918d985686146")
+    );
 }
 
 #[test]
 fn s1_35_invalid_letters_are_refused() {
     let (world, mut mailbox) = (World::new(), Mailbox::default());
-    let mut refused = |letter: &[u8]| post(&mut mailbox, &world.ledger, letter).expect_err("the letter is invalid");
+    let mut refused = |letter: &[u8]| {
+        post(&mut mailbox, &world.ledger, letter).expect_err("the letter is invalid")
+    };
     let good = letter(3, 100, b"hello");
     for cut in [0, 4, 83, 84, 147] {
         assert_eq!(refused(&good[..cut]), "envelope_malformed", "{cut}");
     }
-    assert_eq!(refused(&[b"ZGC1", &good[4..]].concat()), "envelope_malformed");
-    let from = |cluster, sender, n| Draft { from: name(sender), ..draft(3, 100, b"hello") }.sign(cluster, &[n; 32]);
+    assert_eq!(
+        refused(&[b"ZGC1", &good[4..]].concat()),
+        "envelope_malformed"
+    );
+    let from = |cluster, sender, n| {
+        Draft {
+            from: name(sender),
+            ..draft(3, 100, b"hello")
+        }
+        .sign(cluster, &[n; 32])
+    };
     assert_eq!(refused(&from([0; 16], "alice", 2)), "cluster_mismatch");
     assert_eq!(refused(&from(CLUSTER, "nobody", 2)), "sender_unknown");
     assert_eq!(refused(&letter(3, 0, b"hello")), "ttl_invalid");
     assert_eq!(refused(&letter(3, 1001, b"hello")), "ttl_invalid");
-    assert_eq!(refused(&letter(3, 100, &[0; PAYLOAD_MAX + 1])), "field_too_long");
+    assert_eq!(
+        refused(&letter(3, 100, &[0; PAYLOAD_MAX + 1])),
+        "field_too_long"
+    );
     assert_eq!(refused(&from(CLUSTER, "alice", 3)), "signature_invalid");
     // clusterreg has no key.
-    assert_eq!(refused(&from(CLUSTER, "clusterreg", 2)), "signature_invalid");
+    assert_eq!(
+        refused(&from(CLUSTER, "clusterreg", 2)),
+        "signature_invalid"
+    );
     for at in [30, 62, 80, 86, good.len() - 1] {
         let mut forged = good.clone();
         forged[at] ^= 1;
@@ -87,7 +123,14 @@ fn s1_35_invalid_letters_are_refused() {
     }
     assert!(letters(&mailbox, &world.ledger, &to(3)).is_empty());
     for ttl in [1, 1000] {
-        assert!(post(&mut mailbox, &world.ledger, &letter(3, ttl, &[0; PAYLOAD_MAX])).is_ok());
+        assert!(
+            post(
+                &mut mailbox,
+                &world.ledger,
+                &letter(3, ttl, &[0; PAYLOAD_MAX])
+            )
+            .is_ok()
+        );
     }
 }
 
@@ -99,7 +142,11 @@ fn a_resent_letter_is_kept_once_until_it_expires() {
     world.ledger.tick(NOW);
     assert_eq!(post(&mut mailbox, &world.ledger, &sent), id);
     let there = letters(&mailbox, &world.ledger, &to(3));
-    assert_eq!((there.len(), &there[0]["expires"]), (1, &json!(2)), "resending does not extend the time");
+    assert_eq!(
+        (there.len(), &there[0]["expires"]),
+        (1, &json!(2)),
+        "resending does not extend the time"
+    );
     world.ledger.tick(NOW);
     assert_eq!(letters(&mailbox, &world.ledger, &to(3)), [] as [Value; 0]);
     assert_eq!(post(&mut mailbox, &world.ledger, &sent), id);
@@ -112,7 +159,11 @@ fn letters_are_listed_by_recipient_and_topic_in_pages() {
     for n in 0..5 {
         post(&mut mailbox, &world.ledger, &letter(3, 100, &[n])).unwrap();
     }
-    let other = Draft { topic: [7; 20], ..draft(3, 100, b"") }.sign(CLUSTER, &[2; 32]);
+    let other = Draft {
+        topic: [7; 20],
+        ..draft(3, 100, b"")
+    }
+    .sign(CLUSTER, &[2; 32]);
     post(&mut mailbox, &world.ledger, &other).unwrap();
     post(&mut mailbox, &world.ledger, &letter(4, 100, b"")).unwrap();
     let count = |query: String| letters(&mailbox, &world.ledger, &query).len();
@@ -120,16 +171,30 @@ fn letters_are_listed_by_recipient_and_topic_in_pages() {
     assert_eq!(count(format!("{}&topic=0x{C5_ADDRESS}", to(3))), 5);
 
     let whole = letters(&mailbox, &world.ledger, &to(3));
-    let page = world.ledger.view_with(&mailbox, &format!("market/mailbox?limit=4&{}", to(3))).unwrap();
+    let page = world
+        .ledger
+        .view_with(&mailbox, &format!("market/mailbox?limit=4&{}", to(3)))
+        .unwrap();
     let next = page.next.expect("another page");
     let rest = letters(&mailbox, &world.ledger, &format!("after={next}&{}", to(3)));
-    assert_eq!([page.body.as_array().unwrap().clone(), rest].concat(), whole);
+    assert_eq!(
+        [page.body.as_array().unwrap().clone(), rest].concat(),
+        whole
+    );
 
     let refusal = |query: &str| {
         let path = format!("market/mailbox?{query}");
-        world.ledger.view_with(&mailbox, &path).expect_err(query).code.into_owned()
+        world
+            .ledger
+            .view_with(&mailbox, &path)
+            .expect_err(query)
+            .code
+            .into_owned()
     };
-    assert_eq!((refusal(""), refusal("to=ed49")), ("field_invalid".into(), "pubkey_invalid".into()));
+    assert_eq!(
+        (refusal(""), refusal("to=ed49")),
+        ("field_invalid".into(), "pubkey_invalid".into())
+    );
     assert_eq!(refusal(&format!("{}&topic=7", to(3))), "field_invalid");
 }
 
@@ -137,11 +202,25 @@ fn letters_are_listed_by_recipient_and_topic_in_pages() {
 fn s1_35_letters_are_limited_per_recipient_and_per_sender() {
     let (mut world, mut mailbox) = (World::new(), Mailbox::default());
     for n in 0..64 {
-        post(&mut mailbox, &world.ledger, &letter(3, 1 + u32::from(n == 0), &[n])).unwrap();
+        post(
+            &mut mailbox,
+            &world.ledger,
+            &letter(3, 1 + u32::from(n == 0), &[n]),
+        )
+        .unwrap();
     }
-    assert_eq!(post(&mut mailbox, &world.ledger, &letter(3, 9, b"more")), Err("mailbox_full".into()));
-    assert!(post(&mut mailbox, &world.ledger, &letter(3, 1, &[7])).is_ok(), "a resent letter needs no room");
-    assert!(post(&mut mailbox, &world.ledger, &letter(4, 9, b"")).is_ok(), "another recipient has room");
+    assert_eq!(
+        post(&mut mailbox, &world.ledger, &letter(3, 9, b"more")),
+        Err("mailbox_full".into())
+    );
+    assert!(
+        post(&mut mailbox, &world.ledger, &letter(3, 1, &[7])).is_ok(),
+        "a resent letter needs no room"
+    );
+    assert!(
+        post(&mut mailbox, &world.ledger, &letter(4, 9, b"")).is_ok(),
+        "another recipient has room"
+    );
     world.ledger.tick(NOW);
     assert!(post(&mut mailbox, &world.ledger, &letter(3, 9, b"more")).is_ok());
     assert_eq!(letters(&mailbox, &world.ledger, &to(3)).len(), 2);
@@ -150,10 +229,18 @@ fn s1_35_letters_are_limited_per_recipient_and_per_sender() {
     let to_nobody = |n: u32| {
         let mut to = [0; 32];
         to[..4].copy_from_slice(&n.to_le_bytes());
-        Draft { to, ..draft(3, 1, b"") }.sign(CLUSTER, &[2; 32])
+        Draft {
+            to,
+            ..draft(3, 1, b"")
+        }
+        .sign(CLUSTER, &[2; 32])
     };
-    let is_full = |n: &u32| post(&mut mailbox, &world.ledger, &to_nobody(*n)) == Err("mailbox_full".into());
-    assert_eq!((0..).find(is_full), Some(mailbox::LETTERS_PER_SENDER_MAX as u32 - 3));
+    let is_full =
+        |n: &u32| post(&mut mailbox, &world.ledger, &to_nobody(*n)) == Err("mailbox_full".into());
+    assert_eq!(
+        (0..).find(is_full),
+        Some(mailbox::LETTERS_PER_SENDER_MAX as u32 - 3)
+    );
     world.ledger.tick(NOW);
     assert!(post(&mut mailbox, &world.ledger, &to_nobody(0)).is_ok());
 }

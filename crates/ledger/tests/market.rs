@@ -6,7 +6,12 @@ use serde_json::{Value, json};
 
 /// The offer of a whole worker, at a price for each block.
 fn offer(price: u64, max_length: u64, is_tester: bool) -> Body {
-    Body::default().u64(max_length).u64(price).text("w").text("").raw(&[u8::from(is_tester)])
+    Body::default()
+        .u64(max_length)
+        .u64(price)
+        .text("w")
+        .text("")
+        .raw(&[u8::from(is_tester)])
 }
 
 struct Wanted<'a> {
@@ -20,18 +25,29 @@ struct Wanted<'a> {
 
 impl Wanted<'_> {
     fn body(&self) -> Body {
-        let body = Body::default().u32(self.redundancy).u64(self.length).u64(self.value);
+        let body = Body::default()
+            .u32(self.redundancy)
+            .u64(self.length)
+            .u64(self.value);
         let body = match self.max_price {
             Some(price) => body.raw(&[1]).u64(price),
             None => body.raw(&[0]),
         };
         let body = body.text(self.app_type).u32(self.workers.len() as u32);
-        self.workers.iter().fold(body, |body, worker| body.name(worker))
+        self.workers
+            .iter()
+            .fold(body, |body, worker| body.name(worker))
     }
 }
 
-const PLAIN: Wanted<'static> =
-    Wanted { redundancy: 2, length: 40, value: 400, max_price: None, app_type: "", workers: &[] };
+const PLAIN: Wanted<'static> = Wanted {
+    redundancy: 2,
+    length: 40,
+    value: 400,
+    max_price: None,
+    app_type: "",
+    workers: &[],
+};
 
 #[derive(PartialEq, Debug)]
 struct Bought {
@@ -45,22 +61,40 @@ struct Bought {
 fn bought(returns: &[u8]) -> Bought {
     let word = |at: usize| u64::from_le_bytes(returns[at..at + 8].try_into().unwrap());
     let reason = String::from_utf8(returns[48..returns.len() - 8].to_vec()).unwrap();
-    Bought { address: returns[..20].try_into().unwrap(), cost: word(20), returned: word(28), end: word(36), reason }
+    Bought {
+        address: returns[..20].try_into().unwrap(),
+        cost: word(20),
+        returned: word(28),
+        end: word(36),
+        reason,
+    }
 }
 
 fn refused(value: u64, reason: &str) -> Bought {
-    Bought { address: [0; 20], cost: 0, returned: value, end: 0, reason: reason.into() }
+    Bought {
+        address: [0; 20],
+        cost: 0,
+        returned: value,
+        end: 0,
+        reason: reason.into(),
+    }
 }
 
 /// A market at height 1000 in which bob, carol and dave each offer time, with a price and a maximum agreement length.
 fn a_market() -> World {
     let mut world = World::with_money();
-    for (n, (worker, price, max_length)) in (20..).zip([("bob", 3, 100), ("carol", 5, 50), ("dave", 4, 80)]) {
+    for (n, (worker, price, max_length)) in
+        (20..).zip([("bob", 3, 100), ("carol", 5, 50), ("dave", 4, 80)])
+    {
         if worker != "bob" {
             world.register(worker, n);
         }
 
-        world.accept(worker, Kind::RegisterMarketWorker, offer(price, max_length, false));
+        world.accept(
+            worker,
+            Kind::RegisterMarketWorker,
+            offer(price, max_length, false),
+        );
     }
     world.tick_with(&ALL, 1000);
     world
@@ -70,7 +104,10 @@ const ALL: [&str; 3] = ["bob", "carol", "dave"];
 
 /// Buys 40 blocks of time from bob and carol for 320 units.
 fn a_deal(world: &mut World) -> Bought {
-    let wanted = Wanted { workers: &["bob", "carol"], ..PLAIN };
+    let wanted = Wanted {
+        workers: &["bob", "carol"],
+        ..PLAIN
+    };
     bought(&world.accept("alice", Kind::BuyContract, wanted.body()))
 }
 
@@ -80,14 +117,30 @@ fn attach(address: Address) -> Body {
 
 /// Ends the running check. Output 0 is a failure, and workers that are not listed have not answered.
 fn check(world: &mut World, address: Address, outputs: &[(&str, u8)]) {
-    let result = |output: u8| if output == 0 { CheckResult::Failed } else { CheckResult::Output([output; 32]) };
-    let results: Vec<_> = outputs.iter().map(|(worker, output)| (node_of(worker), result(*output))).collect();
+    let result = |output: u8| {
+        if output == 0 {
+            CheckResult::Failed
+        } else {
+            CheckResult::Output([output; 32])
+        }
+    };
+    let results: Vec<_> = outputs
+        .iter()
+        .map(|(worker, output)| (node_of(worker), result(*output)))
+        .collect();
     world.ledger.end_check(address, &results, NOW);
     world.ledger.check_invariants();
 }
 
 fn shown(world: &World, address: Address) -> Value {
-    world.ledger.view(&format!("market/agreements/{}", ledger::text::address(address))).unwrap().body
+    world
+        .ledger
+        .view(&format!(
+            "market/agreements/{}",
+            ledger::text::address(address)
+        ))
+        .unwrap()
+        .body
 }
 
 /// Like `a_deal`, with dave as the tester. One CPU of his costs a unit for each block.
@@ -101,7 +154,11 @@ fn a_tested_deal(world: &mut World) -> Bought {
 
 fn testers(world: &World, address: Address) -> Vec<String> {
     let agreement = world.ledger.agreement(address).unwrap();
-    agreement.testers.iter().map(|tester| tester.account.to_string()).collect()
+    agreement
+        .testers
+        .iter()
+        .map(|tester| tester.account.to_string())
+        .collect()
 }
 
 fn state(world: &World, address: Address) -> AgreementState {
@@ -125,15 +182,32 @@ fn c5_agreement_address_matches_the_specification() {
 fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_were_up() {
     let mut world = a_market();
     let before = world.units("alice");
-    let wanted = Wanted { workers: &["bob", "carol"], ..PLAIN };
-    let returns = world.accept("alice", Kind::BuyContract, Wanted { value: 319, ..wanted }.body());
+    let wanted = Wanted {
+        workers: &["bob", "carol"],
+        ..PLAIN
+    };
+    let returns = world.accept(
+        "alice",
+        Kind::BuyContract,
+        Wanted {
+            value: 319,
+            ..wanted
+        }
+        .body(),
+    );
     assert_eq!(bought(&returns), refused(319, "value_too_low"));
     assert_eq!(world.units("alice"), before);
     let deal = a_deal(&mut world);
     // S1-F1: the end is a height, not a length.
-    assert_eq!((deal.cost, deal.returned, deal.end, deal.reason.as_str()), (320, 80, 1040, ""));
+    assert_eq!(
+        (deal.cost, deal.returned, deal.end, deal.reason.as_str()),
+        (320, 80, 1040, "")
+    );
     assert_eq!(world.units("alice"), before - 320);
-    assert!(testers(&world, deal.address).is_empty(), "nobody has offered to test");
+    assert!(
+        testers(&world, deal.address).is_empty(),
+        "nobody has offered to test"
+    );
     world.tick_with(&["bob"], 1001);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
     world.tick_with(&ALL, 1002);
@@ -142,16 +216,29 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     world.accept("bob", Kind::ChangePrice, Body::default().u64(2));
     // S1-F3: registering again does not release bob.
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
-    assert_eq!(world.ledger.view("market/workers/bob").unwrap().body["busy"], true);
+    assert_eq!(
+        world.ledger.view("market/workers/bob").unwrap().body["busy"],
+        true
+    );
     // carol's node goes down after ten blocks.
     world.tick_with(&ALL, 1011);
     world.tick_with(&["bob"], 1039);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
     world.tick_with(&["bob"], 1040);
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
-    assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (120, 50, before - 170));
+    assert_eq!(
+        (
+            world.units("bob"),
+            world.units("carol"),
+            world.units("alice")
+        ),
+        (120, 50, before - 170)
+    );
     let score = |who: &str| world.ledger.reputation(name(who)).score();
-    assert_eq!((score("bob"), score("carol"), score("nobody")), (666, 666, 500));
+    assert_eq!(
+        (score("bob"), score("carol"), score("nobody")),
+        (666, 666, 500)
+    );
 }
 
 #[test]
@@ -160,37 +247,77 @@ fn workers_are_paid_until_the_job_ends_whatever_it_does_and_the_rest_is_refunded
     let before = world.units("alice");
     let deal = a_deal(&mut world);
     world.accept("alice", Kind::AttachJob, attach(deal.address));
-    assert_eq!(world.submit("alice", Kind::AttachJob, attach(deal.address)), Err("job_attached"));
+    assert_eq!(
+        world.submit("alice", Kind::AttachJob, attach(deal.address)),
+        Err("job_attached")
+    );
     world.tick_with(&ALL, 1025);
     assert_eq!(world.ledger.served_agreements().count(), 1);
-    assert_eq!(world.units("bob"), 20 * 3, "leases are settled every minute, and 1020 is one");
+    assert_eq!(
+        world.units("bob"),
+        20 * 3,
+        "leases are settled every minute, and 1020 is one"
+    );
     world.ledger.end_agreement(deal.address, NOW);
     world.ledger.check_invariants();
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
-    assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (25 * 3, 25 * 5, before - 25 * 8));
-    assert!(world.ledger.end_agreement(deal.address, NOW).record.is_empty(), "it ends only once");
+    assert_eq!(
+        (
+            world.units("bob"),
+            world.units("carol"),
+            world.units("alice")
+        ),
+        (25 * 3, 25 * 5, before - 25 * 8)
+    );
+    assert!(
+        world
+            .ledger
+            .end_agreement(deal.address, NOW)
+            .record
+            .is_empty(),
+        "it ends only once"
+    );
 }
 
 #[test]
 fn a_lease_is_extended_at_its_price_and_either_side_ends_it() {
     let mut world = a_market();
     let before = world.units("alice");
-    let one = Wanted { redundancy: 1, workers: &["bob"], ..PLAIN };
+    let one = Wanted {
+        redundancy: 1,
+        workers: &["bob"],
+        ..PLAIN
+    };
     for ender in ["alice", "bob"] {
         let deal = bought(&world.accept("alice", Kind::BuyContract, one.body()));
         let (address, start) = (|| Body::default().raw(&deal.address), world.ledger.height());
-        assert_eq!(world.submit("bob", Kind::ExtendAgreement, address().u64(10)), Err("not_authorized"));
-        assert_eq!(world.submit("alice", Kind::ExtendAgreement, address().u64(61)), Err("length_too_long"));
+        assert_eq!(
+            world.submit("bob", Kind::ExtendAgreement, address().u64(10)),
+            Err("not_authorized")
+        );
+        assert_eq!(
+            world.submit("alice", Kind::ExtendAgreement, address().u64(61)),
+            Err("length_too_long")
+        );
         world.accept("alice", Kind::ExtendAgreement, address().u64(20));
         world.accept("bob", Kind::ChangePrice, Body::default().u64(4));
-        assert_eq!(world.submit("alice", Kind::ExtendAgreement, address().u64(1)), Err("price_too_high"));
+        assert_eq!(
+            world.submit("alice", Kind::ExtendAgreement, address().u64(1)),
+            Err("price_too_high")
+        );
         world.accept("bob", Kind::ChangePrice, Body::default().u64(3));
         world.tick_with(&ALL, start + 50);
-        assert_eq!(world.submit("carol", Kind::EndAgreement, address()), Err("not_authorized"));
+        assert_eq!(
+            world.submit("carol", Kind::EndAgreement, address()),
+            Err("not_authorized")
+        );
         world.accept(ender, Kind::EndAgreement, address());
         assert_eq!(state(&world, deal.address), AgreementState::Settled);
     }
-    assert_eq!((world.units("bob"), world.units("alice")), (300, before - 300));
+    assert_eq!(
+        (world.units("bob"), world.units("alice")),
+        (300, before - 300)
+    );
 }
 
 #[test]
@@ -198,13 +325,35 @@ fn a_seller_offers_any_number_of_workers_and_says_to_whom() {
     let mut world = World::with_money();
     world.register("carol", 20);
     world.offer("bob", json!({ "to": ["carol"] }));
-    let one = || Wanted { redundancy: 1, workers: &["bob"], ..PLAIN }.body();
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, one())).reason, "not_offered");
-    world.offer("bob/2", json!({ "price": "0.36 ZIG/cpu-hour", "memory_price": "0.0225 ZIG/gib-hour" }));
-    assert_eq!(world.submit("bob", Kind::UnregisterMarketWorker, Body::default()), Err("node_ambiguous"));
+    let one = || {
+        Wanted {
+            redundancy: 1,
+            workers: &["bob"],
+            ..PLAIN
+        }
+        .body()
+    };
+    assert_eq!(
+        bought(&world.accept("alice", Kind::BuyContract, one())).reason,
+        "not_offered"
+    );
+    world.offer(
+        "bob/2",
+        json!({ "price": "0.36 ZIG/cpu-hour", "memory_price": "0.0225 ZIG/gib-hour" }),
+    );
+    assert_eq!(
+        world.submit("bob", Kind::UnregisterMarketWorker, Body::default()),
+        Err("node_ambiguous")
+    );
     // 8 CPUs cost 8 units for each block, and 16 GiB another one.
     let deal = bought(&world.accept("alice", Kind::BuyContract, one()));
-    assert_eq!((deal.cost, world.ledger.agreement(deal.address).unwrap().workers[0].node), (360, node_of("bob/2")));
+    assert_eq!(
+        (
+            deal.cost,
+            world.ledger.agreement(deal.address).unwrap().workers[0].node
+        ),
+        (360, node_of("bob/2"))
+    );
 }
 
 /// E-38: a result that comes after the end has no effect.
@@ -213,18 +362,52 @@ fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_lease() {
     let mut world = a_market();
     let before = world.units("alice");
     let deal = a_tested_deal(&mut world);
-    assert_eq!((deal.cost, testers(&world, deal.address)), (320 + 30, vec!["dave".into()]));
-    assert_eq!(world.ledger.served_agreements().count(), 0, "the buyer's job must not be able to disturb the check");
+    assert_eq!(
+        (deal.cost, testers(&world, deal.address)),
+        (320 + 30, vec!["dave".into()])
+    );
+    assert_eq!(
+        world.ledger.served_agreements().count(),
+        0,
+        "the buyer's job must not be able to disturb the check"
+    );
     check(&mut world, deal.address, &[("bob", 1), ("dave", 1)]);
-    assert_eq!(world.ledger.running_checks().count(), 1, "carol still has time");
-    check(&mut world, deal.address, &[("bob", 1), ("carol", 2), ("dave", 1)]);
-    check(&mut world, deal.address, &[("bob", 2), ("carol", 1), ("dave", 1)]);
+    assert_eq!(
+        world.ledger.running_checks().count(),
+        1,
+        "carol still has time"
+    );
+    check(
+        &mut world,
+        deal.address,
+        &[("bob", 1), ("carol", 2), ("dave", 1)],
+    );
+    check(
+        &mut world,
+        deal.address,
+        &[("bob", 2), ("carol", 1), ("dave", 1)],
+    );
     // bob alone is no majority of two. Everybody is paid for the time until now.
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
-    assert_eq!([world.units("bob"), world.units("carol"), world.units("dave")], [15, 25, 5]);
+    assert_eq!(
+        [
+            world.units("bob"),
+            world.units("carol"),
+            world.units("dave")
+        ],
+        [15, 25, 5]
+    );
     assert_eq!(world.units("alice"), before - 45);
     let [bob, carol, dave] = ALL.map(|account| world.ledger.reputation(name(account)));
-    assert_eq!((bob.score(), carol.score(), dave.reports, dave.agreed_with_majority), (666, 333, 1, 1));
+    assert_eq!(
+        (
+            bob.score(),
+            carol.score(),
+            dave.reports,
+            dave.agreed_with_majority
+        ),
+        (666, 333, 1, 1)
+    );
 }
 
 #[test]
@@ -232,11 +415,23 @@ fn a_tester_that_lies_or_fails_ends_no_lease() {
     for lie in [0, 2] {
         let mut world = a_market();
         let deal = a_tested_deal(&mut world);
-        check(&mut world, deal.address, &[("bob", 1), ("carol", 1), ("dave", lie)]);
+        check(
+            &mut world,
+            deal.address,
+            &[("bob", 1), ("carol", 1), ("dave", lie)],
+        );
         assert_eq!(world.ledger.served_agreements().count(), 1);
         world.tick_with(&ALL, 1040);
         let [bob, _, dave] = ALL.map(|account| world.ledger.reputation(name(account)));
-        assert_eq!((world.units("bob"), bob.passed, dave.reports, dave.agreed_with_majority), (120, 1, 1, 0));
+        assert_eq!(
+            (
+                world.units("bob"),
+                bob.passed,
+                dave.reports,
+                dave.agreed_with_majority
+            ),
+            (120, 1, 1, 0)
+        );
     }
 }
 
@@ -246,53 +441,175 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
     let before = world.units("alice");
     // S1-F4: each reason alone is enough.
     for (wanted, reason) in [
-        (Wanted { redundancy: 0, ..PLAIN }, "redundancy_invalid"),
+        (
+            Wanted {
+                redundancy: 0,
+                ..PLAIN
+            },
+            "redundancy_invalid",
+        ),
         (Wanted { length: 0, ..PLAIN }, "length_invalid"),
-        (Wanted { workers: &["bob"], ..PLAIN }, "redundancy_mismatch"),
-        (Wanted { workers: &["bob", "bob"], ..PLAIN }, "worker_duplicate"),
-        (Wanted { workers: &["bob", "operator"], ..PLAIN }, "worker_unknown"),
-        (Wanted { workers: &["bob", "dave"], length: 81, ..PLAIN }, "length_too_long"),
-        (Wanted { max_price: Some(4), workers: &["bob", "carol"], ..PLAIN }, "price_too_high"),
-        (Wanted { max_price: Some(3), ..PLAIN }, "workers_unavailable"),
-        (Wanted { redundancy: 4, ..PLAIN }, "workers_unavailable"),
+        (
+            Wanted {
+                workers: &["bob"],
+                ..PLAIN
+            },
+            "redundancy_mismatch",
+        ),
+        (
+            Wanted {
+                workers: &["bob", "bob"],
+                ..PLAIN
+            },
+            "worker_duplicate",
+        ),
+        (
+            Wanted {
+                workers: &["bob", "operator"],
+                ..PLAIN
+            },
+            "worker_unknown",
+        ),
+        (
+            Wanted {
+                workers: &["bob", "dave"],
+                length: 81,
+                ..PLAIN
+            },
+            "length_too_long",
+        ),
+        (
+            Wanted {
+                max_price: Some(4),
+                workers: &["bob", "carol"],
+                ..PLAIN
+            },
+            "price_too_high",
+        ),
+        (
+            Wanted {
+                max_price: Some(3),
+                ..PLAIN
+            },
+            "workers_unavailable",
+        ),
+        (
+            Wanted {
+                redundancy: 4,
+                ..PLAIN
+            },
+            "workers_unavailable",
+        ),
     ] {
         let returns = world.accept("alice", Kind::BuyContract, wanted.body());
         assert_eq!(bought(&returns), refused(400, reason));
     }
-    let free = |max_length| Body::default().u64(max_length).u64(0).text("w").text("").raw(&[0]);
+    let free = |max_length| {
+        Body::default()
+            .u64(max_length)
+            .u64(0)
+            .text("w")
+            .text("")
+            .raw(&[0])
+    };
     world.accept("bob", Kind::RegisterMarketWorker, free(u64::MAX));
-    let endless = Wanted { redundancy: 1, length: u64::MAX, workers: &["bob"], ..PLAIN };
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, endless.body())).reason, "amount_overflow");
-    let own = Wanted { redundancy: 1, workers: &["bob"], ..PLAIN };
+    let endless = Wanted {
+        redundancy: 1,
+        length: u64::MAX,
+        workers: &["bob"],
+        ..PLAIN
+    };
+    assert_eq!(
+        bought(&world.accept("alice", Kind::BuyContract, endless.body())).reason,
+        "amount_overflow"
+    );
+    let own = Wanted {
+        redundancy: 1,
+        workers: &["bob"],
+        ..PLAIN
+    };
     world.give("bob", 400);
-    assert_eq!(bought(&world.accept("bob", Kind::BuyContract, own.body())).reason, "worker_is_client");
-    let rich = Wanted { value: 1 << 61, ..PLAIN };
-    assert_eq!(world.submit("alice", Kind::BuyContract, rich.body()), Err("balance_insufficient"));
-    let proud = Wanted { max_price: Some(1 << 62), ..PLAIN };
-    assert_eq!(world.submit("alice", Kind::BuyContract, proud.body()), Err("amount_overflow"));
+    assert_eq!(
+        bought(&world.accept("bob", Kind::BuyContract, own.body())).reason,
+        "worker_is_client"
+    );
+    let rich = Wanted {
+        value: 1 << 61,
+        ..PLAIN
+    };
+    assert_eq!(
+        world.submit("alice", Kind::BuyContract, rich.body()),
+        Err("balance_insufficient")
+    );
+    let proud = Wanted {
+        max_price: Some(1 << 62),
+        ..PLAIN
+    };
+    assert_eq!(
+        world.submit("alice", Kind::BuyContract, proud.body()),
+        Err("amount_overflow")
+    );
     assert_eq!(world.units("alice"), before - 400);
-    let exact = Wanted { redundancy: 1, value: 200, workers: &["carol"], ..PLAIN };
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, exact.body())).returned, 0);
-    let busy = Wanted { redundancy: 1, workers: &["carol"], ..PLAIN };
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, busy.body())).reason, "worker_busy");
+    let exact = Wanted {
+        redundancy: 1,
+        value: 200,
+        workers: &["carol"],
+        ..PLAIN
+    };
+    assert_eq!(
+        bought(&world.accept("alice", Kind::BuyContract, exact.body())).returned,
+        0
+    );
+    let busy = Wanted {
+        redundancy: 1,
+        workers: &["carol"],
+        ..PLAIN
+    };
+    assert_eq!(
+        bought(&world.accept("alice", Kind::BuyContract, busy.body())).reason,
+        "worker_busy"
+    );
     // dave's node has sent no heartbeat for longer than the window.
     world.tick_with(&["bob", "carol"], 1061);
-    let down = Wanted { redundancy: 1, workers: &["dave"], ..PLAIN };
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, down.body())).reason, "worker_down");
+    let down = Wanted {
+        redundancy: 1,
+        workers: &["dave"],
+        ..PLAIN
+    };
+    assert_eq!(
+        bought(&world.accept("alice", Kind::BuyContract, down.body())).reason,
+        "worker_down"
+    );
 }
 
 #[test]
 fn s1_08_s1_17_workers_serve_only_their_own_kind_of_work() {
     let mut world = a_market();
-    let painter = Body::default().u64(100).u64(3).text("w").text("für alle").raw(&[0, 0]);
+    let painter = Body::default()
+        .u64(100)
+        .u64(3)
+        .text("w")
+        .text("für alle")
+        .raw(&[0, 0]);
     world.accept("bob", Kind::RegisterMarketWorker, painter);
-    let wanted = |app_type| Wanted { redundancy: 1, app_type, workers: &["bob"], ..PLAIN }.body();
+    let wanted = |app_type| {
+        Wanted {
+            redundancy: 1,
+            app_type,
+            workers: &["bob"],
+            ..PLAIN
+        }
+        .body()
+    };
     for other in ["fur alle", "Für alle"] {
         let returns = world.accept("alice", Kind::BuyContract, wanted(other));
         assert_eq!(bought(&returns), refused(400, "app_type_mismatch"));
     }
     let deal = bought(&world.accept("alice", Kind::BuyContract, wanted("für alle")));
-    assert_eq!(world.ledger.agreement(deal.address).unwrap().app_type, "für alle");
+    assert_eq!(
+        world.ledger.agreement(deal.address).unwrap().app_type,
+        "für alle"
+    );
 }
 
 #[test]
@@ -300,43 +617,81 @@ fn s1_36_workers_acknowledge_with_endpoint_and_ports() {
     let mut world = a_market();
     let deal = a_deal(&mut world);
     let ports = |address: Address| Body::default().raw(&address).u16(7).u16(8);
-    assert_eq!(world.submit("bob", Kind::SetPorts, ports([0; 20])), Err("agreement_unknown"));
-    assert_eq!(world.submit("dave", Kind::SetPorts, ports(deal.address)), Err("not_authorized"));
-    assert_eq!(world.submit("bob", Kind::SetPorts, ports(deal.address)), Err("state_invalid"));
-    let endpoint = Body::default().raw(&deal.address).text("tcp://10.0.0.5:7021").u16(1208).u16(7021);
+    assert_eq!(
+        world.submit("bob", Kind::SetPorts, ports([0; 20])),
+        Err("agreement_unknown")
+    );
+    assert_eq!(
+        world.submit("dave", Kind::SetPorts, ports(deal.address)),
+        Err("not_authorized")
+    );
+    assert_eq!(
+        world.submit("bob", Kind::SetPorts, ports(deal.address)),
+        Err("state_invalid")
+    );
+    let endpoint = Body::default()
+        .raw(&deal.address)
+        .text("tcp://10.0.0.5:7021")
+        .u16(1208)
+        .u16(7021);
     world.accept("bob", Kind::Acknowledge, endpoint);
     world.accept("bob", Kind::SetPorts, ports(deal.address));
     let bob = &world.ledger.agreement(deal.address).unwrap().workers[0];
-    assert_eq!((bob.endpoint.as_str(), bob.dtport, bob.port), ("tcp://10.0.0.5:7021", 7, 8));
+    assert_eq!(
+        (bob.endpoint.as_str(), bob.dtport, bob.port),
+        ("tcp://10.0.0.5:7021", 7, 8)
+    );
 }
 
 #[test]
 fn only_the_client_attaches_a_job() {
     let mut world = a_market();
     let deal = a_deal(&mut world);
-    assert_eq!(world.submit("bob", Kind::AttachJob, attach(deal.address)), Err("not_authorized"));
+    assert_eq!(
+        world.submit("bob", Kind::AttachJob, attach(deal.address)),
+        Err("not_authorized")
+    );
     let command = world.command("alice", Kind::AttachJob, attach(deal.address));
     assert_eq!(ledger::Ledger::attached_job(&command), Some([5; 16]));
     assert_eq!(world.apply(&command).reply.outcome, Ok(Vec::new()));
     world.tick_with(&ALL, 1040);
-    assert_eq!(world.submit("alice", Kind::AttachJob, attach(deal.address)), Err("state_invalid"));
+    assert_eq!(
+        world.submit("alice", Kind::AttachJob, attach(deal.address)),
+        Err("state_invalid")
+    );
 }
 
 #[test]
 fn s1_28_testers_rotate_if_configured() {
-    let rules = MarketRules { rotate_testers_every: 10, ..MarketRules::default() };
-    let mut world = World::with_money_of(&ledger::Genesis { market: rules, ..genesis() });
+    let rules = MarketRules {
+        rotate_testers_every: 10,
+        ..MarketRules::default()
+    };
+    let mut world = World::with_money_of(&ledger::Genesis {
+        market: rules,
+        ..genesis()
+    });
     let volunteers = ["carol", "dave", "erin", "frank", "gina"];
 
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, true));
     for (n, tester) in (20..).zip(volunteers.iter().chain(&["hank"])) {
         world.register(tester, n);
 
-        world.accept(tester, Kind::RegisterMarketWorker, offer(3, 100, *tester != "hank"));
+        world.accept(
+            tester,
+            Kind::RegisterMarketWorker,
+            offer(3, 100, *tester != "hank"),
+        );
     }
     let all = [&volunteers[..], &["bob", "hank"]].concat();
     world.tick_with(&all, 7);
-    let wanted = Wanted { redundancy: 1, length: 100, value: 400, workers: &["bob"], ..PLAIN };
+    let wanted = Wanted {
+        redundancy: 1,
+        length: 100,
+        value: 400,
+        workers: &["bob"],
+        ..PLAIN
+    };
     let deal = bought(&world.accept("alice", Kind::BuyContract, wanted.body()));
     let first = testers(&world, deal.address);
     assert_eq!(first.len(), 2);
@@ -348,7 +703,11 @@ fn s1_28_testers_rotate_if_configured() {
     }
     // S1-F5: different volunteers, neither client nor worker.
     let mut drawn = testers(&world, deal.address);
-    assert_eq!(drawn[..2], first, "earlier testers stay listed, with their reports");
+    assert_eq!(
+        drawn[..2],
+        first,
+        "earlier testers stay listed, with their reports"
+    );
     drawn.sort();
     drawn.dedup();
     assert_eq!(drawn, volunteers);
@@ -360,23 +719,51 @@ fn s1_28_testers_rotate_if_configured() {
 fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
     let mut world = a_market();
     let before = world.units("alice");
-    let deal = bought(&world.accept("alice", Kind::BuyContract, Wanted { redundancy: 3, value: 480, ..PLAIN }.body()));
+    let deal = bought(
+        &world.accept(
+            "alice",
+            Kind::BuyContract,
+            Wanted {
+                redundancy: 3,
+                value: 480,
+                ..PLAIN
+            }
+            .body(),
+        ),
+    );
     world.tick_with(&["bob", "dave"], 1029);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
     world.tick_with(&["bob", "dave"], 1030);
     let agreement = shown(&world, deal.address);
     assert_eq!(
-        [&agreement["state"], &agreement["price"], &agreement["escrow"]],
+        [
+            &agreement["state"],
+            &agreement["price"],
+            &agreement["escrow"]
+        ],
         ["ACTIVE", "0.0007 ZIG", "0.0140 ZIG"]
     );
-    assert_eq!((world.units("alice"), world.ledger.reputation(name("carol")).no_show), (before - 280, 1));
+    assert_eq!(
+        (
+            world.units("alice"),
+            world.ledger.reputation(name("carol")).no_show
+        ),
+        (before - 280, 1)
+    );
     let late = Body::default().raw(&deal.address).text("x").u16(1).u16(1);
-    assert_eq!(world.submit("carol", Kind::Acknowledge, late), Err("state_invalid"));
+    assert_eq!(
+        world.submit("carol", Kind::Acknowledge, late),
+        Err("state_invalid")
+    );
     world.tick_with(&["bob", "dave"], 1040);
     assert_eq!(world.units("bob"), 120);
 
     // Case 10: nodes that are down from the first to the last block.
-    let wanted = Wanted { redundancy: 1, workers: &["bob"], ..PLAIN };
+    let wanted = Wanted {
+        redundancy: 1,
+        workers: &["bob"],
+        ..PLAIN
+    };
     let deal = bought(&world.accept("alice", Kind::BuyContract, wanted.body()));
     world.tick_until(1080);
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
@@ -399,14 +786,31 @@ fn e39_e40_a_majority_needs_more_than_half() {
 fn e42_e43_names_are_limited_in_bytes_and_uptime_by_a_window() {
     let mut world = World::with_money();
     world.ledger = {
-        let rules = MarketRules { heartbeat_window: 10, ..MarketRules::default() };
-        let genesis = ledger::Genesis { operators: vec![(name("alice"), public(2))], market: rules, ..genesis() };
+        let rules = MarketRules {
+            heartbeat_window: 10,
+            ..MarketRules::default()
+        };
+        let genesis = ledger::Genesis {
+            operators: vec![(name("alice"), public(2))],
+            market: rules,
+            ..genesis()
+        };
         ledger::Ledger::new(&genesis, NOW).0
     };
     let named = |text: &str| Body::default().u64(1).u64(1).text(text).text("").raw(&[0]);
-    let uptime = |world: &World| world.ledger.uptime(world.ledger.offer(node_of("alice")).unwrap());
-    assert_eq!(world.submit("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(17))), Err("field_too_long"));
-    assert_eq!(world.submit("alice", Kind::RegisterMarketWorker, named("")), Err("text_invalid"));
+    let uptime = |world: &World| {
+        world
+            .ledger
+            .uptime(world.ledger.offer(node_of("alice")).unwrap())
+    };
+    assert_eq!(
+        world.submit("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(17))),
+        Err("field_too_long")
+    );
+    assert_eq!(
+        world.submit("alice", Kind::RegisterMarketWorker, named("")),
+        Err("text_invalid")
+    );
     world.accept("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(16)));
     assert_eq!(uptime(&world), 1000);
     for second in 1..=40 {

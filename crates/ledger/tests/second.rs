@@ -33,15 +33,31 @@ const VECTORS: [&str; 19] = [
 /// Runs the Python program. It needs PyNaCl, which `cargo xtask setup` installs.
 fn run_python(arguments: &[&str]) -> Vec<u8> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/second.py");
-    let output = Command::new("/usr/bin/python3").arg(script).args(arguments).output().expect("python3 is installed");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("/usr/bin/python3")
+        .arg(script)
+        .args(arguments)
+        .output()
+        .expect("python3 is installed");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     output.stdout
 }
 
 /// A command for our cluster that the Python program makes and signs with K(n).
 fn python_command(account: &str, n: u8, nonce: u64, action: &str, arguments: &Value) -> Vec<u8> {
     let (cluster, secret) = (text::uuid(CLUSTER), text::hex(&[n; 32]));
-    run_python(&["command", &cluster, account, &nonce.to_string(), &secret, action, &arguments.to_string()])
+    run_python(&[
+        "command",
+        &cluster,
+        account,
+        &nonce.to_string(),
+        &secret,
+        action,
+        &arguments.to_string(),
+    ])
 }
 
 #[test]
@@ -58,9 +74,27 @@ fn both_implementations_encode_the_same_commands() {
     world.accept("bob", Kind::RegisterMarketWorker, offer);
     let dora = text::hex(&public(4));
     let pay = ["0 ZIG/cpu-hour", "1.5 ZIG/cpu-hour"];
-    let protocol = json!(["Pi ⅔", "alice", "alice", "", "alice", "500.0000 ZIG", "zgtoken", pay[0], pay[1]]);
+    let protocol = json!([
+        "Pi ⅔",
+        "alice",
+        "alice",
+        "",
+        "alice",
+        "500.0000 ZIG",
+        "zgtoken",
+        pay[0],
+        pay[1]
+    ]);
     for (nonce, (account, n, named, arguments, path, field, shown)) in (100..).zip([
-        ("dora", 4, "regaccount", json!(["dora", dora, 0, "", "", ""]), "accounts/dora", "/pubkey", dora.as_str()),
+        (
+            "dora",
+            4,
+            "regaccount",
+            json!(["dora", dora, 0, "", "", ""]),
+            "accounts/dora",
+            "/pubkey",
+            dora.as_str(),
+        ),
         (
             "alice",
             2,
@@ -70,7 +104,15 @@ fn both_implementations_encode_the_same_commands() {
             "/0/balance",
             "12.3456 ZIG",
         ),
-        ("alice", 2, "addprotocol", protocol, "protocols/alice/alice", "/pay", "1.5000 ZIG/cpu-hour"),
+        (
+            "alice",
+            2,
+            "addprotocol",
+            protocol,
+            "protocols/alice/alice",
+            "/pay",
+            "1.5000 ZIG/cpu-hour",
+        ),
         (
             "alice",
             2,
@@ -83,10 +125,19 @@ fn both_implementations_encode_the_same_commands() {
     ]) {
         let command = python_command(account, n, nonce, named, &arguments);
         let kind = Kind::from_name(named).unwrap();
-        let names = kind.action().arguments.iter().map(|(name, _)| (*name).to_owned());
-        let arguments: Map<String, Value> = names.zip(arguments.as_array().unwrap().clone()).collect();
+        let names = kind
+            .action()
+            .arguments
+            .iter()
+            .map(|(name, _)| (*name).to_owned());
+        let arguments: Map<String, Value> =
+            names.zip(arguments.as_array().unwrap().clone()).collect();
         let body = action::encode(kind, &arguments).unwrap();
-        assert_eq!(command, action::sign(CLUSTER, name(account), nonce, kind, &body, &[n; 32]), "{named}");
+        assert_eq!(
+            command,
+            action::sign(CLUSTER, name(account), nonce, kind, &body, &[n; 32]),
+            "{named}"
+        );
 
         let reply = world.apply(&command).reply;
         assert!(reply.outcome.is_ok(), "{named}: {reply:?}");

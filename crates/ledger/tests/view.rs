@@ -8,7 +8,10 @@ use ledger::{Kind, View};
 use serde_json::{Value, json};
 
 fn view(world: &World, path: &str) -> View {
-    world.ledger.view(path).unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"))
+    world
+        .ledger
+        .view(path)
+        .unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"))
 }
 
 fn shown(world: &World, path: &str) -> Value {
@@ -19,8 +22,17 @@ fn shown(world: &World, path: &str) -> Value {
 
 /// One field of each row of a list.
 fn each(world: &World, path: &str, field: &str) -> Vec<String> {
-    let text = |row: &Value| row[field].as_str().map_or_else(|| row[field].to_string(), str::to_owned);
-    shown(world, path).as_array().expect("a list").iter().map(text).collect()
+    let text = |row: &Value| {
+        row[field]
+            .as_str()
+            .map_or_else(|| row[field].to_string(), str::to_owned)
+    };
+    shown(world, path)
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(text)
+        .collect()
 }
 
 fn refusal(world: &World, path: &str) -> String {
@@ -40,7 +52,10 @@ fn accounts_show_their_keys() {
     // The specification has tid 5, but here alice was registered before.
     let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","keys":[{"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","login":null,"last_nonce":1}],"roles":[],"email":"dora@example.org","host":"","description":"","created":1700000000,"last_nonce":1});
     assert_eq!(shown(&world, "accounts/dora"), dora);
-    assert_eq!(view(&world, "accounts?after=clusterreg&limit=1").body, json!([dora]));
+    assert_eq!(
+        view(&world, "accounts?after=clusterreg&limit=1").body,
+        json!([dora])
+    );
 
     let operate = |roles: u16| Body::default().name("dora").u16(roles);
     world.accept("operator", Kind::SetRoles, operate(2 | 16));
@@ -52,26 +67,49 @@ fn accounts_show_their_keys() {
 }
 
 /// E-9: a uuid is encoded as two halves, each little-endian.
-const CLUSTER_ON_THE_WIRE: [u8; 16] =
-    [0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11, 0, 0xff, 0xee, 0xdd, 0xcc, 0xbb, 0xaa, 0x99, 0x88];
+const CLUSTER_ON_THE_WIRE: [u8; 16] = [
+    0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11, 0, 0xff, 0xee, 0xdd, 0xcc, 0xbb, 0xaa, 0x99, 0x88,
+];
 
 #[test]
 fn balances_and_supplies_show_their_decimals() {
     let mut world = World::new();
     world.register("bob", 3);
-    let create = Body::default().name("zgtoken").name("operator").asset("1000000.0000 ZIG");
+    let create = Body::default()
+        .name("zgtoken")
+        .name("operator")
+        .asset("1000000.0000 ZIG");
     world.accept("operator", Kind::CreateToken, create);
-    let issue = Body::default().name("zgtoken").name("alice").asset("500.0000 ZIG").text("");
+    let issue = Body::default()
+        .name("zgtoken")
+        .name("alice")
+        .asset("500.0000 ZIG")
+        .text("");
     world.accept("operator", Kind::IssueToken, issue);
-    let c4 = Body::default().name("zgtoken").name("alice").name("bob").asset("12.3456 ZIG").text("thanks ✓");
+    let c4 = Body::default()
+        .name("zgtoken")
+        .name("alice")
+        .name("bob")
+        .asset("12.3456 ZIG")
+        .text("thanks ✓");
     world.accept("alice", Kind::Transfer, c4);
-    world.accept("alice", Kind::GrantCode, Body::default().name("alice").name("clusterreg"));
+    world.accept(
+        "alice",
+        Kind::GrantCode,
+        Body::default().name("alice").name("clusterreg"),
+    );
     let token = json!({"contract":"zgtoken","symbol":"4,ZIG","issuer":"operator","supply":"500.0000 ZIG","max_supply":"1000000.0000 ZIG"});
     assert_eq!(shown(&world, "tokens/zgtoken/ZIG"), token);
     let balances = json!([{"contract":"zgtoken","balance":"12.3456 ZIG"}]);
     assert_eq!(shown(&world, "accounts/bob/balances"), balances);
-    assert_eq!(shown(&world, "accounts/bob/balances?after=zgtoken-ZIG"), json!([]));
-    assert_eq!(shown(&world, "accounts/alice/grants"), json!(["clusterreg"]));
+    assert_eq!(
+        shown(&world, "accounts/bob/balances?after=zgtoken-ZIG"),
+        json!([])
+    );
+    assert_eq!(
+        shown(&world, "accounts/alice/grants"),
+        json!(["clusterreg"])
+    );
     assert_eq!(shown(&world, "accounts/bob/grants"), json!([]));
 }
 
@@ -80,26 +118,51 @@ fn contributions_and_protocols_are_listed() {
     let mut world = at_work();
     let protocol = json!({"title":"Pi ⅔","owner":"alice","researcher":"alice","datadir":"hdfs:///pi","fundaccount":"alice","fund":"500.0000 ZIG","tokencontract":"zgtoken","pay":"180000.0000 ZIG/cpu-hour","dispatcher_pay":"36000.0000 ZIG/cpu-hour","pay_by_hand":false,"owed":"0.0000 ZIG","admitted":[]});
     assert_eq!(shown(&world, "protocols/alice/alice"), protocol);
-    assert_eq!(shown(&world, "protocols?owner=alice&researcher="), json!([protocol]));
+    assert_eq!(
+        shown(&world, "protocols?owner=alice&researcher="),
+        json!([protocol])
+    );
     assert_eq!(shown(&world, "protocols?owner=bob"), json!([]));
-    assert_eq!(shown(&world, "contracts/jobs/reg"), json!({"registry_contract":"clusterreg"}));
+    assert_eq!(
+        shown(&world, "contracts/jobs/reg"),
+        json!({"registry_contract":"clusterreg"})
+    );
 
     world.accept("clusterjobs", Kind::NewJob, job(250));
     world.accept("clusterjobs", Kind::NewJob, job(300));
     world.accept("clusterjobs", Kind::RemoveJob, job(250));
     let bob = json!({"worker":"bob","researcher":"alice","total_time":550,"unpaid_time":550});
     assert_eq!(shown(&world, "contracts/jobs/workers/bob/alice"), bob);
-    assert_eq!(shown(&world, "contracts/jobs/workers?worker=bob&researcher=alice"), json!([bob]));
-    assert_eq!(shown(&world, "contracts/jobs/workers?after=bob-alice"), json!([]));
+    assert_eq!(
+        shown(&world, "contracts/jobs/workers?worker=bob&researcher=alice"),
+        json!([bob])
+    );
+    assert_eq!(
+        shown(&world, "contracts/jobs/workers?after=bob-alice"),
+        json!([])
+    );
     assert_eq!(
         shown(&world, "contracts/jobs/jobs?worker=bob"),
         json!([{"worker":"bob","researcher":"alice","time":300}])
     );
 
     world.register("lb", 7);
-    world.accept("clusterjobs", Kind::RegisterDispatcher, Body::default().name("lb").name("alice"));
-    world.accept("clusterjobs", Kind::UpdateDispatcher, Body::default().name("alice").name("lb").u64(900));
-    let payout = Body::default().name("alice").name("alice").name("alice").name("lb").text("dispatcher");
+    world.accept(
+        "clusterjobs",
+        Kind::RegisterDispatcher,
+        Body::default().name("lb").name("alice"),
+    );
+    world.accept(
+        "clusterjobs",
+        Kind::UpdateDispatcher,
+        Body::default().name("alice").name("lb").u64(900),
+    );
+    let payout = Body::default()
+        .name("alice")
+        .name("alice")
+        .name("alice")
+        .name("lb")
+        .text("dispatcher");
     world.accept("alice", Kind::Payout, payout);
     assert_eq!(
         shown(&world, "contracts/jobs/dispatchers"),
@@ -108,7 +171,10 @@ fn contributions_and_protocols_are_listed() {
 
     // Numbers above 2^53 - 1 are shown as text.
     world.accept("clusterjobs", Kind::NewJob, job(1 << 53));
-    assert_eq!(shown(&world, "contracts/jobs/jobs?after=bob-300")[0]["time"], "9007199254740992");
+    assert_eq!(
+        shown(&world, "contracts/jobs/jobs?after=bob-300")[0]["time"],
+        "9007199254740992"
+    );
 }
 
 #[test]
@@ -122,7 +188,14 @@ fn h6_h7_the_archive_shows_its_hashes() {
     assert_eq!(shown(&world, "contracts/jobs/shards/120"), shard);
 
     let digest = hex("cdf59f7a93d6a81063a64a7f03277255f362781fbd86e118a32201975dca5725");
-    world.accept("clusterjobs", Kind::PushCold, Body::default().u16(120).raw(&CLUSTER_ON_THE_WIRE).raw(&digest));
+    world.accept(
+        "clusterjobs",
+        Kind::PushCold,
+        Body::default()
+            .u16(120)
+            .raw(&CLUSTER_ON_THE_WIRE)
+            .raw(&digest),
+    );
     let cold = json!([{"shard":120,"shard_root":"9b12dff7953505825077898204516d4982d9600899812fcc210a70644c33d93f","rows":0,"segments":[{"shard_uri":"00112233-4455-6677-8899-aabbccddeeff","digest":"cdf59f7a93d6a81063a64a7f03277255f362781fbd86e118a32201975dca5725"}]}]);
     assert_eq!(shown(&world, "contracts/jobs/shards")["shards"], cold);
     assert_eq!(shown(&world, "contracts/jobs/jobs"), json!([]));
@@ -131,26 +204,60 @@ fn h6_h7_the_archive_shows_its_hashes() {
 #[test]
 fn runs_are_listed_in_both_directions() {
     let mut world = World::new();
-    world.accept("operator", Kind::CreateTask, Body::default().text("redis").text("").text(""));
+    world.accept(
+        "operator",
+        Kind::CreateTask,
+        Body::default().text("redis").text("").text(""),
+    );
     let status = |status: u8| Body::default().u64(1).raw(&[status]);
     // Workers have a role too, but must not choose the images that others run.
     world.register("eve", 90);
     for roles in [2, 4, 8] {
-        world.accept("operator", Kind::SetRoles, Body::default().name("eve").u16(roles));
+        world.accept(
+            "operator",
+            Kind::SetRoles,
+            Body::default().name("eve").u16(roles),
+        );
         let set = status(1).raw(&[0]).u64(0).text("");
-        assert_eq!(world.submit("eve", Kind::SetTaskStatus, set), Err("not_authorized"));
+        assert_eq!(
+            world.submit("eve", Kind::SetTaskStatus, set),
+            Err("not_authorized")
+        );
     }
-    world.accept("operator", Kind::SetTaskStatus, status(1).raw(&[0]).u64(0).text(""));
-    world.accept("operator", Kind::SetTaskStatus, status(2).raw(&[1]).raw(&[7; 32]).u64(9).text(""));
+    world.accept(
+        "operator",
+        Kind::SetTaskStatus,
+        status(1).raw(&[0]).u64(0).text(""),
+    );
+    world.accept(
+        "operator",
+        Kind::SetTaskStatus,
+        status(2).raw(&[1]).raw(&[7; 32]).u64(9).text(""),
+    );
     for _ in 0..3 {
-        let run = Body::default().u64(1).u64(1).u32(0).u32(0).raw(&[0]).text("");
+        let run = Body::default()
+            .u64(1)
+            .u64(1)
+            .u32(0)
+            .u32(0)
+            .raw(&[0])
+            .text("");
         world.accept("alice", Kind::RunTask, run);
     }
     assert_eq!(each(&world, "results", "result_id"), ["1", "2", "3"]);
-    assert_eq!(each(&world, "results?last=true&task_id=1", "result_id"), ["3", "2", "1"]);
+    assert_eq!(
+        each(&world, "results?last=true&task_id=1", "result_id"),
+        ["3", "2", "1"]
+    );
     let newest = view(&world, "results?last=true&limit=2");
-    assert_eq!((newest.body[0]["result_id"].as_u64(), newest.next.as_deref()), (Some(3), Some("2")));
-    assert_eq!(each(&world, "results?last=true&after=2", "result_id"), ["1"]);
+    assert_eq!(
+        (newest.body[0]["result_id"].as_u64(), newest.next.as_deref()),
+        (Some(3), Some("2"))
+    );
+    assert_eq!(
+        each(&world, "results?last=true&after=2", "result_id"),
+        ["1"]
+    );
 }
 
 #[test]
@@ -160,10 +267,22 @@ fn a_refresh_replaces_the_image_of_a_task_or_leaves_the_old_one() {
     let refresh = |repository: &str| Body::default().u64(1).text(repository).raw(&[0]);
     let status = |status: u8| Body::default().u64(1).raw(&[status]);
     let importing = || status(1).raw(&[0]).u64(0).text("");
-    let ready = |digest: u8, import| status(2).raw(&[1]).raw(&[digest; 32]).u64(9).text("").raw(&[1]).u64(import);
+    let ready = |digest: u8, import| {
+        status(2)
+            .raw(&[1])
+            .raw(&[digest; 32])
+            .u64(9)
+            .text("")
+            .raw(&[1])
+            .u64(import)
+    };
     let state = |world: &World| {
         let task = world.ledger.task(1).expect("it exists");
-        (task.status.word(), task.repository.clone(), task.digest.map(|digest| digest[0]))
+        (
+            task.status.word(),
+            task.repository.clone(),
+            task.digest.map(|digest| digest[0]),
+        )
     };
     world.accept("alice", Kind::CreateTask, create("redis"));
     world.accept("operator", Kind::SetTaskStatus, importing());
@@ -175,19 +294,38 @@ fn a_refresh_replaces_the_image_of_a_task_or_leaves_the_old_one() {
         ("SUBMITTED", "redis:8".into(), Some(1)),
         "it is not ready, so no run gets the old image"
     );
-    assert_eq!(world.submit("alice", Kind::CreateTask, create("redis:latest")), Err("repository_exists"));
-    world.accept("operator", Kind::SetTaskStatus, status(3).raw(&[0]).u64(0).text("no such image"));
+    assert_eq!(
+        world.submit("alice", Kind::CreateTask, create("redis:latest")),
+        Err("repository_exists")
+    );
+    world.accept(
+        "operator",
+        Kind::SetTaskStatus,
+        status(3).raw(&[0]).u64(0).text("no such image"),
+    );
     assert_eq!(state(&world), ("READY", "redis".into(), Some(1)));
-    assert!(world.ledger.task(1).is_ok_and(|task| task.error.ends_with("previous image stays: no such image")));
+    assert!(
+        world
+            .ledger
+            .task(1)
+            .is_ok_and(|task| task.error.ends_with("previous image stays: no such image"))
+    );
 
     world.accept("alice", Kind::RefreshTask, refresh(""));
     world.accept("operator", Kind::SetTaskStatus, importing());
-    assert_eq!(world.submit("operator", Kind::SetTaskStatus, ready(2, 2)), Err("state_invalid"), "an earlier import");
+    assert_eq!(
+        world.submit("operator", Kind::SetTaskStatus, ready(2, 2)),
+        Err("state_invalid"),
+        "an earlier import"
+    );
     world.accept("operator", Kind::SetTaskStatus, ready(3, 3));
     assert_eq!(state(&world), ("READY", "redis".into(), Some(3)));
     assert_eq!(world.ledger.task(1).map(|task| &*task.error), Ok(""));
     world.accept("alice", Kind::CreateTask, create("redis:8"));
-    assert_eq!(world.submit("alice", Kind::RefreshTask, refresh("redis:8")), Err("repository_exists"));
+    assert_eq!(
+        world.submit("alice", Kind::RefreshTask, refresh("redis:8")),
+        Err("repository_exists")
+    );
 }
 
 #[test]
@@ -196,15 +334,35 @@ fn only_gateways_and_operators_change_tasks_on_behalf_of_others() {
     world.register("bob", 3);
     let on_behalf_of = |body: Body, account: &str| body.raw(&[1]).name(account);
     let create = || Body::default().text("redis").text("").text("");
-    let (refresh, remove) = (|| Body::default().u64(1).text(""), || Body::default().u64(1));
-    assert_eq!(world.submit("bob", Kind::CreateTask, on_behalf_of(create(), "alice")), Err("not_authorized"));
-    world.accept("operator", Kind::CreateTask, on_behalf_of(create(), "alice"));
+    let (refresh, remove) = (
+        || Body::default().u64(1).text(""),
+        || Body::default().u64(1),
+    );
+    assert_eq!(
+        world.submit("bob", Kind::CreateTask, on_behalf_of(create(), "alice")),
+        Err("not_authorized")
+    );
+    world.accept(
+        "operator",
+        Kind::CreateTask,
+        on_behalf_of(create(), "alice"),
+    );
     assert_eq!(shown(&world, "tasks/1")["owner"], "alice");
     for (sender, account) in [("bob", "bob"), ("bob", "alice"), ("operator", "bob")] {
-        assert_eq!(world.submit(sender, Kind::RefreshTask, on_behalf_of(refresh(), account)), Err("not_authorized"));
-        assert_eq!(world.submit(sender, Kind::RemoveTask, on_behalf_of(remove(), account)), Err("not_authorized"));
+        assert_eq!(
+            world.submit(sender, Kind::RefreshTask, on_behalf_of(refresh(), account)),
+            Err("not_authorized")
+        );
+        assert_eq!(
+            world.submit(sender, Kind::RemoveTask, on_behalf_of(remove(), account)),
+            Err("not_authorized")
+        );
     }
-    world.accept("operator", Kind::RemoveTask, on_behalf_of(remove(), "alice"));
+    world.accept(
+        "operator",
+        Kind::RemoveTask,
+        on_behalf_of(remove(), "alice"),
+    );
 }
 
 #[test]
@@ -213,32 +371,76 @@ fn tasks_and_their_idempotency_keys_belong_to_an_account() {
     world.register("bob", 3);
     let create = |repository: &str, key: &str| Body::default().text(repository).text("").text(key);
     let first = world.accept("alice", Kind::CreateTask, create("redis", "k"));
-    assert_eq!(world.accept("alice", Kind::CreateTask, create("redis", "k")), first);
-    assert_eq!(world.submit("alice", Kind::CreateTask, create("other", "k")), Err("idempotency_conflict"));
-    assert_ne!(world.accept("bob", Kind::CreateTask, create("other", "k")), first);
+    assert_eq!(
+        world.accept("alice", Kind::CreateTask, create("redis", "k")),
+        first
+    );
+    assert_eq!(
+        world.submit("alice", Kind::CreateTask, create("other", "k")),
+        Err("idempotency_conflict")
+    );
+    assert_ne!(
+        world.accept("bob", Kind::CreateTask, create("other", "k")),
+        first
+    );
     for number in 1..1_000 {
-        world.accept("alice", Kind::CreateTask, create(&format!("image{number}"), ""));
+        world.accept(
+            "alice",
+            Kind::CreateTask,
+            create(&format!("image{number}"), ""),
+        );
     }
-    assert_eq!(world.submit("alice", Kind::CreateTask, create("more", "")), Err("limit_invalid"));
+    assert_eq!(
+        world.submit("alice", Kind::CreateTask, create("more", "")),
+        Err("limit_invalid")
+    );
     world.accept("bob", Kind::CreateTask, create("bobs", ""));
     // A task whose import failed is evicted to make room.
-    let failed = Body::default().u64(3).raw(&[3]).raw(&[0]).u64(0).text("no such image");
+    let failed = Body::default()
+        .u64(3)
+        .raw(&[3])
+        .raw(&[0])
+        .u64(0)
+        .text("no such image");
     world.accept("operator", Kind::SetTaskStatus, failed);
     world.accept("alice", Kind::CreateTask, create("more", ""));
     assert!(world.ledger.task(3).is_err());
-    assert_eq!(world.submit("bob", Kind::RemoveTask, Body::default().u64(1)), Err("not_authorized"));
+    assert_eq!(
+        world.submit("bob", Kind::RemoveTask, Body::default().u64(1)),
+        Err("not_authorized")
+    );
     world.accept("alice", Kind::RemoveTask, Body::default().u64(1));
     world.accept("operator", Kind::RemoveTask, Body::default().u64(2));
-    assert_eq!(world.submit("alice", Kind::RemoveTask, Body::default().u64(1)), Err("task_unknown"));
+    assert_eq!(
+        world.submit("alice", Kind::RemoveTask, Body::default().u64(1)),
+        Err("task_unknown")
+    );
 }
 
-fn offer(world: &mut World, who: &str, name: &str, price: u64, max_length: u64, app_type: &str, is_tester: bool) {
-    let body = Body::default().u64(max_length).u64(price).text(name).text(app_type).raw(&[u8::from(is_tester)]);
+fn offer(
+    world: &mut World,
+    who: &str,
+    name: &str,
+    price: u64,
+    max_length: u64,
+    app_type: &str,
+    is_tester: bool,
+) {
+    let body = Body::default()
+        .u64(max_length)
+        .u64(price)
+        .text(name)
+        .text(app_type)
+        .raw(&[u8::from(is_tester)]);
     world.accept(who, Kind::RegisterMarketWorker, body);
 }
 
 fn acknowledge(world: &mut World, worker: &str, address: &str) {
-    let body = Body::default().raw(&hex(&address[2..])).text("tcp://10.0.0.5:7021").u16(1208).u16(7021);
+    let body = Body::default()
+        .raw(&hex(&address[2..]))
+        .text("tcp://10.0.0.5:7021")
+        .u16(1208)
+        .u16(7021);
     world.accept(worker, Kind::Acknowledge, body);
 }
 
@@ -266,7 +468,10 @@ fn c5_agreements_show_client_workers_and_testers() {
     let mut agreement = shown(&world, &format!("market/agreements/{ADDRESS}"));
     // The example leaves the second worker out.
     let carol = agreement["workers"].as_array_mut().unwrap().pop().unwrap();
-    assert_eq!((&carol["account"], &carol["acked_at"]), (&json!("carol"), &Value::Null));
+    assert_eq!(
+        (&carol["account"], &carol["acked_at"]),
+        (&json!("carol"), &Value::Null)
+    );
     let erin = ledger::action::text::hex(&public(21));
     assert_eq!(
         agreement,
@@ -274,21 +479,32 @@ fn c5_agreements_show_client_workers_and_testers() {
     );
 
     for (filter, count) in [
-        ("client=alice&worker=carol&tester=erin&state=created,active", 1),
+        (
+            "client=alice&worker=carol&tester=erin&state=created,active",
+            1,
+        ),
         ("state=EXPIRED", 0),
         ("client=bob", 0),
         ("worker=erin", 0),
         ("tester=bob", 0),
     ] {
-        assert_eq!(each(&world, &format!("market/agreements?{filter}"), "address").len(), count, "{filter}");
+        assert_eq!(
+            each(&world, &format!("market/agreements?{filter}"), "address").len(),
+            count,
+            "{filter}"
+        );
     }
 }
 
 #[test]
 fn offers_are_filtered_and_show_reputations() {
     let mut world = an_agreement();
-    let who = |world: &World, filter: &str| each(world, &format!("market/workers?{filter}"), "account");
-    assert!(who(&world, "idle=true").is_empty(), "erin is held as the tester");
+    let who =
+        |world: &World, filter: &str| each(world, &format!("market/workers?{filter}"), "account");
+    assert!(
+        who(&world, "idle=true").is_empty(),
+        "erin is held as the tester"
+    );
     assert_eq!(who(&world, "idle=false&min_length=60"), ["bob"]);
     assert_eq!(who(&world, "max_price=4"), ["bob", "erin"]);
     assert_eq!(who(&world, "app_type=f%C3%BCr+alle"), ["bob", "carol"]);
@@ -298,7 +514,10 @@ fn offers_are_filtered_and_show_reputations() {
     let bob = json!({"account":"bob","index":0,"pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","name":"A","price":"0.0003 ZIG","max_length":100,"app_type":"","tester":false,"sign_orders":true,"node":"bob","node_id":machine("bob").node_id,"node_uuid":ledger::text::uuid(node_of("bob")),"to":[],"cpus":8,"memory":16384,"disk":0,"reserved":{"cpu":0,"memory":0,"disk":0},"cpu_price":"0.1350 ZIG/cpu-hour","memory_price":"0.0000 ZIG/gib-hour","disk_price":"0.0000 ZIG/gib-hour","busy":false,"agreement":null,"uptime":1000,"reputation":{"agreements":1,"passed":1,"failed":0,"no_show":0,"blocks_served":40,"reports":0,"agreed_with_majority":0,"score":666}});
     assert_eq!(shown(&world, "market/workers/bob"), bob);
     let agreement = shown(&world, &format!("market/agreements/{ADDRESS}"));
-    assert_eq!((&agreement["state"], &agreement["workers"][0]["verdict"]), (&json!("SETTLED"), &json!("pass")));
+    assert_eq!(
+        (&agreement["state"], &agreement["workers"][0]["verdict"]),
+        (&json!("SETTLED"), &json!("pass"))
+    );
 }
 
 #[test]
@@ -310,7 +529,12 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
     world.reserve(JSON, 41);
     let at = |world: &mut World, seconds: u64, sender: &str, kind, body| {
         let command = world.command(sender, kind, body);
-        world.ledger.apply(&command, NOW + seconds * 1_000_000).reply.outcome.unwrap();
+        world
+            .ledger
+            .apply(&command, NOW + seconds * 1_000_000)
+            .reply
+            .outcome
+            .unwrap();
     };
     let sign = |tid: u32, signature: &str| Body::default().u32(7).u32(tid).raw(&hex(signature));
     at(&mut world, 10, "alice", Kind::SignProvision, sign(42, R2));
@@ -324,13 +548,33 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
     at(&mut world, 20, "alice", Kind::SignFarmer, sign(43, R3));
     let workload = json!({"workload_id":"7-1","user":"41","type":"VOLUME","content":{"workload_id":1,"node_id":NODE,"size":10,"type":"SSD","farmer_tid":43,"stats_aggregator":[],"reservation_id":7},"created":1700000000,"duration":3600,"signature":"","to_delete":false});
     assert_eq!(shown(&world, "reservations/workloads/7-1"), workload);
-    assert_eq!(shown(&world, &format!("reservations/workloads?node_id={NODE}&cursor=7")), json!([workload]));
+    assert_eq!(
+        shown(
+            &world,
+            &format!("reservations/workloads?node_id={NODE}&cursor=7")
+        ),
+        json!([workload])
+    );
     for none in ["after=7-1", "cursor=8", "node_id=x", "epoch=1700000000"] {
-        assert_eq!(shown(&world, &format!("reservations/workloads?{none}")), json!([]), "{none}");
+        assert_eq!(
+            shown(&world, &format!("reservations/workloads?{none}")),
+            json!([]),
+            "{none}"
+        );
     }
 
-    let result = Body::default().text("7-1").raw(&[3, 1]).text("deployed").text(r#"{"path":"/vol/7-1"}"#);
-    at(&mut world, 40, &account_of(43), Kind::SetResult, result.raw(&hex(R5)));
+    let result = Body::default()
+        .text("7-1")
+        .raw(&[3, 1])
+        .text("deployed")
+        .text(r#"{"path":"/vol/7-1"}"#);
+    at(
+        &mut world,
+        40,
+        &account_of(43),
+        Kind::SetResult,
+        result.raw(&hex(R5)),
+    );
     assert_eq!(
         shown(&world, "reservations/7")["results"],
         json!([{"category":"VOLUME","workload_id":"7-1","node_id":NODE,"data_json":"{\"path\":\"/vol/7-1\"}","signature":R5,"state":"OK","message":"deployed","epoch":1700000040}])
@@ -352,18 +596,38 @@ fn e53_workloads_are_shown_with_defaults() {
         machine(&worker).node_id
     });
     let json = r#"{"containers":[{"farmer_tid":43,"flist":"redis","node_id":"N1","volumes":[{"mountpoint":"/data","volume_id":"-1"}],"workload_id":2}],"expiration_provisioning":1700000600,"expiration_reservation":1700003600,"networks":[{"farmer_tid":43,"name":"n","network_resources":[{"node_id":"N3"},{"node_id":"N3","peers":[{}]}],"workload_id":4}],"volumes":[{"farmer_tid":43,"node_id":"N1","size":10,"type":"ssd","workload_id":1}],"zdbs":[{"farmer_tid":43,"node_id":"N2","size":5,"workload_id":3}]}"#;
-    let json = &json.replace("N1", NODE).replace("N2", &second).replace("N3", &third);
+    let json = &json
+        .replace("N1", NODE)
+        .replace("N2", &second)
+        .replace("N3", &third);
     world.reserve(json, 41);
-    let of = |world: &World, node: &str| each(world, &format!("reservations/workloads?node_id={node}"), "workload_id");
+    let of = |world: &World, node: &str| {
+        each(
+            world,
+            &format!("reservations/workloads?node_id={node}"),
+            "workload_id",
+        )
+    };
     assert!(of(&world, NODE).is_empty(), "the farmer has not signed");
-    let signature = key(43).sign(format!("1{json}farmer43").as_bytes()).to_bytes();
-    world.accept("alice", Kind::SignFarmer, Body::default().u32(1).u32(43).raw(&signature));
+    let signature = key(43)
+        .sign(format!("1{json}farmer43").as_bytes())
+        .to_bytes();
+    world.accept(
+        "alice",
+        Kind::SignFarmer,
+        Body::default().u32(1).u32(43).raw(&signature),
+    );
     // A network is listed once, however many of its parts are on the node.
-    for (node, workloads) in [(NODE, &["1-1", "1-2"][..]), (&second, &["1-3"]), (&third, &["1-4"])] {
+    for (node, workloads) in [
+        (NODE, &["1-1", "1-2"][..]),
+        (&second, &["1-3"]),
+        (&third, &["1-4"]),
+    ] {
         assert_eq!(of(&world, node), workloads);
     }
 
-    let content = |gwid: &str| shown(&world, &format!("reservations/workloads/{gwid}"))["content"].take();
+    let content =
+        |gwid: &str| shown(&world, &format!("reservations/workloads/{gwid}"))["content"].take();
     assert_eq!(content("1-1")["type"], "SSD");
     assert_eq!(
         content("1-2"),
@@ -374,10 +638,17 @@ fn e53_workloads_are_shown_with_defaults() {
         json!({"workload_id":3,"node_id":second,"farmer_tid":43,"stats_aggregator":[],"size":5,"mode":"SEQ","password":"","disk_type":"HDD","public":false,"reservation_id":1})
     );
     let network = content("1-4");
-    assert_eq!((&network["iprange"], &network["reservation_id"]), (&json!("10.10.0.0/16"), &json!(1)));
+    assert_eq!(
+        (&network["iprange"], &network["reservation_id"]),
+        (&json!("10.10.0.0/16"), &json!(1))
+    );
     let resource = &network["network_resources"][1];
-    assert_eq!((&resource["iprange"], &resource["wireguard_listen_port"]), (&json!("10.10.10.0/24"), &json!(0)));
-    let peer = json!({"public_key":"","allowed_iprange":[],"endpoint":"","iprange":"10.10.11.0/24"});
+    assert_eq!(
+        (&resource["iprange"], &resource["wireguard_listen_port"]),
+        (&json!("10.10.10.0/24"), &json!(0))
+    );
+    let peer =
+        json!({"public_key":"","allowed_iprange":[],"endpoint":"","iprange":"10.10.11.0/24"});
     assert_eq!(resource["peers"], json!([peer]));
 }
 
@@ -387,15 +658,32 @@ fn k8_offers_show_reserved_resources() {
     let container = format!(
         r#","containers":[{{"capacity":{{"cpu":3}},"farmer_tid":43,"flist":"redis","node_id":"{NODE}","workload_id":2}}]}}"#
     );
-    let json = [JSON.trim_end_matches('}'), &container].concat().replace(r#""quorum_min":1"#, r#""quorum_min":0"#);
+    let json = [JSON.trim_end_matches('}'), &container]
+        .concat()
+        .replace(r#""quorum_min":1"#, r#""quorum_min":0"#);
     world.reserve(&json, 41);
-    let reserved = |world: &World| shown(world, &format!("market/workers/{NODE}"))["reserved"].take();
-    assert_eq!(reserved(&world), json!({"cpu":0,"memory":0,"disk":0}), "the farmer has not signed");
-    let signature = key(43).sign(format!("1{json}farmer43").as_bytes()).to_bytes();
-    world.accept("alice", Kind::SignFarmer, Body::default().u32(1).u32(43).raw(&signature));
+    let reserved =
+        |world: &World| shown(world, &format!("market/workers/{NODE}"))["reserved"].take();
+    assert_eq!(
+        reserved(&world),
+        json!({"cpu":0,"memory":0,"disk":0}),
+        "the farmer has not signed"
+    );
+    let signature = key(43)
+        .sign(format!("1{json}farmer43").as_bytes())
+        .to_bytes();
+    world.accept(
+        "alice",
+        Kind::SignFarmer,
+        Body::default().u32(1).u32(43).raw(&signature),
+    );
     assert_eq!(reserved(&world), json!({"cpu":3,"memory":512,"disk":10}));
     world.ledger.tick(1_700_003_600_000_000);
-    world.accept(&account_of(43), Kind::DeleteWorkload, Body::default().text("1-2").text(""));
+    world.accept(
+        &account_of(43),
+        Kind::DeleteWorkload,
+        Body::default().text("1-2").text(""),
+    );
     assert_eq!(reserved(&world), json!({"cpu":0,"memory":0,"disk":10}));
 }
 
@@ -411,7 +699,10 @@ fn lists_are_read_in_pages() {
         assert_eq!(rows.len() % 7, 0);
         path = format!("accounts?limit=7&after={next}");
     }
-    assert_eq!((rows.len(), Value::Array(rows)), (43, shown(&world, "accounts")));
+    assert_eq!(
+        (rows.len(), Value::Array(rows)),
+        (43, shown(&world, "accounts"))
+    );
     // A full page without further rows is the last one.
     assert_eq!(view(&world, "accounts?limit=43").next, None);
 }
@@ -428,7 +719,10 @@ fn pages_are_limited_in_bytes() {
         world.reserve(&format!("{}{container}}}", &JSON[..volumes]), 41);
     }
     let first = view(&world, "reservations");
-    assert_eq!((first.body.as_array().unwrap().len(), first.next.as_deref()), (2, Some("2")));
+    assert_eq!(
+        (first.body.as_array().unwrap().len(), first.next.as_deref()),
+        (2, Some("2"))
+    );
     assert_eq!(each(&world, "reservations?after=2", "id"), ["3"]);
 }
 
@@ -437,17 +731,31 @@ fn g8_events_are_listed_after_a_number() {
     let mut world = World::with_money();
     let before = shown(&world, "ledger")["seq"].as_u64().unwrap();
     world.ledger.tick(NOW);
-    let c4 = Body::default().name("zgtoken").name("alice").name("bob").asset("12.3456 ZIG").text("thanks ✓");
+    let c4 = Body::default()
+        .name("zgtoken")
+        .name("alice")
+        .name("bob")
+        .asset("12.3456 ZIG")
+        .text("thanks ✓");
     world.accept("alice", Kind::Transfer, c4);
     assert_eq!(
         shown(&world, &format!("events?after={before}")),
         json!([{"seq":before + 1,"height":1,"epoch":1700000000,"kind":"token.transferred","contract":"zgtoken","from":"alice","to":"bob","quantity":"12.3456 ZIG","memo":"thanks ✓"}])
     );
-    assert_eq!(shown(&world, &format!("events?after={}", u64::MAX)), json!([]));
+    assert_eq!(
+        shown(&world, &format!("events?after={}", u64::MAX)),
+        json!([])
+    );
     let first = view(&world, "events?limit=1");
-    assert_eq!((&first.body[0]["seq"], first.next.as_deref()), (&json!(1), Some("1")));
+    assert_eq!(
+        (&first.body[0]["seq"], first.next.as_deref()),
+        (&json!(1), Some("1"))
+    );
     let hash = ledger::action::text::hex(&world.ledger.block_hash());
-    let (record, whole) = (world.ledger.number(), ledger::action::text::hex(&world.ledger.hash()));
+    let (record, whole) = (
+        world.ledger.number(),
+        ledger::action::text::hex(&world.ledger.hash()),
+    );
     assert_eq!(
         shown(&world, "ledger"),
         json!({"cluster":"00112233-4455-6677-8899-aabbccddeeff","record":record,"hash":whole,"height":1,"epoch":1700000000,"seq":before + 1,"block_hash":hash,"accounts":6,"workers":0})
@@ -510,11 +818,29 @@ fn invalid_paths_and_parameters_are_rejected() {
     // Keys after the last possible one give empty pages.
     let last = "zzzzzzzzzzzzj";
     for path in ["accounts", "accounts/alice/grants"] {
-        assert_eq!(shown(&world, &format!("{path}?after={last}")), json!([]), "{path}");
+        assert_eq!(
+            shown(&world, &format!("{path}?after={last}")),
+            json!([]),
+            "{path}"
+        );
     }
-    for path in ["contracts/jobs/workers", "contracts/jobs/dispatchers", "protocols?owner=alice"] {
+    for path in [
+        "contracts/jobs/workers",
+        "contracts/jobs/dispatchers",
+        "protocols?owner=alice",
+    ] {
         let separator = if path.contains('?') { '&' } else { '?' };
-        assert_eq!(shown(&world, &format!("{path}{separator}after={last}-{last}")), json!([]), "{path}");
+        assert_eq!(
+            shown(&world, &format!("{path}{separator}after={last}-{last}")),
+            json!([]),
+            "{path}"
+        );
     }
-    assert_eq!(shown(&world, &format!("contracts/jobs/jobs?worker=alice&after={last}-{}", u64::MAX)), json!([]));
+    assert_eq!(
+        shown(
+            &world,
+            &format!("contracts/jobs/jobs?worker=alice&after={last}-{}", u64::MAX)
+        ),
+        json!([])
+    );
 }

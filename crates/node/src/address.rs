@@ -40,27 +40,42 @@ const PLAIN: &str = "plain://";
 
 impl SocketAddress {
     pub(crate) fn parse(text: &str) -> Result<SocketAddress, EndpointError> {
-        let invalid = || EndpointError::Address { address: text.into() };
+        let invalid = || EndpointError::Address {
+            address: text.into(),
+        };
         if text.contains('\0') {
             return Err(invalid());
         }
         if let Some(path) = text.strip_prefix("ipc://") {
             let is_path = !path.is_empty() && path.len() <= IPC_PATH_SIZE_MAX;
-            let local = SocketAddress { protection: Protection::Path, zmq: text.into(), token: None };
+            let local = SocketAddress {
+                protection: Protection::Path,
+                zmq: text.into(),
+                token: None,
+            };
             return if is_path { Ok(local) } else { Err(invalid()) };
         }
         if let Some(rest) = text.strip_prefix(PLAIN) {
             let (host, token) = match rest.split_once('/') {
                 Some((host, digits)) => {
-                    let token = wire::parse_hex(digits).and_then(|bytes| PlainToken::try_from(bytes).ok());
+                    let token =
+                        wire::parse_hex(digits).and_then(|bytes| PlainToken::try_from(bytes).ok());
                     (host, Some(token.ok_or_else(invalid)?))
                 }
                 None => (rest, None),
             };
-            return Ok(SocketAddress { protection: Protection::Token, zmq: format!("tcp://{host}"), token });
+            return Ok(SocketAddress {
+                protection: Protection::Token,
+                zmq: format!("tcp://{host}"),
+                token,
+            });
         }
         if text.starts_with("tcp://") {
-            return Ok(SocketAddress { protection: Protection::Curve, zmq: text.into(), token: None });
+            return Ok(SocketAddress {
+                protection: Protection::Curve,
+                zmq: text.into(),
+                token: None,
+            });
         }
         Err(invalid())
     }
@@ -87,9 +102,15 @@ pub(crate) struct HostAddress<'a> {
 impl<'a> HostAddress<'a> {
     /// `None` for a local socket, and for text that is not an address.
     pub(crate) fn split(address: &'a str) -> Option<Self> {
-        let (scheme, host_and_rest) = address.split_once("://").filter(|(scheme, _)| *scheme != "ipc")?;
+        let (scheme, host_and_rest) = address
+            .split_once("://")
+            .filter(|(scheme, _)| *scheme != "ipc")?;
         let (host, rest) = host_and_rest.rsplit_once(':')?;
-        Some(Self { scheme, host: host.trim_matches(['[', ']']), rest })
+        Some(Self {
+            scheme,
+            host: host.trim_matches(['[', ']']),
+            rest,
+        })
     }
 
     /// `None` if the host is a name.
@@ -99,21 +120,36 @@ impl<'a> HostAddress<'a> {
 
     /// The host, if it has to be resolved. libzmq refuses the other addresses without a numeric host.
     pub(crate) fn name(&self) -> Option<&'a str> {
-        let has_port = self.rest.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
-        let is_name = self.host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        let has_port = self
+            .rest
+            .split('/')
+            .next()
+            .is_some_and(|port| port.parse::<u16>().is_ok());
+        let is_name = self
+            .host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         (has_port && is_name && !self.host.is_empty() && self.ip().is_none()).then_some(self.host)
     }
 
     /// The same address with another host.
     pub(crate) fn with_host(&self, host: &str) -> String {
         let Self { scheme, rest, .. } = self;
-        if host.contains(':') { format!("{scheme}://[{host}]:{rest}") } else { format!("{scheme}://{host}:{rest}") }
+        if host.contains(':') {
+            format!("{scheme}://[{host}]:{rest}")
+        } else {
+            format!("{scheme}://{host}:{rest}")
+        }
     }
 }
 
 /// Appends the token to a `plain://` address. Other addresses are returned unchanged.
 pub fn with_token(address: &str, token: &PlainToken) -> String {
-    if address.starts_with(PLAIN) { format!("{address}/{}", wire::hex(token)) } else { address.to_owned() }
+    if address.starts_with(PLAIN) {
+        format!("{address}/{}", wire::hex(token))
+    } else {
+        address.to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -123,10 +159,20 @@ mod tests {
     #[test]
     fn a_plain_address_can_contain_a_token() {
         let bound = SocketAddress::parse("plain://10.0.0.6:0").unwrap();
-        assert_eq!((bound.zmq.as_str(), bound.token), ("tcp://10.0.0.6:0", None));
+        assert_eq!(
+            (bound.zmq.as_str(), bound.token),
+            ("tcp://10.0.0.6:0", None)
+        );
         let address = with_token(&bound.bound("tcp://10.0.0.6:7202"), &[0xab; 16]);
         let read = SocketAddress::parse(&address).unwrap();
-        assert_eq!(read, SocketAddress { zmq: "tcp://10.0.0.6:7202".into(), token: Some([0xab; 16]), ..bound });
+        assert_eq!(
+            read,
+            SocketAddress {
+                zmq: "tcp://10.0.0.6:7202".into(),
+                token: Some([0xab; 16]),
+                ..bound
+            }
+        );
         assert_eq!(with_token("tcp://10.0.0.6:1", &[1; 16]), "tcp://10.0.0.6:1");
     }
 
@@ -135,15 +181,34 @@ mod tests {
         let name = |address| HostAddress::split(address).and_then(|address| address.name());
         assert_eq!(name("tcp://m1.example:7001"), Some("m1.example"));
         assert_eq!(name("plain://s1:7202/ab"), Some("s1"));
-        for address in ["tcp://10.0.0.1:1", "tcp://[::1]:1", "ipc:///run/a:1", "tcp://h", "tcp://h:x", "tcp://*:1"] {
+        for address in [
+            "tcp://10.0.0.1:1",
+            "tcp://[::1]:1",
+            "ipc:///run/a:1",
+            "tcp://h",
+            "tcp://h:x",
+            "tcp://*:1",
+        ] {
             assert_eq!(name(address), None, "{address}");
         }
-        assert_eq!(HostAddress::split("plain://s1:7202/ab").unwrap().with_host("::1"), "plain://[::1]:7202/ab");
+        assert_eq!(
+            HostAddress::split("plain://s1:7202/ab")
+                .unwrap()
+                .with_host("::1"),
+            "plain://[::1]:7202/ab"
+        );
     }
 
     #[test]
     fn an_invalid_address_is_refused() {
-        for text in ["udp://h:1", "ipc://", "h:1", "plain://h:1/ab", "plain://h:1/", "tcp://h:1\0"] {
+        for text in [
+            "udp://h:1",
+            "ipc://",
+            "h:1",
+            "plain://h:1/ab",
+            "plain://h:1/",
+            "tcp://h:1\0",
+        ] {
             assert!(SocketAddress::parse(text).is_err(), "{text}");
         }
         assert!(SocketAddress::parse(&format!("ipc://{}", "x".repeat(108))).is_err());

@@ -13,7 +13,10 @@ use crate::peer::PeerClass;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grant {
     /// The peer has the key of this certificate.
-    Certificate { role: Option<Role>, node: Option<NodeId> },
+    Certificate {
+        role: Option<Role>,
+        node: Option<NodeId>,
+    },
     /// We connected to the peer, and it has the expected key.
     Server { role: Role },
     /// The peer uses a local socket. Any process that can open its path could also read our keys.
@@ -57,12 +60,17 @@ pub fn admit(
     };
     let header_length = header.header_length.get();
     if header_length < HEADER_SIZE as u64 || header_length > frame.len() as u64 {
-        let detail =
-            format!("header_length {header_length} of {kind:?} does not fit its frame of {} bytes", frame.len());
+        let detail = format!(
+            "header_length {header_length} of {kind:?} does not fit its frame of {} bytes",
+            frame.len()
+        );
         return refuse(ErrorCode::Malformed, Some(kind), detail);
     }
     if frame_count > wire::limit::FRAMES_MAX {
-        let detail = format!("{kind:?} has {frame_count} frames, at most {} are allowed", wire::limit::FRAMES_MAX);
+        let detail = format!(
+            "{kind:?} has {frame_count} frames, at most {} are allowed",
+            wire::limit::FRAMES_MAX
+        );
         return refuse(ErrorCode::Malformed, Some(kind), detail);
     }
 
@@ -78,7 +86,11 @@ pub fn admit(
         }
         Some(_) => {}
         None if node.is_nil() => {
-            return refuse(ErrorCode::NotAllowed, Some(kind), "node_uuid is zero".into());
+            return refuse(
+                ErrorCode::NotAllowed,
+                Some(kind),
+                "node_uuid is zero".into(),
+            );
         }
         // Servers are identified by their expected key and local peers by their socket, so this applies to certificates
         // only.
@@ -99,13 +111,27 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
     let role = match grant {
         Grant::Local => return Ok(()),
         Grant::Server { role } => Some(role),
-        Grant::Certificate { role: Some(Role::Client), .. } => Some(Role::Client),
+        Grant::Certificate {
+            role: Some(Role::Client),
+            ..
+        } => Some(Role::Client),
         // Messages of a node need a key that is bound to the node.
-        Grant::Certificate { role, node: Some(_) } => role,
-        Grant::Certificate { role: Some(role), node: None } if !kind.is_seed_level() => {
-            return Err(format!("the certificate has role {role} but no node, so it may not send {kind:?}"));
+        Grant::Certificate {
+            role,
+            node: Some(_),
+        } => role,
+        Grant::Certificate {
+            role: Some(role),
+            node: None,
+        } if !kind.is_seed_level() => {
+            return Err(format!(
+                "the certificate has role {role} but no node, so it may not send {kind:?}"
+            ));
         }
-        Grant::Certificate { role: _, node: None } => None,
+        Grant::Certificate {
+            role: _,
+            node: None,
+        } => None,
     };
     if class == PeerClass::Raft && role != Some(Role::Master) {
         return Err("only masters may use this socket".into());
@@ -115,7 +141,9 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
     }
     match role {
         Some(role) => Err(format!("role {role} may not send {kind:?}")),
-        None => Err(format!("a certificate without a role may not send {kind:?}")),
+        None => Err(format!(
+            "a certificate without a role may not send {kind:?}"
+        )),
     }
 }
 
@@ -127,7 +155,14 @@ pub fn answer(refusal: &Refusal, frame: &[u8], sender: NodeId) -> Option<Vec<u8>
         return None;
     }
     let request = refusal.kind.map_or(0, |kind| request_of(kind, frame));
-    Some(wire::error_frame(sender, refusal.code, refusal.kind, request, JobId::NIL, &refusal.detail))
+    Some(wire::error_frame(
+        sender,
+        refusal.code,
+        refusal.kind,
+        request,
+        JobId::NIL,
+        &refusal.detail,
+    ))
 }
 
 /// The request number in a refused message; 0 if there is none.
@@ -156,15 +191,24 @@ mod tests {
     }
 
     fn watch(node: NodeId) -> Vec<u8> {
-        wire::Watch { request: 41, ..wire::Watch::DEFAULT }.frame(node, &[])
+        wire::Watch {
+            request: 41,
+            ..wire::Watch::DEFAULT
+        }
+        .frame(node, &[])
     }
 
     fn certificate(role: impl Into<Option<Role>>, node: impl Into<Option<NodeId>>) -> Grant {
-        Grant::Certificate { role: role.into(), node: node.into() }
+        Grant::Certificate {
+            role: role.into(),
+            node: node.into(),
+        }
     }
 
     fn judge(frame: &[u8], grant: Grant, bound: Option<NodeId>) -> Result<NodeId, ErrorCode> {
-        admit(frame, 1, grant, PeerClass::Control, bound, |_| false).map(|a| a.node).map_err(|r| r.code)
+        admit(frame, 1, grant, PeerClass::Control, bound, |_| false)
+            .map(|a| a.node)
+            .map_err(|r| r.code)
     }
 
     #[test]
@@ -172,7 +216,10 @@ mod tests {
         let worker = certificate(Role::Worker, N1);
         assert_eq!(judge(&status(N1), worker, None), Ok(N1));
         assert_eq!(judge(&status(N2), worker, None), Err(ErrorCode::NotAllowed));
-        assert_eq!(judge(&status(N2), worker, Some(N2)), Err(ErrorCode::NotAllowed));
+        assert_eq!(
+            judge(&status(N2), worker, Some(N2)),
+            Err(ErrorCode::NotAllowed)
+        );
     }
 
     #[test]
@@ -180,27 +227,61 @@ mod tests {
         let unbound = certificate(None, None);
         assert_eq!(judge(&status(N1), unbound, None), Ok(N1));
         assert_eq!(judge(&status(N1), unbound, Some(N1)), Ok(N1));
-        assert_eq!(judge(&status(N2), unbound, Some(N1)), Err(ErrorCode::NotAllowed));
-        assert_eq!(judge(&status(NodeId::NIL), unbound, None), Err(ErrorCode::NotAllowed));
+        assert_eq!(
+            judge(&status(N2), unbound, Some(N1)),
+            Err(ErrorCode::NotAllowed)
+        );
+        assert_eq!(
+            judge(&status(NodeId::NIL), unbound, None),
+            Err(ErrorCode::NotAllowed)
+        );
     }
 
     #[test]
     fn an_unbound_key_cannot_take_the_uuid_of_another_key() {
-        let refused = admit(&status(N2), 1, certificate(None, None), PeerClass::Control, None, |node| node == N2);
+        let refused = admit(
+            &status(N2),
+            1,
+            certificate(None, None),
+            PeerClass::Control,
+            None,
+            |node| node == N2,
+        );
         assert_eq!(refused.unwrap_err().code, ErrorCode::NotAllowed);
     }
 
     #[test]
     fn the_role_decides_which_messages_are_allowed() {
-        assert_eq!(judge(&watch(N1), certificate(Role::Client, None), None), Ok(N1));
-        assert_eq!(judge(&watch(N1), certificate(Role::Worker, N1), None), Ok(N1));
-        assert_eq!(judge(&watch(N1), certificate(Role::Storage, N1), None), Err(ErrorCode::NotAllowed));
-        assert_eq!(judge(&watch(N1), certificate(None, None), None), Err(ErrorCode::NotAllowed));
-        assert_eq!(judge(&watch(N1), certificate(None, N1), None), Err(ErrorCode::NotAllowed));
-        assert_eq!(judge(&watch(N1), Grant::Server { role: Role::Master }, None), Err(ErrorCode::NotAllowed));
+        assert_eq!(
+            judge(&watch(N1), certificate(Role::Client, None), None),
+            Ok(N1)
+        );
+        assert_eq!(
+            judge(&watch(N1), certificate(Role::Worker, N1), None),
+            Ok(N1)
+        );
+        assert_eq!(
+            judge(&watch(N1), certificate(Role::Storage, N1), None),
+            Err(ErrorCode::NotAllowed)
+        );
+        assert_eq!(
+            judge(&watch(N1), certificate(None, None), None),
+            Err(ErrorCode::NotAllowed)
+        );
+        assert_eq!(
+            judge(&watch(N1), certificate(None, N1), None),
+            Err(ErrorCode::NotAllowed)
+        );
+        assert_eq!(
+            judge(&watch(N1), Grant::Server { role: Role::Master }, None),
+            Err(ErrorCode::NotAllowed)
+        );
         assert_eq!(judge(&watch(N1), Grant::Local, None), Ok(N1));
         let submit = wire::SubmitJob::DEFAULT.frame(N1, &[]);
-        assert_eq!(judge(&submit, certificate(Role::Worker, N1), None), Err(ErrorCode::NotAllowed));
+        assert_eq!(
+            judge(&submit, certificate(Role::Worker, N1), None),
+            Err(ErrorCode::NotAllowed)
+        );
     }
 
     #[test]
@@ -224,36 +305,79 @@ mod tests {
     fn invalid_frames_are_refused() {
         let worker = certificate(Role::Worker, N1);
         assert_eq!(judge(&[], worker, None), Err(ErrorCode::Malformed));
-        assert_eq!(judge(&status(N1)[..24], worker, None), Err(ErrorCode::Malformed));
+        assert_eq!(
+            judge(&status(N1)[..24], worker, None),
+            Err(ErrorCode::Malformed)
+        );
         for length in [0u64, 24, 43, u64::MAX] {
             let mut frame = status(N1);
             frame[17..25].copy_from_slice(&length.to_le_bytes());
-            assert_eq!(judge(&frame, worker, None), Err(ErrorCode::Malformed), "{length}");
+            assert_eq!(
+                judge(&frame, worker, None),
+                Err(ErrorCode::Malformed),
+                "{length}"
+            );
         }
         for number in [0, 200, 255] {
             let mut frame = status(N1);
             frame[0] = number;
-            assert_eq!(judge(&frame, worker, None), Err(ErrorCode::UnknownType), "{number}");
+            assert_eq!(
+                judge(&frame, worker, None),
+                Err(ErrorCode::UnknownType),
+                "{number}"
+            );
         }
-        let many = admit(&status(N1), wire::limit::FRAMES_MAX + 1, worker, PeerClass::Control, None, |_| false);
+        let many = admit(
+            &status(N1),
+            wire::limit::FRAMES_MAX + 1,
+            worker,
+            PeerClass::Control,
+            None,
+            |_| false,
+        );
         assert_eq!(many.unwrap_err().code, ErrorCode::Malformed);
     }
 
     #[test]
     fn refusals_name_the_request_and_errors_are_not_answered() {
         let frame = watch(N1);
-        let refusal = admit(&frame, 1, certificate(None, None), PeerClass::Control, None, |_| false).unwrap_err();
+        let refusal = admit(
+            &frame,
+            1,
+            certificate(None, None),
+            PeerClass::Control,
+            None,
+            |_| false,
+        )
+        .unwrap_err();
         let answered = answer(&refusal, &frame, N2).unwrap();
-        let Ok(Message::Error(error, detail)) = Message::decode(&answered) else { panic!("an error is an error") };
-        assert_eq!((error.request, error.code), (41, ErrorCode::NotAllowed as u16));
+        let Ok(Message::Error(error, detail)) = Message::decode(&answered) else {
+            panic!("an error is an error")
+        };
+        assert_eq!(
+            (error.request, error.code),
+            (41, ErrorCode::NotAllowed as u16)
+        );
         assert_eq!(error.regarding, Kind::Watch as u8);
         assert!(std::str::from_utf8(detail).unwrap().contains("Watch"));
 
         let error = wire::error_frame(N1, ErrorCode::Busy, None, 0, JobId::NIL, "");
-        let refusal = admit(&error, 1, certificate(None, None), PeerClass::Control, None, |_| false).unwrap_err();
+        let refusal = admit(
+            &error,
+            1,
+            certificate(None, None),
+            PeerClass::Control,
+            None,
+            |_| false,
+        )
+        .unwrap_err();
         assert_eq!(answer(&refusal, &error, N2), None);
         // A request number beyond the header is not read.
-        let short = wire::Watch { request: 41, ..wire::Watch::DEFAULT }.frame(N1, &[]);
+        let short = wire::Watch {
+            request: 41,
+            ..wire::Watch::DEFAULT
+        }
+        .frame(N1, &[]);
         assert_eq!(request_of(Kind::Watch, &short[..30]), 0);
     }
 }

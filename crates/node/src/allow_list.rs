@@ -78,7 +78,9 @@ impl AllowList {
         let mut state = self.lock();
         if !state.entries.contains_key(&key) {
             // Overwriting a certificate does not change the modification time of the directory.
-            let is_old = state.read_at.is_none_or(|read_at| Clock.now().since(read_at) >= REREAD_INTERVAL);
+            let is_old = state
+                .read_at
+                .is_none_or(|read_at| Clock.now().since(read_at) >= REREAD_INTERVAL);
             if is_old {
                 state.stamp = None;
             }
@@ -105,19 +107,36 @@ impl AllowList {
         let holder = |listed: &AdmittedKey| {
             let role = Role::from_number(listed.role)?;
             let node = Some(listed.node).filter(|node| !node.is_nil());
-            Some(KeyHolder { role: Some(role), node, is_account: listed.account.get() != 0 })
+            Some(KeyHolder {
+                role: Some(role),
+                node,
+                is_account: listed.account.get() != 0,
+            })
         };
         let mut state = self.lock();
-        state.listed = keys.iter().map(|listed| (listed.key, holder(listed))).collect();
+        state.listed = keys
+            .iter()
+            .map(|listed| (listed.key, holder(listed)))
+            .collect();
         state.stamp = None;
         self.refresh_locked(&mut state);
     }
 
     /// The certificates that name a role and a node.
     pub(crate) fn certified(&self) -> Vec<AdmittedKey> {
-        let files = self.dir.as_deref().map(read_dir).unwrap_or_default().into_iter();
+        let files = self
+            .dir
+            .as_deref()
+            .map(read_dir)
+            .unwrap_or_default()
+            .into_iter();
         let listed = |(key, holder): (ClientKey, KeyHolder)| {
-            Some(AdmittedKey { key, node: holder.node?, role: holder.role? as u8, ..AdmittedKey::default() })
+            Some(AdmittedKey {
+                key,
+                node: holder.node?,
+                role: holder.role? as u8,
+                ..AdmittedKey::default()
+            })
         };
         files.filter_map(listed).collect()
     }
@@ -125,7 +144,11 @@ impl AllowList {
     /// Returns the key that is bound to `node`.
     pub(crate) fn owner(&self, node: NodeId) -> Option<ClientKey> {
         let state = self.lock();
-        state.entries.iter().find(|(_, holder)| holder.node == Some(node)).map(|(key, _)| *key)
+        state
+            .entries
+            .iter()
+            .find(|(_, holder)| holder.node == Some(node))
+            .map(|(key, _)| *key)
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -133,17 +156,24 @@ impl AllowList {
     }
 
     fn lock(&self) -> MutexGuard<'_, AllowListState> {
-        self.state.lock().expect("no thread panics while it holds the list")
+        self.state
+            .lock()
+            .expect("no thread panics while it holds the list")
     }
 
     fn refresh_locked(&self, state: &mut AllowListState) {
         // A directory that cannot be read admits no key.
-        let stamp_of = |dir| fs::metadata(dir).map(|found| found.mtime() * 1_000_000_000 + found.mtime_nsec()).ok();
+        let stamp_of = |dir| {
+            fs::metadata(dir)
+                .map(|found| found.mtime() * 1_000_000_000 + found.mtime_nsec())
+                .ok()
+        };
         let stamp = self.dir.as_deref().map_or(Some(0), stamp_of);
         if stamp.is_some() && stamp == state.stamp {
             return;
         }
-        let is_settled = stamp.is_some_and(|stamp| Clock.wall().0 as i64 * 1_000 - stamp > STAMP_STEP_NS);
+        let is_settled =
+            stamp.is_some_and(|stamp| Clock.wall().0 as i64 * 1_000 - stamp > STAMP_STEP_NS);
         let mut entries = self.dir.as_deref().map(read_dir).unwrap_or_default();
         entries.extend(&state.added);
         for (key, holder) in &state.listed {
@@ -186,7 +216,11 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
             tracing::warn!(path = %path.display(), "certificate ignored: another file has the same key");
             continue;
         }
-        let entry = KeyHolder { role: certificate.role(), node: certificate.node(), is_account: false };
+        let entry = KeyHolder {
+            role: certificate.role(),
+            node: certificate.node(),
+            is_account: false,
+        };
         if entry.node.is_none() && entry.role.is_some_and(|role| role != Role::Client) {
             tracing::warn!(path = %path.display(), "certificate has a role but no node: most of its holder's messages will be refused");
         }
@@ -204,13 +238,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let list = AllowList::open(Some(dir.path()), false).unwrap();
         let node = NodeId([3; 16]);
-        let late = Certificate::new().with("role", Role::Worker).with("node", node);
+        let late = Certificate::new()
+            .with("role", Role::Worker)
+            .with("node", node);
         assert_eq!(list.find(late.public), None);
         let path = dir.path().join("late.key");
         late.save_public(&path).unwrap();
         assert_eq!(
             list.find(late.public),
-            Some(KeyHolder { role: Some(Role::Worker), node: Some(node), is_account: false })
+            Some(KeyHolder {
+                role: Some(Role::Worker),
+                node: Some(node),
+                is_account: false
+            })
         );
         assert_eq!(list.owner(node), Some(late.public));
         let version = list.version();

@@ -22,7 +22,11 @@ pub struct Announcer<'a> {
 impl<'a> Announcer<'a> {
     /// `address` is the setting. `masters` are the endpoints of the masters in the settings.
     pub fn new(address: Option<&'a str>, masters: impl IntoIterator<Item = &'a str>) -> Self {
-        Self { address, masters: masters.into_iter().collect(), found: OnceCell::new() }
+        Self {
+            address,
+            masters: masters.into_iter().collect(),
+            found: OnceCell::new(),
+        }
     }
 
     /// The endpoint to announce for a bound socket. The setting `endpoint` wins, if there is one.
@@ -31,7 +35,10 @@ impl<'a> Announcer<'a> {
             (Some(endpoint), ..) => endpoint.to_owned(),
             (None, Some(socket), Some(address)) => socket.with_host(address),
             (None, Some(socket), None) if socket.ip().is_some_and(|ip| ip.is_unspecified()) => {
-                socket.with_host(self.found.get_or_init(|| own_address(&self.masters).to_string()))
+                socket.with_host(
+                    self.found
+                        .get_or_init(|| own_address(&self.masters).to_string()),
+                )
             }
             (None, ..) => bound.to_owned(),
         }
@@ -41,10 +48,18 @@ impl<'a> Announcer<'a> {
 /// Checks the value of `--address`.
 pub fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim_matches(['[', ']']);
-    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-    let is_name = is_name && !host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_name = !host.is_empty()
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let is_name = is_name
+        && !host
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.');
     match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => Err("other machines cannot connect to it: use this machine's address".into()),
+        Ok(ip) if ip.is_unspecified() => {
+            Err("other machines cannot connect to it: use this machine's address".into())
+        }
         Ok(_) => Ok(host.to_owned()),
         Err(_) if is_name => Ok(host.to_owned()),
         Err(_) => Err("expected a host name or an IP address, without a port".into()),
@@ -53,23 +68,42 @@ pub fn parse_host(text: &str) -> Result<String, String> {
 
 /// True if only this machine can reach the endpoint.
 pub(crate) fn is_loopback(endpoint: &str) -> bool {
-    let is_own =
-        |address: HostAddress<'_>| address.host == "localhost" || address.ip().is_some_and(|ip| ip.is_loopback());
+    let is_own = |address: HostAddress<'_>| {
+        address.host == "localhost" || address.ip().is_some_and(|ip| ip.is_loopback())
+    };
     HostAddress::split(endpoint).is_none_or(is_own)
 }
 
 /// The address from which this machine reaches a master, else that of its default route, else its first one.
 fn own_address(masters: &[&str]) -> IpAddr {
-    let masters = || masters.iter().filter_map(|endpoint| HostAddress::split(endpoint));
+    let masters = || {
+        masters
+            .iter()
+            .filter_map(|endpoint| HostAddress::split(endpoint))
+    };
     // Numeric addresses go first, because a name may take long to resolve.
-    let named = masters().filter_map(|master| resolve(master.name()?).ok()).flatten();
-    let targets = masters().filter_map(|master| master.ip()).chain(named).chain([FAR_AWAY]);
-    let found = targets.filter_map(source_towards).find(|source| !source.is_loopback());
-    found.or_else(first_interface).unwrap_or(Ipv4Addr::LOCALHOST.into())
+    let named = masters()
+        .filter_map(|master| resolve(master.name()?).ok())
+        .flatten();
+    let targets = masters()
+        .filter_map(|master| master.ip())
+        .chain(named)
+        .chain([FAR_AWAY]);
+    let found = targets
+        .filter_map(source_towards)
+        .find(|source| !source.is_loopback());
+    found
+        .or_else(first_interface)
+        .unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
 fn source_towards(target: IpAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if target.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+    let socket = UdpSocket::bind(if target.is_ipv6() {
+        "[::]:0"
+    } else {
+        "0.0.0.0:0"
+    })
+    .ok()?;
     // Connecting a UDP socket only selects the local address; nothing is sent.
     socket.connect((target, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -83,11 +117,20 @@ fn first_interface() -> Option<IpAddr> {
         if libc::getifaddrs(&raw mut list) != 0 {
             return None;
         }
-        let interfaces = std::iter::successors(list.as_ref(), |interface| interface.ifa_next.as_ref());
+        let interfaces =
+            std::iter::successors(list.as_ref(), |interface| interface.ifa_next.as_ref());
         let found = interfaces
             .map(|interface| interface.ifa_addr)
-            .filter(|address| address.as_ref().is_some_and(|address| i32::from(address.sa_family) == libc::AF_INET))
-            .map(|address| Ipv4Addr::from(u32::from_be((*address.cast::<libc::sockaddr_in>()).sin_addr.s_addr)))
+            .filter(|address| {
+                address
+                    .as_ref()
+                    .is_some_and(|address| i32::from(address.sa_family) == libc::AF_INET)
+            })
+            .map(|address| {
+                Ipv4Addr::from(u32::from_be(
+                    (*address.cast::<libc::sockaddr_in>()).sin_addr.s_addr,
+                ))
+            })
             .find(|address| !address.is_loopback());
         libc::freeifaddrs(list);
         found.map(IpAddr::V4)
@@ -100,12 +143,28 @@ mod tests {
 
     #[test]
     fn the_settings_win_over_the_bound_address() {
-        let (named, unnamed) = (Announcer::new(Some("m1.example"), []), Announcer::new(None, []));
-        assert_eq!(named.endpoint(Some("tcp://nat:9"), "tcp://0.0.0.0:7001"), "tcp://nat:9");
-        assert_eq!(named.endpoint(None, "plain://0.0.0.0:7202"), "plain://m1.example:7202");
+        let (named, unnamed) = (
+            Announcer::new(Some("m1.example"), []),
+            Announcer::new(None, []),
+        );
+        assert_eq!(
+            named.endpoint(Some("tcp://nat:9"), "tcp://0.0.0.0:7001"),
+            "tcp://nat:9"
+        );
+        assert_eq!(
+            named.endpoint(None, "plain://0.0.0.0:7202"),
+            "plain://m1.example:7202"
+        );
         assert_eq!(named.endpoint(None, "ipc:///run/x"), "ipc:///run/x");
-        assert_eq!(unnamed.endpoint(None, "tcp://127.0.0.1:7001"), "tcp://127.0.0.1:7001");
-        assert!(!unnamed.endpoint(None, "tcp://0.0.0.0:7001").contains("0.0.0.0:"));
+        assert_eq!(
+            unnamed.endpoint(None, "tcp://127.0.0.1:7001"),
+            "tcp://127.0.0.1:7001"
+        );
+        assert!(
+            !unnamed
+                .endpoint(None, "tcp://0.0.0.0:7001")
+                .contains("0.0.0.0:")
+        );
     }
 
     #[test]

@@ -27,7 +27,10 @@ pub(crate) struct BellState {
 
 impl Bell {
     pub fn new() -> io::Result<Bell> {
-        Ok(Bell(Arc::new(BellState { eventfd: eventfd()?, state: AtomicU8::new(AWAKE) })))
+        Ok(Bell(Arc::new(BellState {
+            eventfd: eventfd()?,
+            state: AtomicU8::new(AWAKE),
+        })))
     }
 
     /// Makes the loop check its channels soon. Push the item before calling this.
@@ -37,7 +40,10 @@ impl Bell {
 
     /// To be called before the loop sleeps. False = the bell was rung since the last check, so the loop must not sleep.
     pub(crate) fn begin_sleep(&self) -> bool {
-        self.0.state.compare_exchange(AWAKE, ASLEEP, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+        self.0
+            .state
+            .compare_exchange(AWAKE, ASLEEP, Ordering::SeqCst, Ordering::SeqCst)
+            .is_ok()
     }
 
     /// To be called after the loop slept, before it drains its channels. `is_readable` is the result of polling `fd`;
@@ -67,7 +73,10 @@ impl BellState {
 }
 
 pub(crate) fn eventfd() -> io::Result<OwnedFd> {
-    Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
+    Ok(rustix::event::eventfd(
+        0,
+        EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK,
+    )?)
 }
 
 #[cfg(test)]
@@ -76,7 +85,10 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     fn readable(bell: &Bell) -> bool {
-        poll(&mut [PollFd::new(&bell.0.eventfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
+        poll(
+            &mut [PollFd::new(&bell.0.eventfd, PollFlags::IN)],
+            Some(&Timespec::default()),
+        ) == Ok(1)
     }
 
     #[test]

@@ -48,10 +48,17 @@ pub enum CertificateError {
 
 impl Certificate {
     /// Generates a key pair without metadata. Panics if libzmq has no CURVE; `Endpoint::open` reports that as an error.
-    #[expect(clippy::new_without_default, reason = "each call gives another key, unlike a default")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "each call gives another key, unlike a default"
+    )]
     pub fn new() -> Certificate {
         let pair = zmq::CurveKeyPair::new().expect("libzmq has CURVE");
-        Certificate { public: ClientKey(pair.public_key), secret: Some(pair.secret_key), metadata: BTreeMap::new() }
+        Certificate {
+            public: ClientKey(pair.public_key),
+            secret: Some(pair.secret_key),
+            metadata: BTreeMap::new(),
+        }
     }
 
     /// The key pair with this secret key, without metadata.
@@ -61,8 +68,15 @@ impl Certificate {
         // SAFETY: the call reads 40 characters and a zero, and writes as many.
         let result = unsafe { zmq_curve_public(public.as_mut_ptr().cast(), text.as_ptr()) };
         assert_eq!(result, 0, "libzmq has CURVE");
-        let public = str::from_utf8(&public[..40]).ok().and_then(parse_z85).expect("libzmq returns Z85");
-        Certificate { public: ClientKey(public), secret: Some(secret), metadata: BTreeMap::new() }
+        let public = str::from_utf8(&public[..40])
+            .ok()
+            .and_then(parse_z85)
+            .expect("libzmq returns Z85");
+        Certificate {
+            public: ClientKey(public),
+            secret: Some(secret),
+            metadata: BTreeMap::new(),
+        }
     }
 
     /// Adds an item of metadata.
@@ -73,12 +87,18 @@ impl Certificate {
 
     /// Returns the certificate without its secret key.
     pub fn to_public(&self) -> Certificate {
-        Certificate { public: self.public, secret: None, metadata: self.metadata.clone() }
+        Certificate {
+            public: self.public,
+            secret: None,
+            metadata: self.metadata.clone(),
+        }
     }
 
     /// Role of the holder. `None` = the holder may send only the messages of the original protocol (kinds 1 to 4).
     pub fn role(&self) -> Option<Role> {
-        self.metadata.get("role").and_then(|word| Role::from_word(word))
+        self.metadata
+            .get("role")
+            .and_then(|word| Role::from_word(word))
     }
 
     /// Node that the key is bound to.
@@ -93,7 +113,10 @@ impl Certificate {
     /// Reads a public or secret file. A secret file that other users can read is refused.
     pub fn load(path: impl AsRef<Path>) -> Result<Certificate, CertificateError> {
         let path = path.as_ref();
-        let failed = |source| CertificateError::Io { path: path.to_owned(), source };
+        let failed = |source| CertificateError::Io {
+            path: path.to_owned(),
+            source,
+        };
         let attributes = fs::metadata(path).map_err(failed)?;
         if attributes.len() > SIZE_MAX {
             return Err(CertificateError::Malformed {
@@ -103,10 +126,16 @@ impl Certificate {
         }
         let text = fs::read_to_string(path).map_err(failed)?;
         let certificate =
-            Certificate::parse(&text).map_err(|what| CertificateError::Malformed { path: path.to_owned(), what })?;
+            Certificate::parse(&text).map_err(|what| CertificateError::Malformed {
+                path: path.to_owned(),
+                what,
+            })?;
         let mode = attributes.permissions().mode() & 0o777;
         if certificate.secret.is_some() && mode & 0o077 != 0 {
-            return Err(CertificateError::Exposed { path: path.to_owned(), mode });
+            return Err(CertificateError::Exposed {
+                path: path.to_owned(),
+                mode,
+            });
         }
         Ok(certificate)
     }
@@ -119,7 +148,9 @@ impl Certificate {
     /// Writes the secret file with permissions for its owner only.
     pub fn save_secret(&self, path: impl AsRef<Path>) -> Result<(), CertificateError> {
         if self.secret.is_none() {
-            return Err(CertificateError::NoSecret { path: path.as_ref().to_owned() });
+            return Err(CertificateError::NoSecret {
+                path: path.as_ref().to_owned(),
+            });
         }
         save(path.as_ref(), self, 0o600)
     }
@@ -149,7 +180,11 @@ impl Certificate {
             }
         }
         let public = ClientKey(public.ok_or("no public-key in section curve")?);
-        let certificate = Certificate { public, secret, metadata };
+        let certificate = Certificate {
+            public,
+            secret,
+            metadata,
+        };
         // An invalid role or node must not be treated as a missing one.
         if let Some(word) = certificate.metadata.get("role")
             && certificate.role().is_none()
@@ -198,19 +233,33 @@ impl fmt::Debug for Certificate {
 
 fn save(path: &Path, certificate: &Certificate, mode: u32) -> Result<(), CertificateError> {
     let is_line = |text: &str| !text.contains(['"', '\n', '\r', '=']);
-    if let Some((name, value)) = certificate.metadata.iter().find(|(name, value)| !is_line(name) || !is_line(value)) {
-        let what = format!("metadata {name:?} = {value:?} contains a character that is not allowed");
-        return Err(CertificateError::Malformed { path: path.to_owned(), what });
+    if let Some((name, value)) = certificate
+        .metadata
+        .iter()
+        .find(|(name, value)| !is_line(name) || !is_line(value))
+    {
+        let what =
+            format!("metadata {name:?} = {value:?} contains a character that is not allowed");
+        return Err(CertificateError::Malformed {
+            path: path.to_owned(),
+            what,
+        });
     }
-    replace_file(path, certificate.to_string().as_bytes(), mode)
-        .map_err(|source| CertificateError::Io { path: path.to_owned(), source })
+    replace_file(path, certificate.to_string().as_bytes(), mode).map_err(|source| {
+        CertificateError::Io {
+            path: path.to_owned(),
+            source,
+        }
+    })
 }
 
 /// Parses a ZPL value: quoted, or plain text up to a comment.
 fn unquote(value: &str) -> Result<&str, String> {
     for quote in ['"', '\''] {
         if let Some(rest) = value.strip_prefix(quote) {
-            let (inside, _) = rest.split_once(quote).ok_or_else(|| format!("missing closing quote in {value}"))?;
+            let (inside, _) = rest
+                .split_once(quote)
+                .ok_or_else(|| format!("missing closing quote in {value}"))?;
             return Ok(inside);
         }
     }
@@ -249,10 +298,19 @@ curve
     fn a_file_written_by_pyzmq_can_be_read() {
         let certificate = Certificate::parse(PYZMQ_SECRET).unwrap();
         // The key pair of libzmq's own CURVE test.
-        assert_eq!(z85(&certificate.public.0), "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID");
-        assert_eq!(z85(&certificate.secret.unwrap()), "D:)Q[IlAW!ahhC2ac:9*A}h:p?([4%wOTJ%JR%cs");
+        assert_eq!(
+            z85(&certificate.public.0),
+            "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
+        );
+        assert_eq!(
+            z85(&certificate.secret.unwrap()),
+            "D:)Q[IlAW!ahhC2ac:9*A}h:p?([4%wOTJ%JR%cs"
+        );
         assert_eq!(certificate.role(), Some(Role::Worker));
-        assert_eq!(certificate.node().unwrap().to_string(), "00112233-4455-6677-8899-aabbccddeeff");
+        assert_eq!(
+            certificate.node().unwrap().to_string(),
+            "00112233-4455-6677-8899-aabbccddeeff"
+        );
         assert_eq!(certificate.name(), None);
     }
 
@@ -261,11 +319,17 @@ curve
         let certificate = Certificate::parse(PYZMQ_SECRET).unwrap();
         let text = certificate.to_string();
         let lines = |text: &str| -> Vec<String> {
-            text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).map(str::to_owned).collect()
+            text.lines()
+                .filter(|line| !line.starts_with('#') && !line.is_empty())
+                .map(str::to_owned)
+                .collect()
         };
         let quoted = PYZMQ_SECRET
             .replace("role = worker", "role = \"worker\"")
-            .replace("00112233-4455-6677-8899-aabbccddeeff", "\"00112233-4455-6677-8899-aabbccddeeff\"");
+            .replace(
+                "00112233-4455-6677-8899-aabbccddeeff",
+                "\"00112233-4455-6677-8899-aabbccddeeff\"",
+            );
         let mut expected = lines(&quoted);
         expected.swap(1, 2);
         assert_eq!(lines(&text), expected);
@@ -288,18 +352,29 @@ curve
     #[test]
     fn files_round_trip_and_only_the_owner_can_read_secrets() {
         let dir = tempfile::tempdir().unwrap();
-        let certificate =
-            Certificate::new().with("role", Role::Storage).with("node", NodeId([5; 16])).with("name", "s1");
+        let certificate = Certificate::new()
+            .with("role", Role::Storage)
+            .with("node", NodeId([5; 16]))
+            .with("name", "s1");
         let (public, secret) = (dir.path().join("s1.key"), dir.path().join("s1.key_secret"));
         certificate.save_public(&public).unwrap();
         certificate.save_secret(&secret).unwrap();
         certificate.save_secret(&secret).unwrap();
         assert_eq!(Certificate::load(&public).unwrap(), certificate.to_public());
         assert_eq!(Certificate::load(&secret).unwrap(), certificate);
-        assert_eq!(fs::metadata(&secret).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&secret).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         fs::set_permissions(&secret, fs::Permissions::from_mode(0o640)).unwrap();
-        assert!(matches!(Certificate::load(&secret), Err(CertificateError::Exposed { mode: 0o640, .. })));
-        assert!(matches!(certificate.to_public().save_secret(&secret), Err(CertificateError::NoSecret { .. })));
+        assert!(matches!(
+            Certificate::load(&secret),
+            Err(CertificateError::Exposed { mode: 0o640, .. })
+        ));
+        assert!(matches!(
+            certificate.to_public().save_secret(&secret),
+            Err(CertificateError::NoSecret { .. })
+        ));
     }
 
     #[test]
@@ -310,13 +385,19 @@ curve
         let curve = "curve\n  public-key = \"Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID\"\n";
         assert!(error(&format!("metadata\n  role = wizard\n{curve}")).contains("wizard"));
         assert!(error(&format!("metadata\n  node = w3\n{curve}")).contains("w3"));
-        assert!(error(&format!("metadata\n  role = \"worker\n{curve}")).contains("missing closing quote"));
+        assert!(
+            error(&format!("metadata\n  role = \"worker\n{curve}"))
+                .contains("missing closing quote")
+        );
     }
 
     #[test]
     fn debug_output_hides_the_secret_key() {
         let certificate = Certificate::new();
         let printed = format!("{certificate:?}");
-        assert!(!printed.contains(&format!("{:?}", certificate.secret.unwrap())), "{printed}");
+        assert!(
+            !printed.contains(&format!("{:?}", certificate.secret.unwrap())),
+            "{printed}"
+        );
     }
 }

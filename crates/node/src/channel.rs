@@ -11,7 +11,13 @@ use crate::Bell;
 /// Creates a channel from helpers to the owner with room for `items_max` items.
 pub fn to_owner<T>(items_max: usize, bell: &Bell) -> (Outbox<T>, Inbox<T>) {
     let (tx, rx) = bounded(items_max);
-    (Outbox { tx, bell: bell.clone() }, Inbox { rx })
+    (
+        Outbox {
+            tx,
+            bell: bell.clone(),
+        },
+        Inbox { rx },
+    )
 }
 
 /// Creates a channel from the owner to helpers with room for `items_max` items. Helpers block on the receiver.
@@ -29,7 +35,10 @@ pub struct Outbox<T> {
 
 impl<T> Clone for Outbox<T> {
     fn clone(&self) -> Self {
-        Self { tx: self.tx.clone(), bell: self.bell.clone() }
+        Self {
+            tx: self.tx.clone(),
+            bell: self.bell.clone(),
+        }
     }
 }
 

@@ -27,21 +27,29 @@ impl Clock {
 /// Parses the end of a worker: a duration from `now`, or `@` and the seconds since 1970 UTC.
 pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
     let end = match text.strip_prefix('@') {
-        Some(seconds) => seconds.parse::<u64>().ok().and_then(|seconds| seconds.checked_mul(1_000_000)),
-        None => parse_wait_ms(text).ok().map(|wait_ms| now.0 + wait_ms * 1_000),
+        Some(seconds) => seconds
+            .parse::<u64>()
+            .ok()
+            .and_then(|seconds| seconds.checked_mul(1_000_000)),
+        None => parse_wait_ms(text)
+            .ok()
+            .map(|wait_ms| now.0 + wait_ms * 1_000),
     };
     match end.map(WallTime) {
         Some(end) if end > now => Ok(end),
         Some(_) => Err(format!("the end '{text}' has passed already")),
-        None => {
-            Err(format!("'{text}' is not an end: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"))
-        }
+        None => Err(format!(
+            "'{text}' is not an end: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"
+        )),
     }
 }
 
 // Uses libc instead of rustix, so that libfaketime can shift the clocks of a process.
 fn microseconds(clock: libc::clockid_t) -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: `time` is a valid timespec for the call to fill.
     let status = unsafe { libc::clock_gettime(clock, &mut time) };
     assert_eq!(status, 0, "Linux has CLOCK_MONOTONIC and CLOCK_REALTIME");

@@ -22,7 +22,13 @@ pub(crate) fn save(dir: &Path, contacts: &Contacts) -> io::Result<()> {
     for master in &contacts.masters {
         let _ = writeln!(text, "master {master}");
     }
-    for AdmittedKey { key, node, account, role } in &contacts.keys {
+    for AdmittedKey {
+        key,
+        node,
+        account,
+        role,
+    } in &contacts.keys
+    {
         let role = Role::from_number(*role).map_or("-", Role::word);
         let _ = writeln!(text, "key {} {role} {node} {account}", z85(&key.0));
     }
@@ -42,9 +48,18 @@ pub(crate) fn load(dir: &Path) -> Contacts {
     };
     let masters = text.lines().filter_map(|line| line.strip_prefix("master "));
     Contacts {
-        generation: text.lines().find_map(|line| line.strip_prefix("generation ")?.parse().ok()).unwrap_or(0),
-        masters: masters.filter_map(|address| MasterAddress::parse(address.as_bytes())).collect(),
-        keys: text.lines().filter_map(|line| line.strip_prefix("key ")).filter_map(parse_key).collect(),
+        generation: text
+            .lines()
+            .find_map(|line| line.strip_prefix("generation ")?.parse().ok())
+            .unwrap_or(0),
+        masters: masters
+            .filter_map(|address| MasterAddress::parse(address.as_bytes()))
+            .collect(),
+        keys: text
+            .lines()
+            .filter_map(|line| line.strip_prefix("key "))
+            .filter_map(parse_key)
+            .collect(),
     }
 }
 
@@ -52,7 +67,13 @@ pub(crate) fn load(dir: &Path) -> Contacts {
 /// notices this when it has no leader.
 pub fn move_master(dir: &Path, moved: &MasterAddress) -> io::Result<bool> {
     let mut contacts = load(dir);
-    let Some(known) = contacts.masters.iter_mut().find(|known| known.key == moved.key) else { return Ok(false) };
+    let Some(known) = contacts
+        .masters
+        .iter_mut()
+        .find(|known| known.key == moved.key)
+    else {
+        return Ok(false);
+    };
     known.clone_from(moved);
     let owner = fs::metadata(dir.join(FILE))?;
     save(dir, &contacts)?;
@@ -67,8 +88,16 @@ fn parse_key(line: &str) -> Option<AdmittedKey> {
         "-" => 0,
         word => Role::from_word(word)? as u8,
     };
-    let (node, account) = (words.next()?.parse().ok()?, words.next()?.parse::<u64>().ok()?);
-    Some(AdmittedKey { key, node, account: account.into(), role })
+    let (node, account) = (
+        words.next()?.parse().ok()?,
+        words.next()?.parse::<u64>().ok()?,
+    );
+    Some(AdmittedKey {
+        key,
+        node,
+        account: account.into(),
+        role,
+    })
 }
 
 #[cfg(test)]
@@ -87,11 +116,18 @@ mod tests {
             account: account.into(),
             role,
         };
-        let master = |endpoint: &str| MasterAddress { endpoint: endpoint.into(), key: ClientKey([9; 32]) };
+        let master = |endpoint: &str| MasterAddress {
+            endpoint: endpoint.into(),
+            key: ClientKey([9; 32]),
+        };
         let contacts = Contacts {
             generation: 7,
             masters: vec![master("tcp://10.0.0.1:7001"), master("ipc:///run/a b")],
-            keys: vec![key(1, Role::Worker as u8, 0), key(2, Role::Client as u8, 77), key(3, 0, 0)],
+            keys: vec![
+                key(1, Role::Worker as u8, 0),
+                key(2, Role::Client as u8, 77),
+                key(3, 0, 0),
+            ],
         };
         save(dir.path(), &contacts).unwrap();
         assert_eq!(load(dir.path()), contacts);

@@ -30,7 +30,9 @@ pub(crate) struct SharedContext {
 impl SharedContext {
     /// Returns the context of the process, and creates it if there is none.
     pub(crate) fn open() -> Result<Arc<SharedContext>, EndpointError> {
-        let mut current = CURRENT.lock().expect("no thread panics while it opens the context");
+        let mut current = CURRENT
+            .lock()
+            .expect("no thread panics while it opens the context");
         if let Some(context) = current.upgrade() {
             return Ok(context);
         }
@@ -42,7 +44,9 @@ impl SharedContext {
     fn start() -> Result<SharedContext, EndpointError> {
         let version = zmq::version();
         if version < VERSION_MIN {
-            return Err(EndpointError::LibraryTooOld { found: format!("{}.{}.{}", version.0, version.1, version.2) });
+            return Err(EndpointError::LibraryTooOld {
+                found: format!("{}.{}.{}", version.0, version.1, version.2),
+            });
         }
         if zmq::has("curve") != Some(true) {
             return Err(EndpointError::LibraryWithoutCurve);
@@ -71,7 +75,12 @@ impl SharedContext {
                 }
             })
             .map_err(EndpointError::Thread)?;
-        Ok(SharedContext { context, domains, stop, handler: Some(handler) })
+        Ok(SharedContext {
+            context,
+            domains,
+            stop,
+            handler: Some(handler),
+        })
     }
 }
 
@@ -91,7 +100,10 @@ pub struct AbortOnPanic;
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!(thread = std::thread::current().name(), "a thread failed: aborting, restart to recover");
+            tracing::error!(
+                thread = std::thread::current().name(),
+                "a thread failed: aborting, restart to recover"
+            );
             std::process::abort();
         }
     }
@@ -100,7 +112,13 @@ impl Drop for AbortOnPanic {
 /// Raises the limit of open files as far as allowed, because libzmq aborts the process when it runs out of descriptors.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    if let Err(error) = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            ..limit
+        },
+    ) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
 }

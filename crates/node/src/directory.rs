@@ -55,9 +55,15 @@ impl ProcessDir {
                 .with("name", name)
                 .save_secret(&path)?;
         }
-        let own = Some(path).filter(|path| path.exists()).map(Certificate::load).transpose()?;
+        let own = Some(path)
+            .filter(|path| path.exists())
+            .map(Certificate::load)
+            .transpose()?;
         let own = own.filter(|own| own.role() == Some(role) && own.node().is_some());
-        own.ok_or_else(|| JoinError::Directory { dir: self.0.display().to_string(), role })
+        own.ok_or_else(|| JoinError::Directory {
+            dir: self.0.display().to_string(),
+            role,
+        })
     }
 
     /// Creates the directory of a master whose certificate exists already.
@@ -73,8 +79,13 @@ impl ProcessDir {
         // The root of a volume has lost+found, and the name of a half-written file begins with its final name.
         let is_foreign = |name: &str| name != "lost+found" && !name.starts_with(first);
         let mut entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        if !self.0.join(own).exists() && entries.any(|entry| is_foreign(&entry.file_name().to_string_lossy())) {
-            return Err(JoinError::NotEmpty { dir: self.0.display().to_string(), role });
+        if !self.0.join(own).exists()
+            && entries.any(|entry| is_foreign(&entry.file_name().to_string_lossy()))
+        {
+            return Err(JoinError::NotEmpty {
+                dir: self.0.display().to_string(),
+                role,
+            });
         }
         Ok(())
     }
@@ -97,15 +108,29 @@ impl ProcessDir {
 
     /// Allows a master to start without data. No founders = it joins an existing group.
     pub fn write_founders(&self, founders: &[NodeId]) -> Result<(), JoinError> {
-        let lines: String = founders.iter().map(|founder| format!("{founder}\n")).collect();
+        let lines: String = founders
+            .iter()
+            .map(|founder| format!("{founder}\n"))
+            .collect();
         self.write(FOUNDERS, if lines.is_empty() { "joined\n" } else { &lines })
     }
 
     /// Completes the directory of a gateway. `account_key` is the secret key of the gateways' account in the ledger.
-    pub fn write_gateway(&self, masters: &[Server], account_key: Hash, listen: &str) -> Result<(), JoinError> {
+    pub fn write_gateway(
+        &self,
+        masters: &[Server],
+        account_key: Hash,
+        listen: &str,
+    ) -> Result<(), JoinError> {
         self.write("cluster.toml", &masters_line(masters))?;
-        self.write("accounts/gateway.key", &format!("{}\n", wire::hex(&account_key.0)))?;
-        self.write(SETTINGS, &format!("cluster = \".\"\nupload_dir = \"uploads\"\nlisten = \"{listen}\"\n"))
+        self.write(
+            "accounts/gateway.key",
+            &format!("{}\n", wire::hex(&account_key.0)),
+        )?;
+        self.write(
+            SETTINGS,
+            &format!("cluster = \".\"\nupload_dir = \"uploads\"\nlisten = \"{listen}\"\n"),
+        )
     }
 
     /// Changes the setting `address`, and keeps all other lines.
@@ -116,18 +141,37 @@ impl ProcessDir {
         if text.lines().any(|line| line == wanted) {
             return Ok(());
         }
-        let others = text.lines().filter(|line| line.split('=').next().map(str::trim) != Some("address"));
-        self.write(SETTINGS, &[&*wanted].into_iter().chain(others).map(|line| format!("{line}\n")).collect::<String>())
+        let others = text
+            .lines()
+            .filter(|line| line.split('=').next().map(str::trim) != Some("address"));
+        self.write(
+            SETTINGS,
+            &[&*wanted]
+                .into_iter()
+                .chain(others)
+                .map(|line| format!("{line}\n"))
+                .collect::<String>(),
+        )
     }
 }
 
 fn certificate_name(role: Role) -> &'static str {
-    if matches!(role, Role::Gateway | Role::Client) { CLIENT_CERTIFICATE } else { CERTIFICATE }
+    if matches!(role, Role::Gateway | Role::Client) {
+        CLIENT_CERTIFICATE
+    } else {
+        CERTIFICATE
+    }
 }
 
 fn create_private(dir: &Path) -> Result<(), JoinError> {
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(|source| JoinError::Io { path: dir.to_owned(), source })
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir);
+    created.map_err(|source| JoinError::Io {
+        path: dir.to_owned(),
+        source,
+    })
 }
 
 /// The directory that contains the default directories of this user's processes.
@@ -136,21 +180,31 @@ pub fn state_dir() -> PathBuf {
         return "/var/lib/ziggurat".into();
     }
     let home = env::var_os("HOME").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);
-    env::var_os("XDG_STATE_HOME").map_or_else(|| home.join(".local/state"), PathBuf::from).join("ziggurat")
+    env::var_os("XDG_STATE_HOME")
+        .map_or_else(|| home.join(".local/state"), PathBuf::from)
+        .join("ziggurat")
 }
 
 /// The default directory of a role, or of a `server`. For non-root users it includes the host name, because several
 /// machines may share a home directory.
 pub fn default_dir(kind: &str) -> PathBuf {
     let is_root = rustix::process::geteuid().is_root();
-    state_dir().join(if is_root { kind.to_owned() } else { format!("{kind}-{}", host_name()) })
+    state_dir().join(if is_root {
+        kind.to_owned()
+    } else {
+        format!("{kind}-{}", host_name())
+    })
 }
 
 /// The name of this machine, without its domain.
 pub fn host_name() -> String {
     let system = rustix::system::uname();
     let name = system.nodename().to_string_lossy();
-    name.split('.').next().filter(|short| !short.is_empty()).unwrap_or("localhost").to_owned()
+    name.split('.')
+        .next()
+        .filter(|short| !short.is_empty())
+        .unwrap_or("localhost")
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -165,7 +219,10 @@ mod tests {
         assert_eq!(dir.certificate(Role::Storage, "other").unwrap(), own);
         dir.write(SETTINGS, "").unwrap();
         for role in [Role::Worker, Role::Gateway] {
-            assert!(matches!(dir.certificate(role, "x"), Err(JoinError::Directory { .. })));
+            assert!(matches!(
+                dir.certificate(role, "x"),
+                Err(JoinError::Directory { .. })
+            ));
         }
     }
 
@@ -173,8 +230,12 @@ mod tests {
     fn a_new_address_keeps_the_other_settings() {
         let folder = tempfile::tempdir().unwrap();
         let dir = ProcessDir(folder.path().to_owned());
-        dir.write(SETTINGS, "# mine\naddress='old'\n[timings]\n").unwrap();
+        dir.write(SETTINGS, "# mine\naddress='old'\n[timings]\n")
+            .unwrap();
         dir.set_address("new").unwrap();
-        assert_eq!(fs::read_to_string(dir.settings()).unwrap(), "address = \"new\"\n# mine\n[timings]\n");
+        assert_eq!(
+            fs::read_to_string(dir.settings()).unwrap(),
+            "address = \"new\"\n# mine\n[timings]\n"
+        );
     }
 }

@@ -25,17 +25,24 @@ pub const STORAGE_FREE_BYTES_MIN: u64 = WORKER_FREE_BYTES_MIN + (8 << 20);
 /// Bytes that users other than root can still write in the file system of `path`. Returns `u64::MAX` if the free space
 /// is unknown; a full disk then shows up as a failed write.
 pub fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| statvfs.f_bavail.saturating_mul(statvfs.f_frsize))
+    rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| {
+        statvfs.f_bavail.saturating_mul(statvfs.f_frsize)
+    })
 }
 
 /// True for the error of a write that has found no room.
 pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Size of the file system of `path` in bytes; 0 if it cannot be read.
 pub fn total_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(0, |statvfs| statvfs.f_blocks.saturating_mul(statvfs.f_frsize))
+    rustix::fs::statvfs(path).map_or(0, |statvfs| {
+        statvfs.f_blocks.saturating_mul(statvfs.f_frsize)
+    })
 }
 
 /// A disk counts as stalled if one small write takes this long.
@@ -59,23 +66,38 @@ impl StallProbe {
                 let start = clock.now();
                 slow_since.fetch_min(start.0, Ordering::Relaxed);
                 // A write that fails has ended. Others report full and broken disks.
-                let file = File::options().write(true).create(true).truncate(false).open(&path);
-                let _ = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
+                let file = File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(false)
+                    .open(&path);
+                let _ = file
+                    .and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
                 if clock.now().since(start) < STALL_MIN {
                     slow_since.store(u64::MAX, Ordering::Relaxed);
                     std::thread::park_timeout(PROBE_INTERVAL);
                 }
             }
         };
-        std::thread::Builder::new().name("disk-probe".into()).spawn(probe)?;
-        Ok(Self { slow_since, was_stalled: false })
+        std::thread::Builder::new()
+            .name("disk-probe".into())
+            .spawn(probe)?;
+        Ok(Self {
+            slow_since,
+            was_stalled: false,
+        })
     }
 
     /// Returns whether the disk is stalled, and logs it, if that has changed since the last call.
     pub fn change(&mut self, now: Instant) -> Option<bool> {
         let is_stalled = now.since(Instant(self.slow_since.load(Ordering::Relaxed))) >= STALL_MIN;
-        match (std::mem::replace(&mut self.was_stalled, is_stalled), is_stalled) {
-            (false, true) => tracing::error!("the disk is stalled: this node takes no new work until writes are quick"),
+        match (
+            std::mem::replace(&mut self.was_stalled, is_stalled),
+            is_stalled,
+        ) {
+            (false, true) => tracing::error!(
+                "the disk is stalled: this node takes no new work until writes are quick"
+            ),
             (true, false) => tracing::info!("the disk is quick again"),
             (false, false) | (true, true) => return None,
         }
@@ -92,7 +114,11 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&fresh)?;
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&fresh)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&fresh, path)?;
@@ -101,5 +127,7 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 
 /// The directory that contains `path`.
 pub(crate) fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }

@@ -152,8 +152,12 @@ impl Endpoint {
         let clock = Clock::new();
         let shared = SharedContext::open()?;
         let dir = config.certificates_dir.as_deref();
-        let unreadable = |source| EndpointError::Certificates { dir: dir.unwrap_or(Path::new("")).to_owned(), source };
-        let allow_list = Arc::new(AllowList::open(dir, config.answers_revoked).map_err(unreadable)?);
+        let unreadable = |source| EndpointError::Certificates {
+            dir: dir.unwrap_or(Path::new("")).to_owned(),
+            source,
+        };
+        let allow_list =
+            Arc::new(AllowList::open(dir, config.answers_revoked).map_err(unreadable)?);
         let domain = format!("endpoint-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let public = config.certificate.public;
         let bell = Bell::new().map_err(EndpointError::Thread)?;
@@ -161,7 +165,10 @@ impl Endpoint {
             node: config.node,
             boot: config.boot,
             clock,
-            keys: config.certificate.secret.map(|secret| KeyPair { public, secret }),
+            keys: config
+                .certificate
+                .secret
+                .map(|secret| KeyPair { public, secret }),
             allow_list,
             token_check: config.token_check,
             domain,
@@ -187,7 +194,10 @@ impl Endpoint {
             traffic: Traffic::default(),
             shared,
         };
-        endpoint.shared.domains.insert(endpoint.domain.clone(), endpoint.allow_list.clone());
+        endpoint
+            .shared
+            .domains
+            .insert(endpoint.domain.clone(), endpoint.allow_list.clone());
         for bind in config.binds {
             endpoint.bind(bind)?;
         }
@@ -197,11 +207,16 @@ impl Endpoint {
     fn bind(&mut self, bind: Bind) -> Result<(), EndpointError> {
         let Bind { address, class } = bind;
         let parsed = SocketAddress::parse(&address)?;
-        let failed = |source| EndpointError::Bind { address: address.clone(), source };
+        let failed = |source| EndpointError::Bind {
+            address: address.clone(),
+            source,
+        };
         let curve = match parsed.protection {
             Protection::Path | Protection::Token => None,
             Protection::Curve => {
-                let Some(keys) = &self.keys else { return Err(EndpointError::SecretMissing { address }) };
+                let Some(keys) = &self.keys else {
+                    return Err(EndpointError::SecretMissing { address });
+                };
                 Some((keys, self.domain.as_str()))
             }
         };
@@ -211,18 +226,31 @@ impl Endpoint {
         let (mut socket, monitor) = socket::router(&self.shared.context, &parsed.zmq, curve)?;
         let bound = parsed.bound(&socket.bind(&parsed.zmq).map_err(failed)?);
         if let Some(path) = address.strip_prefix("ipc://") {
-            fs::set_permissions(path, fs::Permissions::from_mode(0o600))
-                .map_err(|source| EndpointError::Protect { address: address.clone(), source })?;
+            fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(|source| {
+                EndpointError::Protect {
+                    address: address.clone(),
+                    source,
+                }
+            })?;
         }
         tracing::info!(address = bound, ?class, "bound");
         let unread = Unread::new(monitor);
-        self.routers.push(Router { socket, unread, class, protection: parsed.protection, bound });
+        self.routers.push(Router {
+            socket,
+            unread,
+            class,
+            protection: parsed.protection,
+            bound,
+        });
         Ok(())
     }
 
     /// The bound addresses with their actual ports, in the order of `binds`.
     pub fn bound(&self) -> Vec<String> {
-        self.routers.iter().map(|router| router.bound.clone()).collect()
+        self.routers
+            .iter()
+            .map(|router| router.bound.clone())
+            .collect()
     }
 
     /// Returns a bell with which other threads can wake `wait`.
@@ -241,9 +269,17 @@ impl Endpoint {
 
     /// Connects to a master that is not in the settings. An error is logged.
     pub fn connect_master(&mut self, address: &MasterAddress) -> Option<PeerId> {
-        match self.connect(&address.endpoint, Some(address.key), Role::Master, PeerClass::Control) {
+        match self.connect(
+            &address.endpoint,
+            Some(address.key),
+            Role::Master,
+            PeerClass::Control,
+        ) {
             Ok(peer) => {
-                tracing::info!(endpoint = address.endpoint, "connecting to a master that is not in the settings");
+                tracing::info!(
+                    endpoint = address.endpoint,
+                    "connecting to a master that is not in the settings"
+                );
                 Some(peer)
             }
             Err(error) => {
@@ -255,7 +291,14 @@ impl Endpoint {
 
     /// Admits a key that has no certificate in the directory.
     pub fn admit(&self, key: ClientKey, role: Role, node: NodeId) {
-        self.allow_list.admit(key, KeyHolder { role: Some(role), node: Some(node), is_account: false });
+        self.allow_list.admit(
+            key,
+            KeyHolder {
+                role: Some(role),
+                node: Some(node),
+                is_account: false,
+            },
+        );
     }
 
     /// Admits the keys that the masters list, and refuses revoked keys, even on open connections.
@@ -278,12 +321,16 @@ impl Endpoint {
 
     /// True if the server of an outgoing connection has refused the key of this endpoint.
     pub fn is_refused(&self, peer: PeerId) -> bool {
-        self.dealers.get(&peer).is_some_and(|dealer| dealer.is_refused)
+        self.dealers
+            .get(&peer)
+            .is_some_and(|dealer| dealer.is_refused)
     }
 
     /// True while an outgoing connection is established.
     pub fn is_connected(&self, peer: PeerId) -> bool {
-        self.dealers.get(&peer).is_some_and(|dealer| dealer.is_connected)
+        self.dealers
+            .get(&peer)
+            .is_some_and(|dealer| dealer.is_connected)
     }
 
     /// The outgoing TCP connections that are transferring a large message. A peer behind a slow link appears silent
@@ -291,7 +338,16 @@ impl Endpoint {
     pub fn moving(&mut self) -> Vec<PeerId> {
         let now = self.clock.now();
         let dealers = self.dealers.iter_mut();
-        dealers.filter_map(|(peer, dealer)| dealer.link.as_mut()?.monitor.is_moving(now).then_some(*peer)).collect()
+        dealers
+            .filter_map(|(peer, dealer)| {
+                dealer
+                    .link
+                    .as_mut()?
+                    .monitor
+                    .is_moving(now)
+                    .then_some(*peer)
+            })
+            .collect()
     }
 
     /// The identity of the peer, as far as it is known.
@@ -313,21 +369,39 @@ impl Endpoint {
         self.polled.push(polled(self.bell.fd()));
         for router in &mut self.routers {
             is_busy |= router.socket.has_work(false);
-            self.polled.extend([polled(router.socket.fd), polled(router.unread.monitor.fd)]);
+            self.polled
+                .extend([polled(router.socket.fd), polled(router.unread.monitor.fd)]);
         }
         for dealer in self.dealers.values_mut() {
-            let Some(link) = &mut dealer.link else { continue };
+            let Some(link) = &mut dealer.link else {
+                continue;
+            };
             is_busy |= link.socket.has_work(!dealer.queue.is_empty()) || link.monitor.is_readable;
-            self.polled.extend([polled(link.socket.fd), polled(link.monitor.fd)]);
+            self.polled
+                .extend([polled(link.socket.fd), polled(link.monitor.fd)]);
         }
-        self.polled.extend(also.map(|also| polled(also.as_raw_fd())));
-        let timeout_ms = if is_busy { 0 } else { self.timeout_ms(deadline) };
+        self.polled
+            .extend(also.map(|also| polled(also.as_raw_fd())));
+        let timeout_ms = if is_busy {
+            0
+        } else {
+            self.timeout_ms(deadline)
+        };
         // SAFETY: the pointer and the length are those of a live vector.
-        let status = unsafe { libc::poll(self.polled.as_mut_ptr(), self.polled.len() as libc::nfds_t, timeout_ms) };
+        let status = unsafe {
+            libc::poll(
+                self.polled.as_mut_ptr(),
+                self.polled.len() as libc::nfds_t,
+                timeout_ms,
+            )
+        };
         if status < 0 {
             // A signal interrupted the call, so `revents` is undefined.
             let error = io::Error::last_os_error();
-            assert!(error.kind() == io::ErrorKind::Interrupted, "cannot poll the sockets: {error}");
+            assert!(
+                error.kind() == io::ErrorKind::Interrupted,
+                "cannot poll the sockets: {error}"
+            );
             self.polled.iter_mut().for_each(|item| item.revents = 0);
         }
         let mut found = self.polled.iter().map(|item| item.revents != 0);
@@ -339,7 +413,11 @@ impl Endpoint {
             }
             router.unread.monitor.is_readable |= next();
         }
-        for link in self.dealers.values_mut().filter_map(|dealer| dealer.link.as_mut()) {
+        for link in self
+            .dealers
+            .values_mut()
+            .filter_map(|dealer| dealer.link.as_mut())
+        {
             if next() {
                 link.socket.set_readable();
             }
@@ -353,17 +431,29 @@ impl Endpoint {
         let until_deadline = deadline.map(|deadline| deadline.since(now));
         let until_retry = (!self.waiting.is_empty()).then_some(RETRY_INTERVAL);
         let has_connections = self.routers.iter().any(|router| !router.unread.is_empty());
-        let until_check = has_connections.then(|| (self.checked_at + unread::CHECK_INTERVAL).since(now));
-        let until_lookup = self.dealers.values().filter_map(Dealer::lookup_at).min().map(|at| at.since(now));
+        let until_check =
+            has_connections.then(|| (self.checked_at + unread::CHECK_INTERVAL).since(now));
+        let until_lookup = self
+            .dealers
+            .values()
+            .filter_map(Dealer::lookup_at)
+            .min()
+            .map(|at| at.since(now));
         let timeouts = [until_deadline, until_retry, until_check, until_lookup];
-        let Some(timeout) = timeouts.into_iter().flatten().min() else { return -1 };
+        let Some(timeout) = timeouts.into_iter().flatten().min() else {
+            return -1;
+        };
         // Rounded up, because waking before the deadline would only cause another short wait.
         timeout.as_micros().div_ceil(1_000).min(TIMEOUT_MAX_MS) as i32
     }
 
     /// Passes up to `max` whole messages to `each`, and returns how many it passed. Only sockets that `wait` found
     /// readable are read. Refused messages are answered here and count towards `max`.
-    pub fn drain(&mut self, max: usize, each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>)) -> usize {
+    pub fn drain(
+        &mut self,
+        max: usize,
+        each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
+    ) -> usize {
         self.turn += 1;
         let now = self.clock.now();
         self.refresh_allow_list(now);
@@ -400,11 +490,25 @@ impl Endpoint {
     }
 
     fn readable(&self) -> VecDeque<ReadableSocket> {
-        let routers = self.routers.iter().enumerate().filter(|(_, router)| router.socket.is_readable());
-        let is_readable = |dealer: &Dealer| dealer.link.as_ref().is_some_and(|link| link.socket.is_readable());
-        let dealers = self.dealers.iter().filter(|(_, dealer)| is_readable(dealer));
+        let routers = self
+            .routers
+            .iter()
+            .enumerate()
+            .filter(|(_, router)| router.socket.is_readable());
+        let is_readable = |dealer: &Dealer| {
+            dealer
+                .link
+                .as_ref()
+                .is_some_and(|link| link.socket.is_readable())
+        };
+        let dealers = self
+            .dealers
+            .iter()
+            .filter(|(_, dealer)| is_readable(dealer));
         let routers = routers.map(|(index, _)| ReadableSocket::Router(index));
-        routers.chain(dealers.map(|(peer, _)| ReadableSocket::Dealer(*peer))).collect()
+        routers
+            .chain(dealers.map(|(peer, _)| ReadableSocket::Dealer(*peer)))
+            .collect()
     }
 
     /// Revokes removed certificates within a second, even on established connections.
@@ -433,7 +537,11 @@ impl Endpoint {
     pub fn close(self, linger: Duration) {
         let linger_ms = i32::try_from(linger.as_millis()).unwrap_or(i32::MAX);
         let sockets = self.routers.iter().map(|router| &router.socket);
-        for socket in sockets.chain(self.dealers.values().filter_map(|dealer| Some(&dealer.link.as_ref()?.socket))) {
+        for socket in sockets.chain(
+            self.dealers
+                .values()
+                .filter_map(|dealer| Some(&dealer.link.as_ref()?.socket)),
+        ) {
             socket.set_linger(linger_ms);
         }
     }
@@ -451,5 +559,9 @@ impl Drop for Endpoint {
 }
 
 fn polled(fd: RawFd) -> libc::pollfd {
-    libc::pollfd { fd, events: libc::POLLIN, revents: 0 }
+    libc::pollfd {
+        fd,
+        events: libc::POLLIN,
+        revents: 0,
+    }
 }

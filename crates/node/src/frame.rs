@@ -29,7 +29,10 @@ impl Frame {
     /// them. Panics if `range` exceeds the bytes.
     pub fn shared(owner: Arc<dyn AsRef<[u8]> + Send + Sync>, range: Range<usize>) -> Frame {
         let length = (*owner).as_ref().len();
-        assert!(range.start <= range.end && range.end <= length, "{range:?} is not within {length} bytes");
+        assert!(
+            range.start <= range.end && range.end <= length,
+            "{range:?} is not within {length} bytes"
+        );
         Frame::Shared(SharedBytes { owner, range })
     }
 
@@ -142,7 +145,12 @@ impl ZmqMessage {
         // SAFETY: the call initialises the message, and then its data has exactly `bytes.len()` bytes to fill.
         unsafe {
             let status = zmq_sys::zmq_msg_init_size(&mut message.0, bytes.len());
-            assert_eq!(status, 0, "out of memory for a frame of {} bytes", bytes.len());
+            assert_eq!(
+                status,
+                0,
+                "out of memory for a frame of {} bytes",
+                bytes.len()
+            );
             let data = zmq_sys::zmq_msg_data(&mut message.0).cast::<u8>();
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), data, bytes.len());
         }
@@ -158,7 +166,9 @@ impl ZmqMessage {
         // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved and only ever
         // shared until libzmq calls `free_shared` with the box, once; libzmq does not write to data of an outgoing
         // message.
-        let status = unsafe { zmq_sys::zmq_msg_init_data(&mut message.0, data, length, Some(free_shared), hint) };
+        let status = unsafe {
+            zmq_sys::zmq_msg_init_data(&mut message.0, data, length, Some(free_shared), hint)
+        };
         assert_eq!(status, 0, "out of memory for a frame");
         message
     }
@@ -168,7 +178,9 @@ impl ZmqMessage {
         let mut message = ZmqMessage::empty();
         loop {
             // SAFETY: an initialised message and a live socket of this thread.
-            let status = unsafe { zmq_sys::zmq_msg_recv(&mut message.0, socket.as_mut_ptr(), zmq::DONTWAIT as c_int) };
+            let status = unsafe {
+                zmq_sys::zmq_msg_recv(&mut message.0, socket.as_mut_ptr(), zmq::DONTWAIT as c_int)
+            };
             if status >= 0 {
                 return Some(message);
             }
@@ -187,7 +199,8 @@ impl ZmqMessage {
         loop {
             // SAFETY: an initialised message and a live socket of this thread. After success libzmq has left an empty
             // message behind, which `drop` may close like any other.
-            let status = unsafe { zmq_sys::zmq_msg_send(&mut self.0, socket.as_mut_ptr(), flags as c_int) };
+            let status =
+                unsafe { zmq_sys::zmq_msg_send(&mut self.0, socket.as_mut_ptr(), flags as c_int) };
             if status >= 0 {
                 return Ok(());
             }
@@ -224,7 +237,9 @@ impl ZmqMessage {
             return "";
         }
         // SAFETY: libzmq gives a string that ends in a zero and lives as long as the message.
-        unsafe { CStr::from_ptr(value) }.to_str().unwrap_or_default()
+        unsafe { CStr::from_ptr(value) }
+            .to_str()
+            .unwrap_or_default()
     }
 }
 
@@ -292,7 +307,10 @@ mod tests {
         assert_eq!(frame.len(), 7168);
 
         let context = zmq::Context::new();
-        let (mut from, mut to) = (context.socket(zmq::PAIR).unwrap(), context.socket(zmq::PAIR).unwrap());
+        let (mut from, mut to) = (
+            context.socket(zmq::PAIR).unwrap(),
+            context.socket(zmq::PAIR).unwrap(),
+        );
         // There is no connection yet, so the send fails and the frame is kept.
         for _ in 0..2 {
             assert_eq!(frame.send(&mut from, false), Err(zmq::Error::EAGAIN));
@@ -312,7 +330,10 @@ mod tests {
     #[test]
     fn a_failed_send_leaves_the_frame_unchanged() {
         let context = zmq::Context::new();
-        let (mut from, mut to) = (context.socket(zmq::PAIR).unwrap(), context.socket(zmq::PAIR).unwrap());
+        let (mut from, mut to) = (
+            context.socket(zmq::PAIR).unwrap(),
+            context.socket(zmq::PAIR).unwrap(),
+        );
         let mut frames: Vec<Frame> = [0, 1, 33, COPY_SIZE_MAX, COPY_SIZE_MAX + 1, 100_000]
             .map(|size| Frame::Bytes(vec![3; size]))
             .into_iter()

@@ -28,21 +28,42 @@ pub enum IdentityError {
     #[error("data directory {} is in use by another process", dir.display())]
     InUse { dir: PathBuf },
     #[error("data directory {}: {what}: {source}", dir.display())]
-    Io { dir: PathBuf, what: &'static str, source: io::Error },
+    Io {
+        dir: PathBuf,
+        what: &'static str,
+        source: io::Error,
+    },
     #[error("{} contains '{value}', expected {expected}", path.display())]
-    Damaged { path: PathBuf, value: String, expected: &'static str },
+    Damaged {
+        path: PathBuf,
+        value: String,
+        expected: &'static str,
+    },
     #[error("{} is missing: restore it, or start as a new node with an empty data directory", path.display())]
     BootMissing { path: PathBuf },
     #[error("data directory {} belongs to node {found}, but the settings specify {wanted}", dir.display())]
-    OtherNode { dir: PathBuf, found: NodeId, wanted: NodeId },
+    OtherNode {
+        dir: PathBuf,
+        found: NodeId,
+        wanted: NodeId,
+    },
 }
 
 impl NodeIdentity {
     /// Opens or creates the data directory, and increments the boot counter. A new directory gets the uuid `preset`, or
     /// a random one. Fails if the directory belongs to a node other than `preset`.
-    pub fn open(dir: impl AsRef<Path>, preset: Option<NodeId>) -> Result<NodeIdentity, IdentityError> {
+    pub fn open(
+        dir: impl AsRef<Path>,
+        preset: Option<NodeId>,
+    ) -> Result<NodeIdentity, IdentityError> {
         let dir = dir.as_ref();
-        let failed = |what| move |source| IdentityError::Io { dir: dir.to_owned(), what, source };
+        let failed = |what| {
+            move |source| IdentityError::Io {
+                dir: dir.to_owned(),
+                what,
+                source,
+            }
+        };
         create(dir).map_err(failed("cannot create"))?;
         let lock = lock(dir)?;
 
@@ -61,15 +82,27 @@ impl NodeIdentity {
         if let (Some(found), Some(wanted)) = (known, preset)
             && found != wanted
         {
-            return Err(IdentityError::OtherNode { dir: dir.to_owned(), found, wanted });
+            return Err(IdentityError::OtherNode {
+                dir: dir.to_owned(),
+                found,
+                wanted,
+            });
         }
         let boots_before = match &boot_text {
             None if known.is_some() => return Err(IdentityError::BootMissing { path: boot_path }),
             None => 0,
-            Some(text) => text.parse::<u32>().ok().filter(|count| *count < u32::MAX).ok_or_else(|| {
-                let expected = "a start counter below 4294967295";
-                IdentityError::Damaged { path: boot_path.clone(), value: text.clone(), expected }
-            })?,
+            Some(text) => text
+                .parse::<u32>()
+                .ok()
+                .filter(|count| *count < u32::MAX)
+                .ok_or_else(|| {
+                    let expected = "a start counter below 4294967295";
+                    IdentityError::Damaged {
+                        path: boot_path.clone(),
+                        value: text.clone(),
+                        expected,
+                    }
+                })?,
         };
 
         let start_counter = boots_before + 1;
@@ -78,12 +111,20 @@ impl NodeIdentity {
             Some(node) => node,
             None => {
                 let node = preset.unwrap_or_else(NodeId::random);
-                replace_file(&node_path, format!("{node}\n").as_bytes(), 0o644).map_err(failed("cannot write NODE"))?;
+                replace_file(&node_path, format!("{node}\n").as_bytes(), 0o644)
+                    .map_err(failed("cannot write NODE"))?;
                 node
             }
         };
-        let boot = BootNonce::new(start_counter, random_bits().map_err(failed("cannot generate a random number"))?);
-        Ok(NodeIdentity { node, boot, _lock: lock })
+        let boot = BootNonce::new(
+            start_counter,
+            random_bits().map_err(failed("cannot generate a random number"))?,
+        );
+        Ok(NodeIdentity {
+            node,
+            boot,
+            _lock: lock,
+        })
     }
 }
 
@@ -94,7 +135,8 @@ fn write_boot(path: &Path, start_counter: u32) -> io::Result<()> {
     match replace_file(path, text.as_bytes(), 0o644) {
         Err(error) if crate::disk::is_full(&error) && path.exists() => {
             let file = File::options().write(true).open(path)?;
-            file.write_all_at(text.as_bytes(), 0).and_then(|()| file.sync_all())
+            file.write_all_at(text.as_bytes(), 0)
+                .and_then(|()| file.sync_all())
         }
         written => written,
     }
@@ -117,11 +159,22 @@ fn create(dir: &Path) -> io::Result<()> {
 
 /// Locks a data directory until the file is closed. Fails if a process runs there.
 pub fn lock(dir: &Path) -> Result<File, IdentityError> {
-    let failed = |source| IdentityError::Io { dir: dir.to_owned(), what: "cannot lock LOCK", source };
-    let file = File::options().create(true).truncate(false).write(true).open(dir.join("LOCK")).map_err(failed)?;
+    let failed = |source| IdentityError::Io {
+        dir: dir.to_owned(),
+        what: "cannot lock LOCK",
+        source,
+    };
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(dir.join("LOCK"))
+        .map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(fs::TryLockError::WouldBlock) => Err(IdentityError::InUse { dir: dir.to_owned() }),
+        Err(fs::TryLockError::WouldBlock) => Err(IdentityError::InUse {
+            dir: dir.to_owned(),
+        }),
         Err(fs::TryLockError::Error(error)) => Err(failed(error)),
     }
 }
@@ -155,7 +208,10 @@ mod tests {
         assert_eq!(second.node, node);
         assert!(second.boot > boot);
         assert_eq!(second.boot.0 >> 32, 2);
-        assert_eq!(fs::read_to_string(dir.join("NODE")).unwrap(), format!("{node}\n"));
+        assert_eq!(
+            fs::read_to_string(dir.join("NODE")).unwrap(),
+            format!("{node}\n")
+        );
     }
 
     #[test]
@@ -166,16 +222,25 @@ mod tests {
         assert!(matches!(refused, IdentityError::InUse { .. }), "{refused}");
         // The refused start did not count.
         drop(first);
-        assert_eq!(NodeIdentity::open(dir.path(), None).unwrap().boot.0 >> 32, 2);
+        assert_eq!(
+            NodeIdentity::open(dir.path(), None).unwrap().boot.0 >> 32,
+            2
+        );
     }
 
     #[test]
     fn a_preset_node_id_is_used_only_for_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();
         let wanted = NodeId([7; 16]);
-        assert_eq!(NodeIdentity::open(dir.path(), Some(wanted)).unwrap().node, wanted);
+        assert_eq!(
+            NodeIdentity::open(dir.path(), Some(wanted)).unwrap().node,
+            wanted
+        );
         let refused = NodeIdentity::open(dir.path(), Some(NodeId([8; 16]))).unwrap_err();
-        assert!(matches!(refused, IdentityError::OtherNode { .. }), "{refused}");
+        assert!(
+            matches!(refused, IdentityError::OtherNode { .. }),
+            "{refused}"
+        );
     }
 
     #[test]
@@ -183,9 +248,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         drop(NodeIdentity::open(dir.path(), None).unwrap());
         fs::write(dir.path().join("BOOT"), "many").unwrap();
-        let refused = NodeIdentity::open(dir.path(), None).unwrap_err().to_string();
-        assert!(refused.contains("BOOT") && refused.contains("many"), "{refused}");
+        let refused = NodeIdentity::open(dir.path(), None)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.contains("BOOT") && refused.contains("many"),
+            "{refused}"
+        );
         fs::remove_file(dir.path().join("BOOT")).unwrap();
-        assert!(matches!(NodeIdentity::open(dir.path(), None), Err(IdentityError::BootMissing { .. })));
+        assert!(matches!(
+            NodeIdentity::open(dir.path(), None),
+            Err(IdentityError::BootMissing { .. })
+        ));
     }
 }

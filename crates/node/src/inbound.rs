@@ -41,7 +41,11 @@ pub(crate) struct InboundPeers {
 
 impl InboundPeers {
     pub(crate) fn new(routers: usize, peers_max: usize) -> InboundPeers {
-        InboundPeers { peers: HashMap::new(), by_routing_id: vec![HashMap::new(); routers], peers_max }
+        InboundPeers {
+            peers: HashMap::new(),
+            by_routing_id: vec![HashMap::new(); routers],
+            peers_max,
+        }
     }
 
     pub(crate) fn find(&self, router: usize, routing_id: &[u8]) -> Option<PeerId> {
@@ -61,7 +65,9 @@ impl InboundPeers {
         if self.peers.len() >= self.peers_max {
             self.remove_silent();
         }
-        if let Some(before) = self.by_routing_id[inbound.router].insert(inbound.routing_id.clone(), peer) {
+        if let Some(before) =
+            self.by_routing_id[inbound.router].insert(inbound.routing_id.clone(), peer)
+        {
             self.peers.remove(&before);
         }
         self.peers.insert(peer, inbound);
@@ -76,11 +82,17 @@ impl InboundPeers {
     /// Removes the quarter of the peers that has been silent longest. Removing many at once keeps a flood of new peers
     /// cheap.
     fn remove_silent(&mut self) {
-        let mut by_age: Vec<(u64, PeerId)> =
-            self.peers.iter().map(|(peer, inbound)| (inbound.last_turn, *peer)).collect();
+        let mut by_age: Vec<(u64, PeerId)> = self
+            .peers
+            .iter()
+            .map(|(peer, inbound)| (inbound.last_turn, *peer))
+            .collect();
         by_age.sort_unstable();
         let count = by_age.len().div_ceil(4);
-        tracing::warn!(count, "too many peers: removed those that were silent longest");
+        tracing::warn!(
+            count,
+            "too many peers: removed those that were silent longest"
+        );
         for (_, peer) in by_age.into_iter().take(count) {
             self.remove(peer);
         }

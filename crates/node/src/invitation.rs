@@ -56,14 +56,30 @@ fn role<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Role, D::Error> {
 
 impl Invitation {
     /// `certificate` holds the invitation's key pair, which the masters admit.
-    pub fn new(role: Role, account: String, certificate: &Certificate, masters: Vec<Server>) -> Self {
+    pub fn new(
+        role: Role,
+        account: String,
+        certificate: &Certificate,
+        masters: Vec<Server>,
+    ) -> Self {
         let secret = certificate.secret.expect("an invitation has a secret key");
-        Self { role, account, allocation: None, public: certificate.public, secret: z85(&secret), masters }
+        Self {
+            role,
+            account,
+            allocation: None,
+            public: certificate.public,
+            secret: z85(&secret),
+            masters,
+        }
     }
 
     /// The invitation's key pair.
     pub fn certificate(&self) -> Certificate {
-        Certificate { public: self.public, secret: parse_z85(&self.secret), metadata: Default::default() }
+        Certificate {
+            public: self.public,
+            secret: parse_z85(&self.secret),
+            metadata: Default::default(),
+        }
     }
 
     fn fields(&self) -> String {
@@ -74,7 +90,12 @@ impl Invitation {
         if let Some(allocation) = &self.allocation {
             let _ = writeln!(text, "allocation = \"{allocation}\"");
         }
-        let _ = writeln!(text, "public = \"{}\"\nsecret = \"{}\"", z85(&self.public.0), self.secret);
+        let _ = writeln!(
+            text,
+            "public = \"{}\"\nsecret = \"{}\"",
+            z85(&self.public.0),
+            self.secret
+        );
         text + &masters_line(&self.masters)
     }
 }
@@ -82,15 +103,32 @@ impl Invitation {
 impl InvitationFile {
     pub fn to_text(&self) -> String {
         let (verb, fields) = match self {
-            Self::Single(one) => (if one.role == Role::Client { "login" } else { "join" }, one.fields()),
-            Self::Server(all) => ("join", all.iter().map(|one| format!("\n[[server]]\n{}", one.fields())).collect()),
+            Self::Single(one) => (
+                if one.role == Role::Client {
+                    "login"
+                } else {
+                    "join"
+                },
+                one.fields(),
+            ),
+            Self::Server(all) => (
+                "join",
+                all.iter()
+                    .map(|one| format!("\n[[server]]\n{}", one.fields()))
+                    .collect(),
+            ),
         };
-        format!("# An invitation to a cluster. Keep it secret. To accept it: zg {verb} FILE\n{fields}")
+        format!(
+            "# An invitation to a cluster. Keep it secret. To accept it: zg {verb} FILE\n{fields}"
+        )
     }
 
     /// Parses the text of a file. `name` identifies its source in error messages.
     pub fn parse(text: &str, name: &str) -> Result<Self, JoinError> {
-        let invalid = |why: &str| JoinError::Invitation { name: name.to_owned(), why: why.to_owned() };
+        let invalid = |why: &str| JoinError::Invitation {
+            name: name.to_owned(),
+            why: why.to_owned(),
+        };
         let file = match text.contains("[[server]]") {
             true => toml::from_str(text).map(|file: ServerFile| Self::Server(file.server)),
             false => toml::from_str(text).map(Self::Single),
@@ -112,27 +150,53 @@ impl InvitationFile {
     /// Reads a file. `-` = standard input, `None` = the variable `ZG_JOIN`.
     pub fn load(path: Option<&Path>) -> Result<Self, JoinError> {
         let Some(path) = path else {
-            return Self::parse(&env::var(JOIN_VARIABLE).unwrap_or_default(), &format!("in {JOIN_VARIABLE}"));
+            return Self::parse(
+                &env::var(JOIN_VARIABLE).unwrap_or_default(),
+                &format!("in {JOIN_VARIABLE}"),
+            );
         };
         let (text, name) = if path == Path::new("-") {
             let mut text = String::new();
-            (io::stdin().read_to_string(&mut text).map(|_| text), PathBuf::from("on standard input"))
+            (
+                io::stdin().read_to_string(&mut text).map(|_| text),
+                PathBuf::from("on standard input"),
+            )
         } else {
             (fs::read_to_string(path), path.to_owned())
         };
-        let text = text.map_err(|source| JoinError::Io { path: name.clone(), source })?;
+        let text = text.map_err(|source| JoinError::Io {
+            path: name.clone(),
+            source,
+        })?;
         Self::parse(&text, &name.to_string_lossy())
     }
 
     /// The invitation, if it is for this role alone.
     pub fn for_role(self, wanted: Role) -> Result<Invitation, JoinError> {
-        let word = |role| if role == Role::Client { "person" } else { Role::word(role) };
+        let word = |role| {
+            if role == Role::Client {
+                "person"
+            } else {
+                Role::word(role)
+            }
+        };
         let (found, verb) = match self {
             Self::Single(one) if one.role == wanted => return Ok(one),
-            Self::Single(one) => (word(one.role), if one.role == Role::Client { "login" } else { "join" }),
+            Self::Single(one) => (
+                word(one.role),
+                if one.role == Role::Client {
+                    "login"
+                } else {
+                    "join"
+                },
+            ),
             Self::Server(_) => ("server", "join"),
         };
-        Err(JoinError::Role { found, wanted: word(wanted), verb })
+        Err(JoinError::Role {
+            found,
+            wanted: word(wanted),
+            verb,
+        })
     }
 }
 
@@ -141,31 +205,56 @@ mod tests {
     use super::*;
 
     fn an_invitation(role: Role) -> Invitation {
-        let masters = vec![Server { endpoint: "tcp://10.0.0.1:7001".into(), key: Certificate::new().public }];
+        let masters = vec![Server {
+            endpoint: "tcp://10.0.0.1:7001".into(),
+            key: Certificate::new().public,
+        }];
         Invitation::new(role, "ann".into(), &Certificate::new(), masters)
     }
 
     #[test]
     fn an_invitation_is_read_as_it_was_written() {
-        let invitation = Invitation { allocation: Some("a-1".into()), ..an_invitation(Role::Worker) };
+        let invitation = Invitation {
+            allocation: Some("a-1".into()),
+            ..an_invitation(Role::Worker)
+        };
         let text = InvitationFile::Single(invitation.clone()).to_text();
-        let read = InvitationFile::parse(&text, "x").unwrap().for_role(Role::Worker).unwrap();
+        let read = InvitationFile::parse(&text, "x")
+            .unwrap()
+            .for_role(Role::Worker)
+            .unwrap();
         assert_eq!(format!("{read:?}"), format!("{invitation:?}"));
-        for (from, to, why) in
-            [("worker\"", "wizard\"", "wizard"), ("secret = \"", "secret = \"x", "secret"), ("masters", "mister", "x")]
-        {
-            let refused = InvitationFile::parse(&text.replacen(from, to, 1), "x").unwrap_err().to_string();
+        for (from, to, why) in [
+            ("worker\"", "wizard\"", "wizard"),
+            ("secret = \"", "secret = \"x", "secret"),
+            ("masters", "mister", "x"),
+        ] {
+            let refused = InvitationFile::parse(&text.replacen(from, to, 1), "x")
+                .unwrap_err()
+                .to_string();
             assert!(refused.contains(why), "{refused}");
         }
     }
 
     #[test]
     fn an_invitation_for_another_role_names_the_right_command() {
-        let server = InvitationFile::Server(vec![an_invitation(Role::Master), an_invitation(Role::Storage)]);
+        let server = InvitationFile::Server(vec![
+            an_invitation(Role::Master),
+            an_invitation(Role::Storage),
+        ]);
         let refusal = |file: InvitationFile| {
-            InvitationFile::parse(&file.to_text(), "x").unwrap().for_role(Role::Master).unwrap_err().to_string()
+            InvitationFile::parse(&file.to_text(), "x")
+                .unwrap()
+                .for_role(Role::Master)
+                .unwrap_err()
+                .to_string()
         };
-        assert_eq!(refusal(server), "this invitation is for a server, not for a master: run zg join FILE");
-        assert!(refusal(InvitationFile::Single(an_invitation(Role::Client))).ends_with("zg login FILE"));
+        assert_eq!(
+            refusal(server),
+            "this invitation is for a server, not for a master: run zg join FILE"
+        );
+        assert!(
+            refusal(InvitationFile::Single(an_invitation(Role::Client))).ends_with("zg login FILE")
+        );
     }
 }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use wire::change::{AccessChange, MasterStep, NewMaster};
 use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, Question};
 use wire::{
-    BootNonce, ChangeAccess, ChangeMaster, Duration, ErrorCode, FixedPart, Instant, MasterAddress, NodeId, PeerId,
-    Record, Role, ToClient, bytes_text,
+    BootNonce, ChangeAccess, ChangeMaster, Duration, ErrorCode, FixedPart, Instant, MasterAddress,
+    NodeId, PeerId, Record, Role, ToClient, bytes_text,
 };
 
 use crate::address::HostAddress;
@@ -17,7 +17,9 @@ use crate::clock::Clock;
 use crate::directory::{ProcessDir, SETTINGS, host_name};
 use crate::settings::Server;
 use crate::settings::file::{MasterEntry, ProcessSettings, binds_on_all_interfaces, free_port};
-use crate::{CertificateError, Endpoint, EndpointConfig, EndpointError, Frame, Invitation, PeerClass};
+use crate::{
+    CertificateError, Endpoint, EndpointConfig, EndpointError, Frame, Invitation, PeerClass,
+};
 
 /// Time after which joining fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +33,11 @@ pub enum JoinError {
     #[error("the invitation {name} is not valid: {why}")]
     Invitation { name: String, why: String },
     #[error("this invitation is for a {found}, not for a {wanted}: run zg {verb} FILE")]
-    Role { found: &'static str, wanted: &'static str, verb: &'static str },
+    Role {
+        found: &'static str,
+        wanted: &'static str,
+        verb: &'static str,
+    },
     #[error("the masters refused: {0}")]
     Refused(String),
     #[error(
@@ -44,7 +50,9 @@ pub enum JoinError {
     NoLeader { masters: String },
     #[error("{dir} does not belong to a {role}: choose another directory with --dir")]
     Directory { dir: String, role: Role },
-    #[error("{dir} is not empty, and a {role} would delete files there: choose a new directory with --dir")]
+    #[error(
+        "{dir} is not empty, and a {role} would delete files there: choose a new directory with --dir"
+    )]
     NotEmpty { dir: String, role: Role },
     #[error(transparent)]
     Identity(#[from] crate::IdentityError),
@@ -73,9 +81,20 @@ impl Invitation {
         // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own key.
         let sender = NodeId::random();
         let node = own.node().expect("the new certificate names a node");
-        let join = AccessChange::Join { key: own.public, node, is_guest }.to_record();
+        let join = AccessChange::Join {
+            key: own.public,
+            node,
+            is_guest,
+        }
+        .to_record();
         let mut masters = Conversation::open(sender, self.certificate(), &self.masters)?;
-        masters.ask(|request| ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &join))?;
+        masters.ask(|request| {
+            ChangeAccess {
+                request,
+                ..ChangeAccess::DEFAULT
+            }
+            .frame(sender, &join)
+        })?;
         Ok(())
     }
 
@@ -83,11 +102,22 @@ impl Invitation {
     pub fn accept(&self, dir: &ProcessDir, options: &JoinOptions) -> Result<(), JoinError> {
         let role = self.role;
         dir.check_unused(role)?;
-        let own = dir.certificate(role, &options.name.clone().unwrap_or_else(|| format!("{}-{role}", host_name())))?;
+        let own = dir.certificate(
+            role,
+            &options
+                .name
+                .clone()
+                .unwrap_or_else(|| format!("{}-{role}", host_name())),
+        )?;
         self.register(&own, options.is_guest)?;
         let node = own.node().expect("the new certificate names a node");
         let mut masters = Conversation::open(node, own.clone(), &self.masters)?;
-        let listed: Vec<Server> = self.masters.iter().chain(&options.local_master).cloned().collect();
+        let listed: Vec<Server> = self
+            .masters
+            .iter()
+            .chain(&options.local_master)
+            .cloned()
+            .collect();
         if role == Role::Gateway {
             let listen = format!("127.0.0.1:{}", free_port(role));
             dir.write_gateway(&listed, masters.query(&GetGatewayKey)?.key, &listen)?;
@@ -107,7 +137,12 @@ impl Invitation {
         Ok(())
     }
 
-    fn settings(&self, own: &Certificate, address: Option<&str>, masters: &[Server]) -> ProcessSettings {
+    fn settings(
+        &self,
+        own: &Certificate,
+        address: Option<&str>,
+        masters: &[Server],
+    ) -> ProcessSettings {
         let entries = masters.iter().map(MasterEntry::from).collect();
         if self.role == Role::Worker {
             return ProcessSettings {
@@ -116,11 +151,23 @@ impl Invitation {
             };
         }
         // A cluster whose masters can be reached only from this machine stays on it.
-        let is_local = self.masters.iter().all(|master| is_loopback(&master.endpoint));
+        let is_local = self
+            .masters
+            .iter()
+            .all(|master| is_loopback(&master.endpoint));
         let address = address.or(is_local.then_some("127.0.0.1"));
-        let of_master = self.masters.first().and_then(|master| HostAddress::split(&master.endpoint));
-        let binds = binds_on_all_interfaces(free_port(self.role), address.or(of_master.map(|master| master.host)));
-        ProcessSettings { address: address.map(str::to_owned), ..ProcessSettings::new(own, binds, entries) }
+        let of_master = self
+            .masters
+            .first()
+            .and_then(|master| HostAddress::split(&master.endpoint));
+        let binds = binds_on_all_interfaces(
+            free_port(self.role),
+            address.or(of_master.map(|master| master.host)),
+        );
+        ProcessSettings {
+            address: address.map(str::to_owned),
+            ..ProcessSettings::new(own, binds, entries)
+        }
     }
 }
 
@@ -134,13 +181,29 @@ struct Conversation {
 
 impl Conversation {
     fn open(node: NodeId, certificate: Certificate, masters: &[Server]) -> Result<Self, JoinError> {
-        let mut endpoint = Endpoint::open(EndpointConfig::new(node, BootNonce::new(1, 1), certificate))?;
+        let mut endpoint =
+            Endpoint::open(EndpointConfig::new(node, BootNonce::new(1, 1), certificate))?;
         let mut connections = Vec::new();
-        for Server { endpoint: address, key } in masters {
+        for Server {
+            endpoint: address,
+            key,
+        } in masters
+        {
             let peer = endpoint.connect(address, Some(*key), Role::Master, PeerClass::Control)?;
-            connections.push((peer, MasterAddress { endpoint: address.clone(), key: *key }));
+            connections.push((
+                peer,
+                MasterAddress {
+                    endpoint: address.clone(),
+                    key: *key,
+                },
+            ));
         }
-        Ok(Self { endpoint, node, masters: connections, last_request: 0 })
+        Ok(Self {
+            endpoint,
+            node,
+            masters: connections,
+            last_request: 0,
+        })
     }
 
     /// Sends a request to all masters until the leader answers it. `build` creates the frame from the request number.
@@ -161,7 +224,9 @@ impl Conversation {
             }
             self.endpoint.wait(Some(resend_at.min(deadline)));
             let mut answers = Vec::new();
-            self.endpoint.drain(64, &mut |_, _, frames| answers.extend(frames.into_iter().next()));
+            self.endpoint.drain(64, &mut |_, _, frames| {
+                answers.extend(frames.into_iter().next())
+            });
             has_answer |= !answers.is_empty();
             for answer in answers {
                 match ToClient::decode(&answer) {
@@ -173,9 +238,17 @@ impl Conversation {
                 }
             }
         }
-        let masters: Vec<&str> = self.masters.iter().map(|(_, address)| &*address.endpoint).collect();
+        let masters: Vec<&str> = self
+            .masters
+            .iter()
+            .map(|(_, address)| &*address.endpoint)
+            .collect();
         let masters = masters.join(", ");
-        Err(if has_answer { JoinError::NoLeader { masters } } else { JoinError::Silent { masters } })
+        Err(if has_answer {
+            JoinError::NoLeader { masters }
+        } else {
+            JoinError::Silent { masters }
+        })
     }
 
     /// Returns an error unless the request is worth retrying.
@@ -183,8 +256,11 @@ impl Conversation {
         match code {
             Some(ErrorCode::NotLeader) => {
                 let named = MasterAddress::parse(detail);
-                let new = named.filter(|named| self.masters.iter().all(|(_, known)| known.key != named.key));
-                if let Some((peer, address)) = new.and_then(|new| Some((self.endpoint.connect_master(&new)?, new))) {
+                let new = named
+                    .filter(|named| self.masters.iter().all(|(_, known)| known.key != named.key));
+                if let Some((peer, address)) =
+                    new.and_then(|new| Some((self.endpoint.connect_master(&new)?, new)))
+                {
                     self.masters.push((peer, address));
                 }
                 Ok(())
@@ -202,7 +278,9 @@ impl Conversation {
             Ok(ToClient::Answer(_, body)) => {
                 Q::read_answer(body).map_err(|error| JoinError::Refused(error.to_string()))
             }
-            Ok(_) | Err(_) => Err(JoinError::Refused("the answer to a query is malformed".into())),
+            Ok(_) | Err(_) => Err(JoinError::Refused(
+                "the answer to a query is malformed".into(),
+            )),
         }
     }
 
@@ -210,18 +288,30 @@ impl Conversation {
     fn group(&mut self, own: NodeId) -> Result<Vec<MasterEntry>, JoinError> {
         let mut group = Vec::new();
         for record in self.query(&ListNodes::default())?.items {
-            if record.role == Role::Master && record.node != own && !record.bulk_endpoint.is_empty() {
+            if record.role == Role::Master && record.node != own && !record.bulk_endpoint.is_empty()
+            {
                 let (endpoint, key) = (record.bulk_endpoint, record.public_key);
-                group.push(MasterEntry { node: Some(record.node), endpoint, key });
+                group.push(MasterEntry {
+                    node: Some(record.node),
+                    endpoint,
+                    key,
+                });
             }
         }
         Ok(group)
     }
 
     /// Adds this process to the group of masters as a learner. It gets a vote once it has caught up with the log.
-    fn add_master(&mut self, own: &Certificate, settings: &ProcessSettings) -> Result<(), JoinError> {
+    fn add_master(
+        &mut self,
+        own: &Certificate,
+        settings: &ProcessSettings,
+    ) -> Result<(), JoinError> {
         let node = self.node;
-        let announcer = Announcer::new(settings.address.as_deref(), settings.masters.iter().map(|it| &*it.endpoint));
+        let announcer = Announcer::new(
+            settings.address.as_deref(),
+            settings.masters.iter().map(|it| &*it.endpoint),
+        );
         let step = MasterStep::Add(NewMaster {
             public_key: own.public,
             name: settings.name.clone(),
@@ -229,7 +319,12 @@ impl Conversation {
             raft_endpoint: announcer.endpoint(None, &settings.raft_bind),
         });
         self.ask(|request| {
-            ChangeMaster { request, subject: node, ..ChangeMaster::DEFAULT }.frame(node, &step.to_record())
+            ChangeMaster {
+                request,
+                subject: node,
+                ..ChangeMaster::DEFAULT
+            }
+            .frame(node, &step.to_record())
         })?;
         Ok(())
     }
@@ -241,15 +336,46 @@ mod tests {
 
     #[test]
     fn written_settings_have_the_names_that_roles_read() {
-        let masters = vec![Server { endpoint: "tcp://10.0.0.1:7001".into(), key: Certificate::new().public }];
-        let invitation = Invitation::new(Role::Storage, String::new(), &Certificate::new(), masters.clone());
-        let own = Certificate::new().with("role", Role::Storage).with("node", NodeId([5; 16])).with("name", "a\"b");
-        let read = |address| toml::from_str::<toml::Table>(&invitation.settings(&own, address, &masters).to_toml());
+        let masters = vec![Server {
+            endpoint: "tcp://10.0.0.1:7001".into(),
+            key: Certificate::new().public,
+        }];
+        let invitation = Invitation::new(
+            Role::Storage,
+            String::new(),
+            &Certificate::new(),
+            masters.clone(),
+        );
+        let own = Certificate::new()
+            .with("role", Role::Storage)
+            .with("node", NodeId([5; 16]))
+            .with("name", "a\"b");
+        let read = |address| {
+            toml::from_str::<toml::Table>(&invitation.settings(&own, address, &masters).to_toml())
+        };
         let named = read(Some("s1.example")).unwrap();
-        assert_eq!((named["name"].as_str(), named["address"].as_str()), (Some("a\"b"), Some("s1.example")));
-        assert!(named["bulk_bind"].as_str().unwrap().starts_with("tcp://0.0.0.0:"), "{named}");
-        assert_eq!(named["masters"][0]["endpoint"].as_str(), Some("tcp://10.0.0.1:7001"));
-        assert!(!named.contains_key("raft_bind") && !named.contains_key("fuse"), "{named}");
-        assert!(!read(None).unwrap().contains_key("address"), "it finds its address at each start");
+        assert_eq!(
+            (named["name"].as_str(), named["address"].as_str()),
+            (Some("a\"b"), Some("s1.example"))
+        );
+        assert!(
+            named["bulk_bind"]
+                .as_str()
+                .unwrap()
+                .starts_with("tcp://0.0.0.0:"),
+            "{named}"
+        );
+        assert_eq!(
+            named["masters"][0]["endpoint"].as_str(),
+            Some("tcp://10.0.0.1:7001")
+        );
+        assert!(
+            !named.contains_key("raft_bind") && !named.contains_key("fuse"),
+            "{named}"
+        );
+        assert!(
+            !read(None).unwrap().contains_key("address"),
+            "it finds its address at each start"
+        );
     }
 }

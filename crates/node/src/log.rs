@@ -27,7 +27,11 @@ pub fn init(program: &str) {
         }));
     });
     let requested = std::env::var(LEVEL_VARIABLE).unwrap_or_default();
-    let (filter, invalid) = match EnvFilter::try_new(if requested.is_empty() { "info" } else { &requested }) {
+    let (filter, invalid) = match EnvFilter::try_new(if requested.is_empty() {
+        "info"
+    } else {
+        &requested
+    }) {
         Ok(filter) => (filter, None),
         Err(error) => (EnvFilter::new("info"), Some(error)),
     };
@@ -37,7 +41,10 @@ pub fn init(program: &str) {
         .with_ansi(false)
         // Drop lines that cannot be written: reporting the error to the same closed pipe would panic.
         .log_internal_errors(false)
-        .event_format(LineFormat { program: program.to_owned(), is_journal: is_journal() })
+        .event_format(LineFormat {
+            program: program.to_owned(),
+            is_journal: is_journal(),
+        })
         .try_init()
         .is_ok();
     if let (true, Some(error)) = (started, invalid) {
@@ -48,15 +55,20 @@ pub fn init(program: &str) {
 /// Prints a message for people to standard error, whatever the log level. In the journal, it has this level.
 pub fn print(level: Level, message: &str) {
     let prefix = if is_journal() { priority(level) } else { "" };
-    let text: String = message.lines().map(|line| format!("{prefix}{line}\n")).collect();
+    let text: String = message
+        .lines()
+        .map(|line| format!("{prefix}{line}\n"))
+        .collect();
     // There is nowhere to report the error.
     let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
 }
 
 /// True if standard error is connected to the journal: see `JOURNAL_STREAM` in systemd.exec(5).
 fn is_journal() -> bool {
-    let stream = rustix::fs::fstat(std::io::stderr()).map(|found| format!("{}:{}", found.st_dev, found.st_ino));
-    stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM").is_ok_and(|journal| journal == stream))
+    let stream = rustix::fs::fstat(std::io::stderr())
+        .map(|found| format!("{}:{}", found.st_dev, found.st_ino));
+    stream
+        .is_ok_and(|stream| std::env::var("JOURNAL_STREAM").is_ok_and(|journal| journal == stream))
 }
 
 fn priority(level: Level) -> &'static str {
@@ -74,8 +86,15 @@ struct LineFormat {
     is_journal: bool,
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for LineFormat {
-    fn format_event(&self, context: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static>
+    FormatEvent<S, N> for LineFormat
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut to: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let (level, target) = (*event.metadata().level(), event.metadata().target());
         if self.is_journal {
             to.write_str(priority(level))?;
@@ -105,7 +124,10 @@ mod tests {
         }
         let program = std::env::current_exe().expect("this program has a path");
         let child = Command::new(program)
-            .args(["--exact", "log::tests::a_panic_of_any_thread_ends_the_process"])
+            .args([
+                "--exact",
+                "log::tests::a_panic_of_any_thread_ends_the_process",
+            ])
             .env(CHILD, "1")
             .stdout(Stdio::null())
             .stderr(Stdio::null())

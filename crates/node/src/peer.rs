@@ -27,6 +27,10 @@ pub struct Identity {
 impl Identity {
     /// The key, if it belongs to an account; all zero for operators and the nodes that serve all accounts.
     pub fn account_key(&self) -> ClientKey {
-        if self.is_account { self.key } else { ClientKey::default() }
+        if self.is_account {
+            self.key
+        } else {
+            ClientKey::default()
+        }
     }
 }

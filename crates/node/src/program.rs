@@ -58,7 +58,11 @@ impl PlaceArguments {
     }
 
     pub fn join_options(&self) -> JoinOptions {
-        JoinOptions { name: self.name.clone(), address: self.address.clone(), ..JoinOptions::default() }
+        JoinOptions {
+            name: self.name.clone(),
+            address: self.address.clone(),
+            ..JoinOptions::default()
+        }
     }
 
     /// Returns the path of the role's settings. At the first start, joins the cluster with the invitation.
@@ -70,10 +74,18 @@ impl PlaceArguments {
         let dir = self.dir_of(role);
         if dir.is_complete() {
             dir.certificate(role, "")?;
-            let text = format!("{} has a {role} already, so the invitation is not used", dir.0.display());
-            log::print(Level::INFO, &format!("{text}; a new {role} needs another --dir"));
+            let text = format!(
+                "{} has a {role} already, so the invitation is not used",
+                dir.0.display()
+            );
+            log::print(
+                Level::INFO,
+                &format!("{text}; a new {role} needs another --dir"),
+            );
         } else {
-            invitation()?.for_role(role)?.accept(&dir, &self.join_options())?;
+            invitation()?
+                .for_role(role)?
+                .accept(&dir, &self.join_options())?;
         }
         if let Some(address) = self.address.as_deref().filter(|_| role != Role::Gateway) {
             dir.set_address(address)?;
@@ -90,8 +102,12 @@ impl RoleArguments {
         }
         let dir = self.place.dir_of(role);
         // The settings of a running process stay as they are.
-        let _lock = dir.is_complete().then(|| crate::identity::lock(&dir.0)).transpose()?;
-        self.place.settle(role, || InvitationFile::load(self.join.as_deref()))
+        let _lock = dir
+            .is_complete()
+            .then(|| crate::identity::lock(&dir.0))
+            .transpose()?;
+        self.place
+            .settle(role, || InvitationFile::load(self.join.as_deref()))
     }
 }
 
@@ -105,26 +121,42 @@ pub fn command(role: Role) -> Command {
         Role::Gateway => "Run a gateway, which serves the REST API and the web page",
         Role::Client => "Run arrays of programs on many machines",
     };
-    let command = RoleArguments::augment_args(Command::new(role.word())).about(about).long_about(None);
+    let command = RoleArguments::augment_args(Command::new(role.word()))
+        .about(about)
+        .long_about(None);
     command.after_help(format!("`zg {role}` and `zg-{role}` are the same."))
 }
 
 /// Reads the `arguments`, without the name of the program. Exits after a usage error, `--help` or `--version`.
 pub fn parse(command: Command, arguments: Vec<OsString>) -> (RoleArguments, ArgMatches) {
     let name = format!("zg-{}", command.get_name());
-    let mut command =
-        command.bin_name(&name).display_name(&name).version(env!("CARGO_PKG_VERSION")).no_binary_name(true);
-    let matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| error.exit());
+    let mut command = command
+        .bin_name(&name)
+        .display_name(&name)
+        .version(env!("CARGO_PKG_VERSION"))
+        .no_binary_name(true);
+    let matches = command
+        .try_get_matches_from_mut(arguments)
+        .unwrap_or_else(|error| error.exit());
     let common = RoleArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    if common.settings.is_none() && common.join.is_none() && std::env::var_os(JOIN_VARIABLE).is_none() {
+    if common.settings.is_none()
+        && common.join.is_none()
+        && std::env::var_os(JOIN_VARIABLE).is_none()
+    {
         let message = "a settings file or --join FILE is required";
-        command.error(clap::error::ErrorKind::MissingRequiredArgument, message).exit();
+        command
+            .error(clap::error::ErrorKind::MissingRequiredArgument, message)
+            .exit();
     }
     (common, matches)
 }
 
 /// Runs a role that has no options of its own. `run` gets the path of the settings.
-pub fn main(role: Role, arguments: Vec<OsString>, run: impl FnOnce(&Path) -> Result<(), Box<dyn Error>>) -> ExitCode {
+pub fn main(
+    role: Role,
+    arguments: Vec<OsString>,
+    run: impl FnOnce(&Path) -> Result<(), Box<dyn Error>>,
+) -> ExitCode {
     let (arguments, _) = parse(command(role), arguments);
     execute(role, || run(&arguments.settings(role)?)).into()
 }
@@ -144,17 +176,37 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
         }
         let mut failure = restart_failure();
         if error.is::<StartInstalled>() {
-            log::print(Level::INFO, &format!("{name}: {error}: starting {}", installed.display()));
-            let tried = trial::try_program(again(&installed, &installed, None).arg(CHECK_ONLY), &[], CHECK_PASSED);
-            let why = tried.map_or_else(|why| why, |()| again(&installed, &installed, None).exec().to_string());
+            log::print(
+                Level::INFO,
+                &format!("{name}: {error}: starting {}", installed.display()),
+            );
+            let tried = trial::try_program(
+                again(&installed, &installed, None).arg(CHECK_ONLY),
+                &[],
+                CHECK_PASSED,
+            );
+            let why = tried.map_or_else(
+                |why| why,
+                |()| again(&installed, &installed, None).exec().to_string(),
+            );
             error = format!("cannot start {}: {why}", installed.display()).into();
-            failure = Some(format!("it runs its old program, because the installed one does not start: {why}"));
+            failure = Some(format!(
+                "it runs its old program, because the installed one does not start: {why}"
+            ));
         }
         log::print(Level::WARN, &format!("{name}: {error}: starting afresh"));
-        error = format!("cannot start again: {}", again(Path::new(RUNNING), &installed, failure).exec()).into();
+        error = format!(
+            "cannot start again: {}",
+            again(Path::new(RUNNING), &installed, failure).exec()
+        )
+        .into();
     }
     log::print(Level::ERROR, &format!("{name}: {error}"));
-    if error.is::<Removed>() { EXIT_CODE_REMOVED } else { 1 }
+    if error.is::<Removed>() {
+        EXIT_CODE_REMOVED
+    } else {
+        1
+    }
 }
 
 /// The program of this process, even if its file was replaced or deleted.
@@ -180,7 +232,10 @@ pub fn installed_path() -> PathBuf {
     }
     // Unlike `RUNNING`, this does not follow links, which an installation may redirect.
     let given = Path::new(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
-    if let Some(path) = std::path::absolute(given).ok().filter(|path| !path.starts_with("/proc")) {
+    if let Some(path) = std::path::absolute(given)
+        .ok()
+        .filter(|path| !path.starts_with("/proc"))
+    {
         return path;
     }
     let real = std::fs::read_link(RUNNING).unwrap_or_else(|_| RUNNING.into());
@@ -191,8 +246,13 @@ pub fn installed_path() -> PathBuf {
 /// The command that runs `program` with the arguments of this process.
 fn again(program: &Path, installed: &Path, failure: Option<String>) -> std::process::Command {
     let (mut command, mut words) = (std::process::Command::new(program), std::env::args_os());
-    command.arg0(words.next().unwrap_or_default()).args(words).env(INSTALLED_VARIABLE, installed);
-    command.env_remove(FAILURE_VARIABLE).envs(failure.map(|why| (FAILURE_VARIABLE, why)));
+    command
+        .arg0(words.next().unwrap_or_default())
+        .args(words)
+        .env(INSTALLED_VARIABLE, installed);
+    command
+        .env_remove(FAILURE_VARIABLE)
+        .envs(failure.map(|why| (FAILURE_VARIABLE, why)));
     command
 }
 
@@ -202,12 +262,27 @@ mod tests {
 
     #[test]
     fn a_process_starts_from_settings_or_joins() {
-        let is_valid =
-            |text: &str| command(Role::Master).no_binary_name(true).try_get_matches_from(text.split(' ')).is_ok();
-        for right in ["m1.toml", "--join - --dir d", "--dir d --join i --address m1.example"] {
+        let is_valid = |text: &str| {
+            command(Role::Master)
+                .no_binary_name(true)
+                .try_get_matches_from(text.split(' '))
+                .is_ok()
+        };
+        for right in [
+            "m1.toml",
+            "--join - --dir d",
+            "--dir d --join i --address m1.example",
+        ] {
             assert!(is_valid(right), "{right}");
         }
-        for wrong in ["a b", "--join", "--join a --join b", "--fast", "a --dir d", "--join i --address h:1"] {
+        for wrong in [
+            "a b",
+            "--join",
+            "--join a --join b",
+            "--fast",
+            "a --dir d",
+            "--join i --address h:1",
+        ] {
             assert!(!is_valid(wrong), "{wrong}");
         }
     }

@@ -14,8 +14,14 @@ const WAIT_MS_MAX: u64 = 3_650 * 86_400 * 1_000;
 
 /// Parses a number of bytes. The units `K M G T` and `KiB MiB GiB TiB` are powers of 1024.
 pub fn parse_size(text: &str) -> Result<u64, ParseError> {
-    let wrong = || ParseError { value: text.into(), what: "a size", examples: "4GiB, 512M or 1000000 (bytes)" };
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let wrong = || ParseError {
+        value: text.into(),
+        what: "a size",
+        examples: "4GiB, 512M or 1000000 (bytes)",
+    };
+    let digits = text
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let shift = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 0,
@@ -30,22 +36,47 @@ pub fn parse_size(text: &str) -> Result<u64, ParseError> {
 
 /// Parses a duration such as `90s`, `1h30m`, `500ms`, `2d`, `HH:MM:SS` or `D-HH:MM:SS`, and returns milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, ParseError> {
-    let milliseconds = if text.contains(':') { clock_ms(text) } else { units_ms(text) };
+    let milliseconds = if text.contains(':') {
+        clock_ms(text)
+    } else {
+        units_ms(text)
+    };
     let examples = "90s, 1h30m, 500ms, HH:MM:SS or D-HH:MM:SS";
-    milliseconds.ok_or_else(|| ParseError { value: text.into(), what: "a duration", examples })
+    milliseconds.ok_or_else(|| ParseError {
+        value: text.into(),
+        what: "a duration",
+        examples,
+    })
 }
 
 /// Parses a time to wait, in milliseconds.
 pub fn parse_wait_ms(text: &str) -> Result<u64, ParseError> {
-    let wrong = || ParseError { value: text.into(), what: "a time of at most ten years", examples: "90s, 8h or 365d" };
-    parse_duration_ms(text).and_then(|wait_ms| if wait_ms <= WAIT_MS_MAX { Ok(wait_ms) } else { Err(wrong()) })
+    let wrong = || ParseError {
+        value: text.into(),
+        what: "a time of at most ten years",
+        examples: "90s, 8h or 365d",
+    };
+    parse_duration_ms(text).and_then(|wait_ms| {
+        if wait_ms <= WAIT_MS_MAX {
+            Ok(wait_ms)
+        } else {
+            Err(wrong())
+        }
+    })
 }
 
 /// Parses a number of CPUs, and returns thousandths. At least one thousandth is required.
 pub fn parse_cpus_milli(text: &str) -> Result<u32, ParseError> {
-    let wrong = || ParseError { value: text.into(), what: "a number of CPUs", examples: "1, 0.5 or 64" };
+    let wrong = || ParseError {
+        value: text.into(),
+        what: "a number of CPUs",
+        examples: "1, 0.5 or 64",
+    };
     let milli = decimal(text, 1000).ok_or_else(wrong)?;
-    u32::try_from(milli).ok().filter(|milli| *milli > 0).ok_or_else(wrong)
+    u32::try_from(milli)
+        .ok()
+        .filter(|milli| *milli > 0)
+        .ok_or_else(wrong)
 }
 
 /// Parses a decimal number, and returns thousandths. `None` also if it is above 0 but below a thousandth.
@@ -88,8 +119,13 @@ fn decimal(text: &str, scale: u64) -> Option<u64> {
     if !is_number(whole) || !is_number(fraction) || fraction.len() > 9 {
         return None;
     }
-    let below = u128::from(fraction.parse::<u64>().ok()?) * u128::from(scale) / 10u128.pow(fraction.len() as u32);
-    whole.parse::<u64>().ok()?.checked_mul(scale)?.checked_add(u64::try_from(below).ok()?)
+    let below = u128::from(fraction.parse::<u64>().ok()?) * u128::from(scale)
+        / 10u128.pow(fraction.len() as u32);
+    whole
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(scale)?
+        .checked_add(u64::try_from(below).ok()?)
 }
 
 fn units_ms(text: &str) -> Option<u64> {
@@ -98,7 +134,9 @@ fn units_ms(text: &str) -> Option<u64> {
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(digits);
-        let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
+        let letters = tail
+            .find(|c: char| c.is_ascii_digit())
+            .unwrap_or(tail.len());
         let (unit, after) = tail.split_at(letters);
         let scale = match unit {
             "ms" => 1,
@@ -126,14 +164,22 @@ fn clock_ms(text: &str) -> Option<u64> {
     };
     let parts: Vec<u64> = clock
         .split(':')
-        .map(|part| part.parse().ok().filter(|_| part.bytes().all(|byte| byte.is_ascii_digit())))
+        .map(|part| {
+            part.parse()
+                .ok()
+                .filter(|_| part.bytes().all(|byte| byte.is_ascii_digit()))
+        })
         .collect::<Option<_>>()?;
-    let [hours, minutes, seconds] = parts[..] else { return None };
+    let [hours, minutes, seconds] = parts[..] else {
+        return None;
+    };
     if minutes > 59 || seconds > 59 {
         return None;
     }
-    let seconds =
-        days.checked_mul(86_400)?.checked_add(hours.checked_mul(3_600)?)?.checked_add(minutes * 60 + seconds)?;
+    let seconds = days
+        .checked_mul(86_400)?
+        .checked_add(hours.checked_mul(3_600)?)?
+        .checked_add(minutes * 60 + seconds)?;
     seconds.checked_mul(1_000)
 }
 
@@ -168,7 +214,9 @@ mod tests {
         assert_eq!(read("250ms"), Some(250));
         assert_eq!(read("01:00:05"), Some(3_605_000));
         assert_eq!(read("2-00:00:01"), Some(172_801_000));
-        for text in ["", "90", "1m1h", "1s1s", "5:00", "1:60:00", "-1s", "1:+2:03", "s", "1y"] {
+        for text in [
+            "", "90", "1m1h", "1s1s", "5:00", "1:60:00", "-1s", "1:+2:03", "s", "1y",
+        ] {
             assert_eq!(read(text), None, "{text}");
         }
     }
@@ -180,7 +228,10 @@ mod tests {
         for text in ["0", "0.0001", "-1", "x", "5000000"] {
             assert!(parse_cpus_milli(text).is_err(), "{text}");
         }
-        assert_eq!((cpus_text(1500), cpus_text(2000), cpus_text(10_000)), ("1.5".into(), "2".into(), "10".into()));
+        assert_eq!(
+            (cpus_text(1500), cpus_text(2000), cpus_text(10_000)),
+            ("1.5".into(), "2".into(), "10".into())
+        );
     }
 
     #[test]
@@ -193,6 +244,9 @@ mod tests {
     #[test]
     fn an_error_contains_the_value_and_examples() {
         let error = parse_size("4GB").unwrap_err().to_string();
-        assert!(error.contains("'4GB' is not a size") && error.contains("4GiB"), "{error}");
+        assert!(
+            error.contains("'4GB' is not a size") && error.contains("4GiB"),
+            "{error}"
+        );
     }
 }

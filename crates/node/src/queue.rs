@@ -37,13 +37,19 @@ impl SendQueue {
 
     /// Creates a queue that adds its size to `total`.
     pub(crate) fn new(total: Arc<AtomicUsize>) -> SendQueue {
-        SendQueue { messages: VecDeque::new(), bytes: 0, total }
+        SendQueue {
+            messages: VecDeque::new(),
+            bytes: 0,
+            total,
+        }
     }
 
     /// Appends a message. Returns false if a limit would be exceeded.
     pub(crate) fn push(&mut self, frames: Frames, now: Instant, limits: QueueLimits) -> bool {
         let size = cost(&frames);
-        if self.bytes + size > limits.bytes_max || self.total.load(Ordering::Relaxed) + size > limits.total_max {
+        if self.bytes + size > limits.bytes_max
+            || self.total.load(Ordering::Relaxed) + size > limits.total_max
+        {
             return false;
         }
         self.bytes += size;
@@ -54,7 +60,11 @@ impl SendQueue {
 
     /// Drops messages that have waited too long, and returns the first of the others.
     pub(crate) fn front(&mut self, now: Instant) -> Option<&mut Frames> {
-        while self.messages.front().is_some_and(|(since, _)| now.since(*since) > AGE_MAX) {
+        while self
+            .messages
+            .front()
+            .is_some_and(|(since, _)| now.since(*since) > AGE_MAX)
+        {
             self.pop();
         }
         self.messages.front_mut().map(|(_, frames)| frames)
@@ -85,7 +95,10 @@ fn cost(frames: &Frames) -> usize {
 mod tests {
     use super::*;
 
-    const LIMITS: QueueLimits = QueueLimits { bytes_max: 10_000, total_max: 15_000 };
+    const LIMITS: QueueLimits = QueueLimits {
+        bytes_max: 10_000,
+        total_max: 15_000,
+    };
 
     fn fill(queue: &mut SendQueue) -> usize {
         let mut held = 0;
@@ -98,7 +111,8 @@ mod tests {
     #[test]
     fn each_queue_and_all_together_have_a_limit() {
         let total = Arc::new(AtomicUsize::new(0));
-        let (mut first, mut second) = (SendQueue::new(total.clone()), SendQueue::new(total.clone()));
+        let (mut first, mut second) =
+            (SendQueue::new(total.clone()), SendQueue::new(total.clone()));
         assert_eq!(fill(&mut first), 10);
         assert_eq!(fill(&mut second), 5);
         first.pop();

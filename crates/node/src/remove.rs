@@ -14,7 +14,9 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use rustix::path::Arg;
 
-const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIRECTORY: OFlags = OFlags::DIRECTORY
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
 
 /// Number of times that deletion is tried if another process keeps adding entries.
 const REMOVE_PASSES_MAX: u32 = 8;
@@ -36,15 +38,21 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 fn remove_tree_once(path: &Path) -> io::Result<()> {
     match metadata(path)? {
         None => return Ok(()),
-        Some(metadata) if !metadata.is_dir() => return ignore_missing(unlinkat(CWD, path, AtFlags::empty())),
+        Some(metadata) if !metadata.is_dir() => {
+            return ignore_missing(unlinkat(CWD, path, AtFlags::empty()));
+        }
         Some(_) => {}
     }
-    let Some(root) = open_directory(CWD, path)? else { return Ok(()) };
+    let Some(root) = open_directory(CWD, path)? else {
+        return Ok(());
+    };
     let mut number = 0;
     // Directories directly below the root.
     let mut waiting = delete_files(&root)?;
     while let Some(name) = waiting.pop() {
-        let Some(directory) = open_directory(&root, &*name)? else { continue };
+        let Some(directory) = open_directory(&root, &*name)? else {
+            continue;
+        };
         for child in delete_files(&directory)? {
             waiting.extend(move_up(&directory, &child, &root, &mut number)?);
         }
@@ -55,10 +63,17 @@ fn remove_tree_once(path: &Path) -> io::Result<()> {
 
 /// Opens a directory so that it can be emptied. Returns `None` if another process has removed or replaced it.
 fn open_directory(parent: impl AsFd, name: impl Arg + Copy) -> io::Result<Option<OwnedFd>> {
-    let opened =
-        set_directory_mode(&parent, name, 0o700).and_then(|()| Ok(openat(&parent, name, DIRECTORY, Mode::empty())?));
+    let opened = set_directory_mode(&parent, name, 0o700)
+        .and_then(|()| Ok(openat(&parent, name, DIRECTORY, Mode::empty())?));
     match opened {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => Ok(None),
+        Err(error)
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)
+            ) =>
+        {
+            Ok(None)
+        }
         opened => opened.map(Some),
     }
 }
@@ -66,7 +81,10 @@ fn open_directory(parent: impl AsFd, name: impl Arg + Copy) -> io::Result<Option
 /// Sets the mode of a directory. Fails if `name` is a link.
 pub fn set_directory_mode(parent: impl AsFd, name: impl Arg, mode: u32) -> io::Result<()> {
     let directory = openat(parent, name, DIRECTORY | OFlags::PATH, Mode::empty())?;
-    fs::set_permissions(format!("/proc/self/fd/{}", directory.as_raw_fd()), Permissions::from_mode(mode))
+    fs::set_permissions(
+        format!("/proc/self/fd/{}", directory.as_raw_fd()),
+        Permissions::from_mode(mode),
+    )
 }
 
 /// Deletes the files and links in a directory, and returns the names of its subdirectories.
@@ -87,7 +105,12 @@ fn delete_files(directory: &OwnedFd) -> io::Result<Vec<CString>> {
 }
 
 /// Moves a directory into `root` under an unused name. Returns `None` if another process has removed it.
-fn move_up(parent: &OwnedFd, name: &CStr, root: &OwnedFd, number: &mut u64) -> io::Result<Option<CString>> {
+fn move_up(
+    parent: &OwnedFd,
+    name: &CStr,
+    root: &OwnedFd,
+    number: &mut u64,
+) -> io::Result<Option<CString>> {
     // Moving a directory changes its `..` entry, which requires write permission.
     let _ = set_directory_mode(parent, name, 0o700);
     loop {
@@ -123,7 +146,10 @@ pub fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
 /// its `..` entry.
 pub fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && metadata(from)?.is_some_and(|it| it.is_dir()) => {
+        Err(error)
+            if error.kind() == ErrorKind::PermissionDenied
+                && metadata(from)?.is_some_and(|it| it.is_dir()) =>
+        {
             set_directory_mode(CWD, from, 0o700)?;
             fs::rename(from, to)
         }
@@ -172,10 +198,12 @@ mod tests {
         fs::create_dir_all(tree.join("chain/.zg-3")).expect("created");
         std::os::unix::fs::symlink("/etc", tree.join("chain/link")).expect("created");
         // With a small stack, as helper threads have.
-        let removed = std::thread::Builder::new().stack_size(64 * 1024).spawn(move || {
-            remove_tree(&tree).expect("removed");
-            assert!(!tree.exists());
-        });
+        let removed = std::thread::Builder::new()
+            .stack_size(64 * 1024)
+            .spawn(move || {
+                remove_tree(&tree).expect("removed");
+                assert!(!tree.exists());
+            });
         removed.expect("started").join().expect("it ends well");
         assert!(Path::new("/etc/passwd").exists());
     }

@@ -25,7 +25,12 @@ impl Resolver {
     /// `bell` rings when a lookup has ended.
     pub(crate) fn new(bell: Bell) -> Self {
         let (tx, rx) = unbounded();
-        Self { pending: BTreeSet::new(), tx, rx, bell }
+        Self {
+            pending: BTreeSet::new(),
+            tx,
+            rx,
+            bell,
+        }
     }
 
     /// Starts a lookup, unless one of this name is in progress.
@@ -40,9 +45,14 @@ impl Resolver {
             let _ = tx.send((host, addresses));
             bell.ring();
         };
-        match std::thread::Builder::new().name("resolver".into()).spawn(look_up) {
+        match std::thread::Builder::new()
+            .name("resolver".into())
+            .spawn(look_up)
+        {
             Ok(_) => drop(self.pending.insert(name.to_owned())),
-            Err(error) => tracing::warn!(name, %error, "cannot start a thread to resolve a host name"),
+            Err(error) => {
+                tracing::warn!(name, %error, "cannot start a thread to resolve a host name")
+            }
         }
     }
 
@@ -57,7 +67,13 @@ impl Resolver {
 /// Blocks until a name is resolved. Returns its IPv6 addresses only if it has no others, because a node with a name
 /// binds `0.0.0.0` by default.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
-    let all: BTreeSet<IpAddr> = (name, 0).to_socket_addrs()?.map(|address| address.ip()).collect();
+    let all: BTreeSet<IpAddr> = (name, 0)
+        .to_socket_addrs()?
+        .map(|address| address.ip())
+        .collect();
     let has_version_4 = all.iter().any(IpAddr::is_ipv4);
-    Ok(all.into_iter().filter(|address| address.is_ipv4() == has_version_4).collect())
+    Ok(all
+        .into_iter()
+        .filter(|address| address.is_ipv4() == has_version_4)
+        .collect())
 }

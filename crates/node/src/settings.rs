@@ -17,7 +17,10 @@ use toml::de::{DeTable, DeValue};
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("cannot read settings {}: {source}", path.display())]
-    Read { path: PathBuf, source: std::io::Error },
+    Read {
+        path: PathBuf,
+        source: std::io::Error,
+    },
     /// `detail` shows the line with its key and value.
     #[error("invalid settings {}: {detail}", path.display())]
     Parse { path: PathBuf, detail: String },
@@ -38,22 +41,42 @@ pub const KEPT_FOR_VARIABLE: &str = "ZG_KEPT_FOR";
 /// Reads the settings at `path`. Use `deny_unknown_fields` on `T`, so that misspelt keys are reported.
 pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsError> {
     let path = path.as_ref();
-    let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
-    let warn =
-        |key: &str| tracing::warn!("{}: this build does not know the setting {key}, and ignores it", path.display());
-    let parsed = if std::env::var_os(KEPT_FOR_VARIABLE).is_some() { parse_known(&text, warn) } else { parse(&text) };
-    parsed.map_err(|detail| SettingsError::Parse { path: path.to_owned(), detail })
+    let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read {
+        path: path.to_owned(),
+        source,
+    })?;
+    let warn = |key: &str| {
+        tracing::warn!(
+            "{}: this build does not know the setting {key}, and ignores it",
+            path.display()
+        )
+    };
+    let parsed = if std::env::var_os(KEPT_FOR_VARIABLE).is_some() {
+        parse_known(&text, warn)
+    } else {
+        parse(&text)
+    };
+    parsed.map_err(|detail| SettingsError::Parse {
+        path: path.to_owned(),
+        detail,
+    })
 }
 
 /// Like `parse`, but leaves out unknown keys, and reports each.
-fn parse_known<T: DeserializeOwned>(text: &str, mut on_unknown: impl FnMut(&str)) -> Result<T, String> {
+fn parse_known<T: DeserializeOwned>(
+    text: &str,
+    mut on_unknown: impl FnMut(&str),
+) -> Result<T, String> {
     let mut table = DeTable::parse(text).map_err(|error| error.to_string())?;
     loop {
         let mut error = match T::deserialize(toml::de::Deserializer::from(table.clone())) {
             Ok(settings) => return Ok(settings),
             Err(error) => error,
         };
-        match error.span().filter(|_| error.message().starts_with("unknown field")) {
+        match error
+            .span()
+            .filter(|_| error.message().starts_with("unknown field"))
+        {
             Some(span) if remove_key(table.get_mut(), &span) => on_unknown(&text[span]),
             Some(_) | None => {
                 error.set_input(Some(text));
@@ -74,7 +97,9 @@ fn remove_key(table: &mut DeTable<'_>, span: &Range<usize>) -> bool {
     }
     match table.keys().find(|key| key.span() == *span).cloned() {
         Some(key) => table.remove(&key).is_some(),
-        None => table.iter_mut().any(|(_, value)| remove_in(value.get_mut(), span)),
+        None => table
+            .iter_mut()
+            .any(|(_, value)| remove_in(value.get_mut(), span)),
     }
 }
 
@@ -86,7 +111,9 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// Resolves relative `paths` against the directory of the settings file.
 pub fn resolve<'a>(settings: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
     let base = settings.parent().unwrap_or(Path::new(""));
-    paths.into_iter().for_each(|path| *path = base.join(&path).components().collect());
+    paths
+        .into_iter()
+        .for_each(|path| *path = base.join(&path).components().collect());
 }
 
 /// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]` on a field `.._ms`.
@@ -111,14 +138,20 @@ pub fn optional_node<'de, D: Deserializer<'de>>(from: D) -> Result<Option<wire::
 
 /// An optional host name or IP address. The field also needs `default`.
 pub fn optional_host<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    crate::parse_host(&String::deserialize(from)?).map(Some).map_err(D::Error::custom)
+    crate::parse_host(&String::deserialize(from)?)
+        .map(Some)
+        .map_err(D::Error::custom)
 }
 
 /// A public key in Z85, as in certificates.
 pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey, D::Error> {
     let text = String::deserialize(from)?;
     let key = wire::parse_z85(&text).map(wire::ClientKey);
-    key.ok_or_else(|| D::Error::custom(format!("'{text}' is not a public key: expected 40 characters of Z85")))
+    key.ok_or_else(|| {
+        D::Error::custom(format!(
+            "'{text}' is not a public key: expected 40 characters of Z85"
+        ))
+    })
 }
 
 /// A server to connect to: the endpoint of its control socket, and the public key in its certificate (40 characters of
@@ -144,11 +177,19 @@ pub fn masters(of_settings: Vec<Server>) -> Result<Vec<Server>, SettingsError> {
 
 /// Parses the value of `ZG_MASTERS`. Splitting at commas is safe, because Z85 keys never contain one.
 fn parse_masters(text: &str) -> Result<Vec<Server>, SettingsError> {
-    let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    let entries = text
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty());
     let server = |entry: &str| {
         let address = wire::MasterAddress::parse(entry.as_bytes());
-        let address = address.ok_or_else(|| SettingsError::Masters { entry: entry.to_owned() })?;
-        Ok(Server { endpoint: address.endpoint.trim_end().to_owned(), key: address.key })
+        let address = address.ok_or_else(|| SettingsError::Masters {
+            entry: entry.to_owned(),
+        })?;
+        Ok(Server {
+            endpoint: address.endpoint.trim_end().to_owned(),
+            key: address.key,
+        })
     };
     entries.map(server).collect()
 }
@@ -169,10 +210,23 @@ mod tests {
         let mut unknown = Vec::new();
         let text = "a = 1\nn = 1\n[[more]]\nn = 2\nb.x = 2\n[c]\nd = 3";
         let parsed = parse_known(text, |key| unknown.push(key.to_owned()));
-        assert_eq!(parsed, Ok(Nested { n: 1, more: vec![Nested { n: 2, more: Vec::new() }] }));
+        assert_eq!(
+            parsed,
+            Ok(Nested {
+                n: 1,
+                more: vec![Nested {
+                    n: 2,
+                    more: Vec::new()
+                }]
+            })
+        );
         unknown.sort();
         assert_eq!(unknown, ["a", "b", "c"]);
-        assert!(parse_known::<Nested>("a = 1\nn = 300", |_| {}).unwrap_err().contains("n = 300"));
+        assert!(
+            parse_known::<Nested>("a = 1\nn = 300", |_| {})
+                .unwrap_err()
+                .contains("n = 300")
+        );
     }
 
     #[derive(Deserialize, PartialEq, Debug)]
@@ -197,19 +251,38 @@ mod tests {
     fn durations_are_milliseconds_and_ids_are_text() {
         let sample = load_text(&format!("{NODE}heartbeat_interval_ms = 250")).unwrap();
         assert_eq!(sample.heartbeat_interval_ms.as_millis(), 250);
-        assert_eq!(sample.node.to_string(), "00112233-4455-6677-8899-aabbccddeeff");
+        assert_eq!(
+            sample.node.to_string(),
+            "00112233-4455-6677-8899-aabbccddeeff"
+        );
     }
 
     #[test]
     fn masters_in_the_environment_have_endpoints_and_keys() {
         let (one, other) = ("tcp://10.0.0.1:7001", "ipc:///run/m 2");
         let (key, more) = ([1; 32], [2; 32]);
-        let text = format!(" {one}  {},\n{other} {},", wire::z85(&key), wire::z85(&more));
-        let server = |endpoint: &str, key| Server { endpoint: endpoint.into(), key: wire::ClientKey(key) };
-        assert_eq!(parse_masters(&text).unwrap(), [server(one, key), server(other, more)]);
-        for (text, entry) in [("tcp://10.0.0.1:7001", "'tcp://10.0.0.1:7001'"), (&format!("{text}m3 x"), "'m3 x'")] {
+        let text = format!(
+            " {one}  {},\n{other} {},",
+            wire::z85(&key),
+            wire::z85(&more)
+        );
+        let server = |endpoint: &str, key| Server {
+            endpoint: endpoint.into(),
+            key: wire::ClientKey(key),
+        };
+        assert_eq!(
+            parse_masters(&text).unwrap(),
+            [server(one, key), server(other, more)]
+        );
+        for (text, entry) in [
+            ("tcp://10.0.0.1:7001", "'tcp://10.0.0.1:7001'"),
+            (&format!("{text}m3 x"), "'m3 x'"),
+        ] {
             let refused = parse_masters(text).unwrap_err().to_string();
-            assert!(refused.contains(entry) && refused.contains("ZG_MASTERS"), "{refused}");
+            assert!(
+                refused.contains(entry) && refused.contains("ZG_MASTERS"),
+                "{refused}"
+            );
         }
     }
 
@@ -220,8 +293,15 @@ mod tests {
         for word in ["worker.toml", "heartbeat_interval_ms", "soon"] {
             assert!(wrong_type.contains(word), "{wrong_type}");
         }
-        assert!(error(&format!("{NODE}heartbeat_intervall_ms = 1")).contains("heartbeat_intervall_ms"));
+        assert!(
+            error(&format!("{NODE}heartbeat_intervall_ms = 1")).contains("heartbeat_intervall_ms")
+        );
         assert!(error("heartbeat_interval_ms = 1\nnode = 'w3'").contains("w3"));
-        assert!(load::<Sample>("/nowhere/x.toml").unwrap_err().to_string().contains("/nowhere/x.toml"));
+        assert!(
+            load::<Sample>("/nowhere/x.toml")
+                .unwrap_err()
+                .to_string()
+                .contains("/nowhere/x.toml")
+        );
     }
 }

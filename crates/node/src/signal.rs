@@ -18,16 +18,28 @@ impl Stop {
     pub fn install(bell: &Bell) -> Stop {
         // The handler may run at any later time, so this reference is never released.
         BELL.store(Arc::into_raw(bell.0.clone()).cast_mut(), Ordering::SeqCst);
-        set_action(libc::SIGTERM, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
-        set_action(libc::SIGINT, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
+        set_action(
+            libc::SIGTERM,
+            on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t,
+        );
+        set_action(
+            libc::SIGINT,
+            on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t,
+        );
         set_action(libc::SIGPIPE, libc::SIG_IGN);
         Stop(())
     }
 
     /// Does nothing until SIGTERM or SIGINT.
     pub fn wait() {
-        set_action(libc::SIGTERM, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
-        set_action(libc::SIGINT, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
+        set_action(
+            libc::SIGTERM,
+            on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t,
+        );
+        set_action(
+            libc::SIGINT,
+            on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t,
+        );
         while !REQUESTED.load(Ordering::SeqCst) {
             std::thread::park_timeout(std::time::Duration::from_millis(100));
         }
@@ -48,7 +60,10 @@ pub(crate) fn release() -> bool {
 /// Makes SIGHUP have no effect. Unlike an ignored signal, a handler is not inherited by programs that this process starts.
 pub fn ignore_hangup() {
     extern "C" fn on_hangup(_: libc::c_int) {}
-    set_action(libc::SIGHUP, on_hangup as extern "C" fn(libc::c_int) as libc::sighandler_t);
+    set_action(
+        libc::SIGHUP,
+        on_hangup as extern "C" fn(libc::c_int) as libc::sighandler_t,
+    );
 }
 
 extern "C" fn on_signal(_: libc::c_int) {

@@ -44,7 +44,11 @@ pub(crate) struct KeyPair {
     pub(crate) secret: [u8; 32],
 }
 
-fn socket(context: &zmq::Context, kind: zmq::SocketType, is_curve: bool) -> Result<zmq::Socket, zmq::Error> {
+fn socket(
+    context: &zmq::Context,
+    kind: zmq::SocketType,
+    is_curve: bool,
+) -> Result<zmq::Socket, zmq::Error> {
     let mut socket = context.socket(kind)?;
     socket.set_linger(0)?;
     let overhead = if is_curve { CURVE_OVERHEAD } else { 0 };
@@ -75,15 +79,25 @@ pub(crate) fn router(
         socket.set_zap_domain(domain)?;
         set_option(&mut socket, ZMQ_ZAP_ENFORCE_DOMAIN, 1)?;
     }
-    let monitor = monitor(context, &socket, zmq_sys::ZMQ_EVENT_ACCEPTED | zmq_sys::ZMQ_EVENT_DISCONNECTED)?;
+    let monitor = monitor(
+        context,
+        &socket,
+        zmq_sys::ZMQ_EVENT_ACCEPTED | zmq_sys::ZMQ_EVENT_DISCONNECTED,
+    )?;
     Ok((PolledSocket::new(socket)?, monitor))
 }
 
 /// Sets an option that the `zmq` crate does not have.
 fn set_option(socket: &mut zmq::Socket, option: c_int, value: c_int) -> Result<(), zmq::Error> {
     // SAFETY: a live socket of this thread; the option takes an int, which libzmq copies.
-    let status =
-        unsafe { zmq_sys::zmq_setsockopt(socket.as_mut_ptr(), option, (&raw const value).cast(), size_of::<c_int>()) };
+    let status = unsafe {
+        zmq_sys::zmq_setsockopt(
+            socket.as_mut_ptr(),
+            option,
+            (&raw const value).cast(),
+            size_of::<c_int>(),
+        )
+    };
     if status == 0 {
         return Ok(());
     }
@@ -111,16 +125,24 @@ pub(crate) fn dealer(
         socket.set_curve_publickey(&keys.public.0)?;
         socket.set_curve_secretkey(&keys.secret)?;
     }
-    let events =
-        zmq_sys::ZMQ_EVENT_CONNECTED | zmq_sys::ZMQ_EVENT_HANDSHAKE_SUCCEEDED | zmq_sys::ZMQ_EVENT_DISCONNECTED;
+    let events = zmq_sys::ZMQ_EVENT_CONNECTED
+        | zmq_sys::ZMQ_EVENT_HANDSHAKE_SUCCEEDED
+        | zmq_sys::ZMQ_EVENT_DISCONNECTED;
     let monitor = monitor(context, &socket, events)?;
     socket.connect(address)?;
     Ok((PolledSocket::new(socket)?, monitor))
 }
 
-fn monitor(context: &zmq::Context, socket: &zmq::Socket, events: u32) -> Result<Monitor, zmq::Error> {
+fn monitor(
+    context: &zmq::Context,
+    socket: &zmq::Socket,
+    events: u32,
+) -> Result<Monitor, zmq::Error> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
-    let endpoint = format!("inproc://monitor-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+    let endpoint = format!(
+        "inproc://monitor-{}",
+        NUMBER.fetch_add(1, Ordering::Relaxed)
+    );
     socket.monitor(&endpoint, events as i32)?;
     let monitor = context.socket(zmq::PAIR)?;
     monitor.set_linger(0)?;
@@ -168,11 +190,17 @@ impl Monitor {
                 break;
             };
             // An event has a number of 2 bytes and a value of 4 bytes.
-            let Some((event, value)) = frames.first().and_then(|frame| frame.split_first_chunk::<2>()) else {
+            let Some((event, value)) = frames
+                .first()
+                .and_then(|frame| frame.split_first_chunk::<2>())
+            else {
                 continue;
             };
             if let Some(value) = value.first_chunk() {
-                return Some((u16::from_ne_bytes(*event).into(), RawFd::from_ne_bytes(*value)));
+                return Some((
+                    u16::from_ne_bytes(*event).into(),
+                    RawFd::from_ne_bytes(*value),
+                ));
             }
         }
         None
@@ -199,12 +227,16 @@ impl Monitor {
 
     /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the expected key.
     pub(crate) fn is_welcomed(&self) -> bool {
-        self.connection.and_then(bytes_received).is_some_and(|bytes| bytes > 128)
+        self.connection
+            .and_then(bytes_received)
+            .is_some_and(|bytes| bytes > 128)
     }
 
     /// True if the TCP connection has transferred more than heartbeats since this method last returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
-        let Some(moved) = self.connection.and_then(bytes_moved) else { return false };
+        let Some(moved) = self.connection.and_then(bytes_moved) else {
+            return false;
+        };
         let (since, before) = self.moved;
         let is_moving = moved.saturating_sub(before) >= BYTES_MOVED_MIN;
         if is_moving || now.since(since) >= MOVING_INTERVAL {
@@ -233,7 +265,13 @@ fn transferred(connection: RawFd) -> Option<[u64; 2]> {
     let mut size = size_of_val(&info) as libc::socklen_t;
     // SAFETY: the kernel writes at most `size` bytes to the array.
     let status = unsafe {
-        libc::getsockopt(connection, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &raw mut size)
+        libc::getsockopt(
+            connection,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &raw mut size,
+        )
     };
     let [.., acknowledged, received] = info;
     (status == 0).then_some([acknowledged, received])
@@ -243,7 +281,11 @@ fn transferred(connection: RawFd) -> Option<[u64; 2]> {
 /// one that it considers alive, so every connection of every boot needs its own id.
 ///
 /// The id also carries the token, because a server without keys must see the token before the first message.
-pub(crate) fn fresh_routing_id(node: NodeId, boot: BootNonce, token: Option<&PlainToken>) -> Vec<u8> {
+pub(crate) fn fresh_routing_id(
+    node: NodeId,
+    boot: BootNonce,
+    token: Option<&PlainToken>,
+) -> Vec<u8> {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     // Ids that start with a zero byte are reserved by ZeroMQ.
     let mut id = vec![b'Z'];
@@ -286,7 +328,11 @@ fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<ReceivedMessag
             frames.push(Frame::Message(frame));
         }
     }
-    Some(ReceivedMessage { frames, count, size })
+    Some(ReceivedMessage {
+        frames,
+        count,
+        size,
+    })
 }
 
 /// A socket whose file descriptor is polled. One poll(2) for all sockets is much cheaper than `zmq_poll`, which makes
@@ -315,13 +361,19 @@ enum Readiness {
 
 impl PolledSocket {
     fn new(socket: zmq::Socket) -> Result<PolledSocket, zmq::Error> {
-        Ok(PolledSocket { fd: socket.get_fd()?, socket, readiness: Readiness::Unknown })
+        Ok(PolledSocket {
+            fd: socket.get_fd()?,
+            socket,
+            readiness: Readiness::Unknown,
+        })
     }
 
     /// Binds `address` and returns it with its actual port.
     pub(crate) fn bind(&mut self, address: &str) -> Result<String, zmq::Error> {
         self.socket.bind(address)?;
-        self.socket.get_last_endpoint()?.map_err(|_| zmq::Error::EINVAL)
+        self.socket
+            .get_last_endpoint()?
+            .map_err(|_| zmq::Error::EINVAL)
     }
 
     /// To be called before sleeping. True = there is something to do at once: a message to receive or, with
@@ -341,7 +393,11 @@ impl PolledSocket {
             }
         };
         let is_readable = events.contains(zmq::POLLIN);
-        self.readiness = if is_readable { Readiness::Readable } else { Readiness::Empty };
+        self.readiness = if is_readable {
+            Readiness::Readable
+        } else {
+            Readiness::Empty
+        };
         is_readable || wants_room && events.contains(zmq::POLLOUT)
     }
 

@@ -27,7 +27,10 @@ pub struct Traffic {
 
 impl Default for Traffic {
     fn default() -> Self {
-        Self { received: [Tally::default(); 256], sent: [Tally::default(); 256] }
+        Self {
+            received: [Tally::default(); 256],
+            sent: [Tally::default(); 256],
+        }
     }
 }
 
@@ -43,11 +46,24 @@ impl Traffic {
 
     pub fn write_metrics(&self, to: &mut Metrics) {
         for (what, tallies) in [("received", &self.received), ("sent", &self.sent)] {
-            let used = || tallies.iter().enumerate().filter(|(_, tally)| tally.messages > 0);
+            let used = || {
+                tallies
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, tally)| tally.messages > 0)
+            };
             let messages = used().map(|(kind, tally)| (label(kind), tally.messages));
-            to.counters(&format!("messages_{what}"), &format!("Messages {what}, by kind."), messages);
+            to.counters(
+                &format!("messages_{what}"),
+                &format!("Messages {what}, by kind."),
+                messages,
+            );
             let bytes = used().map(|(kind, tally)| (label(kind), tally.bytes));
-            to.counters(&format!("{what}_bytes"), &format!("Bytes {what} in messages, by kind."), bytes);
+            to.counters(
+                &format!("{what}_bytes"),
+                &format!("Bytes {what} in messages, by kind."),
+                bytes,
+            );
         }
     }
 }

@@ -36,7 +36,10 @@ impl CountedConnection {
     fn unread(&mut self, received: u64, is_drained: bool) -> u64 {
         if is_drained && self.read > 0 {
             // Reset the baseline, because the overhead is only an estimate.
-            *self = Self { base: received, read: 0 };
+            *self = Self {
+                base: received,
+                read: 0,
+            };
         }
         received.saturating_sub(self.base + self.read)
     }
@@ -44,7 +47,10 @@ impl CountedConnection {
 
 impl Unread {
     pub(crate) fn new(monitor: Monitor) -> Self {
-        Self { monitor, connections: BTreeMap::new() }
+        Self {
+            monitor,
+            connections: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -53,7 +59,8 @@ impl Unread {
 
     /// Records that a message with this many frames and bytes was read.
     pub(crate) fn note_read(&mut self, connection: Option<RawFd>, frames: usize, bytes: usize) {
-        if let Some(known) = connection.and_then(|connection| self.connections.get_mut(&connection)) {
+        if let Some(known) = connection.and_then(|connection| self.connections.get_mut(&connection))
+        {
             known.read += bytes as u64 + frames as u64 * FRAME_OVERHEAD;
         }
     }
@@ -62,14 +69,17 @@ impl Unread {
     pub(crate) fn check(&mut self, is_drained: bool) {
         while let Some((event, connection)) = self.monitor.next_event() {
             if event == zmq_sys::ZMQ_EVENT_ACCEPTED {
-                self.connections.insert(connection, CountedConnection::default());
+                self.connections
+                    .insert(connection, CountedConnection::default());
             } else {
                 self.connections.remove(&connection);
             }
         }
         self.connections.retain(|connection, known| {
             // Local sockets do not count their bytes. Only the user of this process can connect to them.
-            let Some(received) = bytes_received(*connection) else { return false };
+            let Some(received) = bytes_received(*connection) else {
+                return false;
+            };
             let unread = known.unread(received, is_drained);
             if unread <= UNREAD_MAX {
                 return true;

@@ -34,15 +34,24 @@ impl Domains {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<AllowList>>> {
-        self.0.lock().expect("no thread panics while it holds the domains")
+        self.0
+            .lock()
+            .expect("no thread panics while it holds the domains")
     }
 }
 
 /// Answers requests on `socket` until `stop` is readable. Runs on its own thread.
-pub(crate) fn serve(socket: &zmq::Socket, stop: &OwnedFd, domains: &Domains) -> Result<(), zmq::Error> {
+pub(crate) fn serve(
+    socket: &zmq::Socket,
+    stop: &OwnedFd,
+    domains: &Domains,
+) -> Result<(), zmq::Error> {
     let mut refused = HashSet::new();
     loop {
-        let mut items = [socket.as_poll_item(zmq::POLLIN), zmq::PollItem::from_fd(stop.as_raw_fd(), zmq::POLLIN)];
+        let mut items = [
+            socket.as_poll_item(zmq::POLLIN),
+            zmq::PollItem::from_fd(stop.as_raw_fd(), zmq::POLLIN),
+        ];
         match zmq::poll(&mut items, -1) {
             Ok(_) | Err(zmq::Error::EINTR) => {}
             Err(error) => return Err(error),
@@ -65,22 +74,51 @@ pub(crate) fn serve(socket: &zmq::Socket, stop: &OwnedFd, domains: &Domains) -> 
                 ("300", reason, String::new())
             }
         };
-        let answer: [&[u8]; 6] = [version, request, status.as_bytes(), text.as_bytes(), user.as_bytes(), b""];
+        let answer: [&[u8]; 6] = [
+            version,
+            request,
+            status.as_bytes(),
+            text.as_bytes(),
+            user.as_bytes(),
+            b"",
+        ];
         socket.send_multipart(answer, 0)?;
     }
 }
 
 fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'static str> {
-    let [version, _request, domain, _address, _identity, mechanism, credentials @ ..] = question else {
+    let [
+        version,
+        _request,
+        domain,
+        _address,
+        _identity,
+        mechanism,
+        credentials @ ..,
+    ] = question
+    else {
         return Err("the request has too few frames");
     };
     if version != b"1.0" {
         return Err("not ZAP 1.0");
     }
-    let (b"CURVE", [key]) = (&mechanism[..], credentials) else { return Err("only CURVE is admitted") };
-    let key = ClientKey(key.as_slice().try_into().map_err(|_| "a CURVE key has 32 bytes")?);
-    let list = std::str::from_utf8(domain).ok().and_then(|domain| domains.find(domain)).ok_or("unknown domain")?;
-    if list.find(key).is_some() || list.is_answered(key) { Ok(key) } else { Err("unknown key") }
+    let (b"CURVE", [key]) = (&mechanism[..], credentials) else {
+        return Err("only CURVE is admitted");
+    };
+    let key = ClientKey(
+        key.as_slice()
+            .try_into()
+            .map_err(|_| "a CURVE key has 32 bytes")?,
+    );
+    let list = std::str::from_utf8(domain)
+        .ok()
+        .and_then(|domain| domains.find(domain))
+        .ok_or("unknown domain")?;
+    if list.find(key).is_some() || list.is_answered(key) {
+        Ok(key)
+    } else {
+        Err("unknown key")
+    }
 }
 
 /// Logs the first refusal of each key. A refused peer tries again every second.
@@ -91,8 +129,14 @@ fn log_refusal(question: &[Vec<u8>], reason: &str, refused: &mut HashSet<Vec<u8>
         refused.clear();
     }
     if refused.insert(key.clone()) {
-        let key = key.as_slice().try_into().map_or_else(|_| "none".to_owned(), z85);
-        let address = question.get(3).map(|address| String::from_utf8_lossy(address).into_owned()).unwrap_or_default();
+        let key = key
+            .as_slice()
+            .try_into()
+            .map_or_else(|_| "none".to_owned(), z85);
+        let address = question
+            .get(3)
+            .map(|address| String::from_utf8_lossy(address).into_owned())
+            .unwrap_or_default();
         tracing::warn!(address, key, reason, "connection refused");
     }
 }
@@ -105,7 +149,15 @@ mod tests {
     use crate::certificate::Certificate;
 
     fn question(domain: &str, mechanism: &str, key: &[u8]) -> Vec<Vec<u8>> {
-        let parts: [&[u8]; 7] = [b"1.0", b"1", domain.as_bytes(), b"127.0.0.1", b"", mechanism.as_bytes(), key];
+        let parts: [&[u8]; 7] = [
+            b"1.0",
+            b"1",
+            domain.as_bytes(),
+            b"127.0.0.1",
+            b"",
+            mechanism.as_bytes(),
+            key,
+        ];
         parts.iter().map(|part| part.to_vec()).collect()
     }
 
@@ -117,9 +169,15 @@ mod tests {
         other.save_public(dir.path().join("other.txt")).unwrap();
         fs::write(dir.path().join("broken.key"), "curve\n").unwrap();
         let domains = Domains::default();
-        domains.insert("a".into(), Arc::new(AllowList::open(Some(dir.path()), false).unwrap()));
+        domains.insert(
+            "a".into(),
+            Arc::new(AllowList::open(Some(dir.path()), false).unwrap()),
+        );
 
-        assert_eq!(authenticate(&question("a", "CURVE", &ours.public.0), &domains), Ok(ours.public));
+        assert_eq!(
+            authenticate(&question("a", "CURVE", &ours.public.0), &domains),
+            Ok(ours.public)
+        );
         assert!(authenticate(&question("a", "CURVE", &other.public.0), &domains).is_err());
         assert!(authenticate(&question("b", "CURVE", &ours.public.0), &domains).is_err());
         assert!(authenticate(&question("a", "NULL", &ours.public.0), &domains).is_err());

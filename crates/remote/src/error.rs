@@ -30,7 +30,11 @@ const LASTING: [&str; 11] = [
     "NotDirectoryException",
     "Invalid argument",
 ];
-const DENIED: [&str; 3] = ["status code: 401", "status code: 403", "AccessControlException"];
+const DENIED: [&str; 3] = [
+    "status code: 401",
+    "status code: 403",
+    "AccessControlException",
+];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
@@ -55,9 +59,13 @@ impl TransferError {
     }
 
     pub(crate) fn of_store(url: &str, error: object_store::Error) -> Self {
-        use object_store::Error::{Generic, NotFound, PermissionDenied, Precondition, Unauthenticated};
+        use object_store::Error::{
+            Generic, NotFound, PermissionDenied, Precondition, Unauthenticated,
+        };
         let mut why = error.to_string();
-        for source in std::iter::successors(std::error::Error::source(&error), |source| source.source()) {
+        for source in
+            std::iter::successors(std::error::Error::source(&error), |source| source.source())
+        {
             let text = source.to_string();
             if !why.contains(&text) {
                 why = format!("{why}: {text}");
@@ -68,9 +76,13 @@ impl TransferError {
         match error {
             NotFound { .. } => Self::Missing(url.into()),
             Precondition { .. } => Self::Changed(url.into()),
-            _ if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) || has(&DENIED) => {
+            _ if matches!(error, PermissionDenied { .. } | Unauthenticated { .. })
+                || has(&DENIED) =>
+            {
                 let hint = match url.starts_with("s3:") {
-                    true => ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY",
+                    true => {
+                        ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
+                    }
                     false => "",
                 };
                 Self::Lasting(format!("access to {url} is denied ({why}){hint}"))
@@ -89,11 +101,15 @@ pub(crate) fn check_variables() -> Result<(), TransferError> {
     for (name, value) in std::env::vars_os() {
         let (name, text) = (name.to_string_lossy(), value.to_string_lossy());
         let why = match &*name {
-            TIMEOUT_VARIABLE if text.parse::<u64>().is_err() => format!("must be a number of seconds, not '{text}'"),
+            TIMEOUT_VARIABLE if text.parse::<u64>().is_err() => {
+                format!("must be a number of seconds, not '{text}'")
+            }
             "SSL_CERT_FILE" | "SSL_CERT_DIR" if !Path::new(&value).exists() => {
                 format!("names {text}, which this worker lacks. Transfers do not get your folder")
             }
-            _ if name.starts_with("AWS_") && text.contains(char::is_control) => "contains a control character".into(),
+            _ if name.starts_with("AWS_") && text.contains(char::is_control) => {
+                "contains a control character".into()
+            }
             _ => continue,
         };
         return Err(TransferError::Lasting(format!("{name} {why}")));
@@ -102,7 +118,9 @@ pub(crate) fn check_variables() -> Result<(), TransferError> {
 }
 
 fn patience() -> Duration {
-    let seconds = std::env::var(TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
+    let seconds = std::env::var(TIMEOUT_VARIABLE)
+        .ok()
+        .and_then(|text| text.parse().ok());
     seconds.map_or(PATIENCE, Duration::from_secs)
 }
 
@@ -114,7 +132,10 @@ pub(crate) async fn answer<T>(
     let limit = SILENCE_MAX.min(patience()).max(Duration::from_secs(1));
     match timeout(limit, step).await {
         Ok(answer) => answer.map_err(|error| TransferError::of_store(url, error)),
-        Err(_) => Err(TransferError::Outage(format!("{url} has not answered for {} s", limit.as_secs()))),
+        Err(_) => Err(TransferError::Outage(format!(
+            "{url} has not answered for {} s",
+            limit.as_secs()
+        ))),
     }
 }
 

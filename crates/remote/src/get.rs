@@ -30,9 +30,16 @@ impl<'a> WantedObject<'a> {
     pub(crate) const WORDS: usize = 4;
 
     pub(crate) fn parse(words: &'a [OsString]) -> Result<Self, TransferError> {
-        let [path, url, version, size] = words else { return Err(TransferError::usage()) };
+        let [path, url, version, size] = words else {
+            return Err(TransferError::usage());
+        };
         let version = Some(text(version)?).filter(|version| !version.starts_with(UNVERSIONED));
-        Ok(Self { path: path.as_ref(), url: text(url)?, version, size: number(size)? })
+        Ok(Self {
+            path: path.as_ref(),
+            url: text(url)?,
+            version,
+            size: number(size)?,
+        })
     }
 
     /// Writes the file, or leaves none. `modified` is its time; `None` = that of the object.
@@ -40,7 +47,8 @@ impl<'a> WantedObject<'a> {
         let (store, key) = RemoteStore::open(self.url)?;
         let key = store.key(key)?;
         if let Some(directory) = self.path.parent() {
-            fs::create_dir_all(directory).map_err(|error| TransferError::local(directory, error))?;
+            fs::create_dir_all(directory)
+                .map_err(|error| TransferError::local(directory, error))?;
         }
         let fetched = patiently(async || self.download(&store, &key, modified).await).await;
         if fetched.is_err() {
@@ -57,7 +65,10 @@ impl<'a> WantedObject<'a> {
         modified: Option<SystemTime>,
     ) -> Result<(), TransferError> {
         let failed = |error| TransferError::local(self.path, error);
-        let options = GetOptions { if_match: self.version.map(str::to_owned), ..GetOptions::default() };
+        let options = GetOptions {
+            if_match: self.version.map(str::to_owned),
+            ..GetOptions::default()
+        };
         let response = answer(self.url, store.objects.get_opts(key, options)).await?;
         // Some servers ignore the condition.
         self.check(&response.meta)?;
@@ -75,16 +86,26 @@ impl<'a> WantedObject<'a> {
             self.check(&store.describe(key).await?)?;
         }
         if length != self.size {
-            return Err(TransferError::Outage(format!("{} ended after {length} of {} bytes", self.url, self.size)));
+            return Err(TransferError::Outage(format!(
+                "{} ended after {length} of {} bytes",
+                self.url, self.size
+            )));
         }
         let time = modified.or(Some(own_time).filter(|time| *time > SystemTime::UNIX_EPOCH));
-        time.map_or(Ok(()), |time| file.set_modified(time)).map_err(failed)
+        time.map_or(Ok(()), |time| file.set_modified(time))
+            .map_err(failed)
     }
 
     fn check(&self, found: &ObjectMeta) -> Result<(), TransferError> {
         // A listing and a response may differ in their quotes.
         let bare = |version: &str| version.trim_matches('"').to_owned();
-        let is_same = self.version.is_none_or(|version| version_of(found).map(bare) == Some(bare(version)));
-        if is_same && found.size == self.size { Ok(()) } else { Err(TransferError::Changed(self.url.into())) }
+        let is_same = self
+            .version
+            .is_none_or(|version| version_of(found).map(bare) == Some(bare(version)));
+        if is_same && found.size == self.size {
+            Ok(())
+        } else {
+            Err(TransferError::Changed(self.url.into()))
+        }
     }
 }

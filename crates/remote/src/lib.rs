@@ -35,15 +35,20 @@ const NOT_FETCHED: u8 = 125;
 /// Runs a transfer. `arguments` begin with its verb.
 pub fn main(arguments: &[OsString]) -> ExitCode {
     // Fails only if a default provider is already installed.
-    #[expect(deprecated, reason = "the other provider needs a C++ toolchain, and the gateway uses this one")]
+    #[expect(
+        deprecated,
+        reason = "the other provider needs a C++ toolchain, and the gateway uses this one"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let Some((verb, rest)) = arguments.split_first() else { return fail(&TransferError::usage(), 2) };
+    let Some((verb, rest)) = arguments.split_first() else {
+        return fail(&TransferError::usage(), 2);
+    };
     let done = match (verb.to_str(), rest) {
         (Some("list"), [url]) => block_on(async { list::print(text(url)?).await }),
         (Some("get"), object) => block_on(async { WantedObject::parse(object)?.fetch(None).await }),
-        (Some("put"), [directory, url, width]) => {
-            block_on(async { put::all(Path::new(directory), text(url)?, number(width)? as usize).await })
-        }
+        (Some("put"), [directory, url, width]) => block_on(async {
+            put::all(Path::new(directory), text(url)?, number(width)? as usize).await
+        }),
         (Some("with"), [time, count, rest @ ..]) => return with_objects(time, count, rest),
         _ => Err(TransferError::usage()),
     };
@@ -68,13 +73,21 @@ fn with_objects(time: &OsString, count: &OsString, rest: &[OsString]) -> ExitCod
     };
     let error = Command::new(program).arg0(name).args(arguments).exec();
     eprintln!("zg: cannot run {}: {error}", program.display());
-    ExitCode::from(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
+    ExitCode::from(if error.kind() == std::io::ErrorKind::NotFound {
+        127
+    } else {
+        126
+    })
 }
 
 fn block_on<T>(work: impl Future<Output = Result<T, TransferError>>) -> Result<T, TransferError> {
     error::check_variables()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(|error| TransferError::Lasting(format!("cannot start a thread: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+    let runtime = runtime
+        .map_err(|error| TransferError::Lasting(format!("cannot start a thread: {error}")))?;
     let done = runtime.block_on(work);
     runtime.shutdown_background();
     done
@@ -87,7 +100,8 @@ fn fail(error: &TransferError, code: u8) -> ExitCode {
 }
 
 fn text(word: &OsString) -> Result<&str, TransferError> {
-    word.to_str().ok_or_else(|| TransferError::Lasting(format!("{} is not UTF-8", word.display())))
+    word.to_str()
+        .ok_or_else(|| TransferError::Lasting(format!("{} is not UTF-8", word.display())))
 }
 
 fn number(word: &OsString) -> Result<u64, TransferError> {

@@ -20,7 +20,10 @@ pub(crate) async fn print(url: &str) -> Result<(), TransferError> {
     let failed = |error| TransferError::local("standard output".as_ref(), error);
     for object in objects {
         let key = object.location.as_ref();
-        let path = key.strip_prefix(prefix.as_ref()).unwrap_or(key).trim_start_matches('/');
+        let path = key
+            .strip_prefix(prefix.as_ref())
+            .unwrap_or(key)
+            .trim_start_matches('/');
         let (url, version) = (store.url_of(&object.location), version_of(&object));
         let line = json!({ "key": key, "path": path, "url": url, "version": version, "size": object.size });
         writeln!(stdout, "{line}").map_err(failed)?;
@@ -29,12 +32,22 @@ pub(crate) async fn print(url: &str) -> Result<(), TransferError> {
 }
 
 /// Returns the prefix, and at least one object.
-async fn find(store: &RemoteStore, url: &str, text: &str) -> Result<(Path, Vec<ObjectMeta>), TransferError> {
+async fn find(
+    store: &RemoteStore,
+    url: &str,
+    text: &str,
+) -> Result<(Path, Vec<ObjectMeta>), TransferError> {
     let whole = store.key(text)?;
     if store.scheme == Scheme::Web || !text.is_empty() && !text.ends_with('/') {
         match store.describe(&whole).await {
             Ok(object) if !is_directory_marker(store, &object).await? => {
-                return Ok((whole.clone(), vec![ObjectMeta { location: whole, ..object }]));
+                return Ok((
+                    whole.clone(),
+                    vec![ObjectMeta {
+                        location: whole,
+                        ..object
+                    }],
+                ));
             }
             Ok(_) => {}
             Err(TransferError::Missing(_)) if store.scheme != Scheme::Web => {}
@@ -42,16 +55,30 @@ async fn find(store: &RemoteStore, url: &str, text: &str) -> Result<(Path, Vec<O
         }
     }
     let names: Vec<&str> = whole.as_ref().split('/').collect();
-    let literal = names.iter().take_while(|name| !PathPattern::has_wildcard(name)).count();
-    let (prefix, rest) = (store.key(&names[..literal].join("/"))?, names[literal..].join("/"));
-    let mut objects = below(store, &prefix, rest.is_empty() || rest.contains('/') || rest.contains("**")).await?;
+    let literal = names
+        .iter()
+        .take_while(|name| !PathPattern::has_wildcard(name))
+        .count();
+    let (prefix, rest) = (
+        store.key(&names[..literal].join("/"))?,
+        names[literal..].join("/"),
+    );
+    let mut objects = below(
+        store,
+        &prefix,
+        rest.is_empty() || rest.contains('/') || rest.contains("**"),
+    )
+    .await?;
     if !rest.is_empty() {
         let pattern = PathPattern::new(whole.as_ref());
         let pattern = pattern.map_err(|error| TransferError::Lasting(format!("{url}: {error}")))?;
         objects.retain(|object| pattern.matches(object.location.as_ref()));
     }
     let mut files = Vec::with_capacity(objects.len());
-    for object in objects.into_iter().filter(|object| object.location != prefix) {
+    for object in objects
+        .into_iter()
+        .filter(|object| object.location != prefix)
+    {
         if !is_directory_marker(store, &object).await? {
             files.push(object);
         }
@@ -63,10 +90,18 @@ async fn find(store: &RemoteStore, url: &str, text: &str) -> Result<(Path, Vec<O
     Ok((prefix, files))
 }
 
-async fn below(store: &RemoteStore, prefix: &Path, is_recursive: bool) -> Result<Vec<ObjectMeta>, TransferError> {
+async fn below(
+    store: &RemoteStore,
+    prefix: &Path,
+    is_recursive: bool,
+) -> Result<Vec<ObjectMeta>, TransferError> {
     let url = store.url_of(prefix);
     if !is_recursive && store.scheme == Scheme::Hdfs {
-        return Ok(answer(&url, store.objects.list_with_delimiter(Some(prefix))).await?.objects);
+        return Ok(
+            answer(&url, store.objects.list_with_delimiter(Some(prefix)))
+                .await?
+                .objects,
+        );
     }
     // Only a stream shows the progress of a listing with many pages.
     let (mut stream, mut objects) = (store.objects.list(Some(prefix)), Vec::new());
@@ -77,7 +112,10 @@ async fn below(store: &RemoteStore, prefix: &Path, is_recursive: bool) -> Result
 }
 
 /// True for the empty object `KEY/` with which some programs mark a directory in S3. It is listed as `KEY`.
-async fn is_directory_marker(store: &RemoteStore, object: &ObjectMeta) -> Result<bool, TransferError> {
+async fn is_directory_marker(
+    store: &RemoteStore,
+    object: &ObjectMeta,
+) -> Result<bool, TransferError> {
     if store.scheme != Scheme::S3 || object.size > 0 {
         return Ok(false);
     }
@@ -87,7 +125,11 @@ async fn is_directory_marker(store: &RemoteStore, object: &ObjectMeta) -> Result
         Err(TransferError::Missing(_)) => Ok(true),
         Ok(_) => {
             let mut others = store.objects.list(Some(&object.location));
-            Ok(answer(&store.url_of(&object.location), async { others.next().await.transpose() }).await?.is_some())
+            Ok(answer(&store.url_of(&object.location), async {
+                others.next().await.transpose()
+            })
+            .await?
+            .is_some())
         }
         Err(error) => Err(error),
     }

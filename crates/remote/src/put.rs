@@ -22,27 +22,49 @@ const DEPTH_MAX: usize = 300;
 pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(), TransferError> {
     let (store, prefix) = RemoteStore::open(url)?;
     if store.scheme == Scheme::Web {
-        return Err(TransferError::Lasting(format!("{url}: only s3:// and hdfs:// can be written")));
+        return Err(TransferError::Lasting(format!(
+            "{url}: only s3:// and hdfs:// can be written"
+        )));
     }
-    let chunk = std::env::var("ZG_CHUNK").ok().filter(|_| width > 0).map(|chunk| format!("{chunk:0>width$}"));
-    let root = directory.canonicalize().map_err(|error| TransferError::local(directory, error))?;
+    let chunk = std::env::var("ZG_CHUNK")
+        .ok()
+        .filter(|_| width > 0)
+        .map(|chunk| format!("{chunk:0>width$}"));
+    let root = directory
+        .canonicalize()
+        .map_err(|error| TransferError::local(directory, error))?;
     let mut files = Vec::new();
     find_files(&root, Path::new(""), &mut files)?;
     let key_of = |file: &Path| {
-        let name = file.to_str().ok_or_else(|| refused(file, "its name is not UTF-8"))?;
-        let names = [Some(prefix.trim_matches('/')).filter(|it| !it.is_empty()), chunk.as_deref(), Some(name)];
+        let name = file
+            .to_str()
+            .ok_or_else(|| refused(file, "its name is not UTF-8"))?;
+        let names = [
+            Some(prefix.trim_matches('/')).filter(|it| !it.is_empty()),
+            chunk.as_deref(),
+            Some(name),
+        ];
         store.key(&names.into_iter().flatten().collect::<Vec<_>>().join("/"))
     };
     for file in files {
         let key = key_of(&file)?;
-        patiently(async || put(&store, &root.join(&file), &key).await).await.map_err(|error| match error {
-            TransferError::Missing(_) => TransferError::Lasting(format!("the bucket of {url} does not exist")),
-            TransferError::Outage(_) | TransferError::Changed(_) | TransferError::Lasting(_) => error,
-        })?;
+        patiently(async || put(&store, &root.join(&file), &key).await)
+            .await
+            .map_err(|error| match error {
+                TransferError::Missing(_) => {
+                    TransferError::Lasting(format!("the bucket of {url} does not exist"))
+                }
+                TransferError::Outage(_)
+                | TransferError::Changed(_)
+                | TransferError::Lasting(_) => error,
+            })?;
         if store.scheme == Scheme::Hdfs {
             let name = file.file_name().expect("it is a file").display();
-            let temporary = (1..).map(|number| file.with_file_name(format!(".{name}.tmp.{number}")));
-            let keys = temporary.filter(|path| !root.join(path).exists()).map(|path| key_of(&path));
+            let temporary =
+                (1..).map(|number| file.with_file_name(format!(".{name}.tmp.{number}")));
+            let keys = temporary
+                .filter(|path| !root.join(path).exists())
+                .map(|path| key_of(&path));
             patiently(async || remove_leftovers(&store, keys.clone()).await).await?;
         }
     }
@@ -83,8 +105,16 @@ fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(),
         let entry = entry.map_err(failed)?;
         let path = inner.join(entry.file_name());
         if entry.file_type().map_err(failed)?.is_symlink() {
-            let target = entry.path().canonicalize().ok().filter(|target| target.starts_with(root));
-            let is_above = |target: &PathBuf| root.join(inner).canonicalize().is_ok_and(|it| it.starts_with(target));
+            let target = entry
+                .path()
+                .canonicalize()
+                .ok()
+                .filter(|target| target.starts_with(root));
+            let is_above = |target: &PathBuf| {
+                root.join(inner)
+                    .canonicalize()
+                    .is_ok_and(|it| it.starts_with(target))
+            };
             if target.is_none_or(|target| is_above(&target)) {
                 return Err(refused(
                     &path,
@@ -101,17 +131,37 @@ fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(),
 }
 
 fn refused(path: &Path, why: &str) -> TransferError {
-    TransferError::Lasting(format!("the result '{}' cannot be written as an object: {why}", path.display()))
+    TransferError::Lasting(format!(
+        "the result '{}' cannot be written as an object: {why}",
+        path.display()
+    ))
 }
 
-async fn put(store: &RemoteStore, path: &Path, key: &object_store::path::Path) -> Result<(), TransferError> {
+async fn put(
+    store: &RemoteStore,
+    path: &Path,
+    key: &object_store::path::Path,
+) -> Result<(), TransferError> {
     let (url, failed) = (store.url_of(key), |error| TransferError::local(path, error));
     let length = path.metadata().map_err(failed)?.len();
     if length <= PART_SIZE_MIN {
-        return answer(&url, store.objects.put(key, fs::read(path).map_err(failed)?.into())).await.map(drop);
+        return answer(
+            &url,
+            store
+                .objects
+                .put(key, fs::read(path).map_err(failed)?.into()),
+        )
+        .await
+        .map(drop);
     }
     let mut upload = answer(&url, store.objects.put_multipart(key)).await?;
-    let written = put_parts(&mut *upload, &url, path, PART_SIZE_MIN.max(length.div_ceil(PARTS_MAX))).await;
+    let written = put_parts(
+        &mut *upload,
+        &url,
+        path,
+        PART_SIZE_MIN.max(length.div_ceil(PARTS_MAX)),
+    )
+    .await;
     if written.is_err() {
         // The first error is the one to report.
         let _ = answer(&url, upload.abort()).await;
@@ -119,7 +169,12 @@ async fn put(store: &RemoteStore, path: &Path, key: &object_store::path::Path) -
     written
 }
 
-async fn put_parts(upload: &mut dyn MultipartUpload, url: &str, path: &Path, size: u64) -> Result<(), TransferError> {
+async fn put_parts(
+    upload: &mut dyn MultipartUpload,
+    url: &str,
+    path: &Path,
+    size: u64,
+) -> Result<(), TransferError> {
     let failed = |error| TransferError::local(path, error);
     let file = File::open(path).map_err(failed)?;
     loop {

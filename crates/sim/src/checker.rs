@@ -39,8 +39,15 @@ pub use history::History;
 pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Only these kinds are decoded on arrival: decoding all would take longer than the checks.
-const CHECKED_ON_ARRIVAL: [Kind; 7] =
-    [Kind::WorkerStatus, Kind::NodeHello, Kind::Lost, Kind::Inventory, Kind::WorkerRequest, Kind::Retract, Kind::Kill];
+const CHECKED_ON_ARRIVAL: [Kind; 7] = [
+    Kind::WorkerStatus,
+    Kind::NodeHello,
+    Kind::Lost,
+    Kind::Inventory,
+    Kind::WorkerRequest,
+    Kind::Retract,
+    Kind::Kill,
+];
 /// The kinds that are decoded when a master or a load balancer sends them.
 const CHECKED_WHEN_SENT: [Kind; 8] = [
     Kind::RaftMessage,
@@ -71,7 +78,10 @@ pub struct Checker {
 
 impl Checker {
     pub fn on_start(&mut self, machines: &[Machine], host: Host) {
-        if let Some(Process::Master(shell)) = machines[host.0].process.as_ref().filter(|_| !machines[host.0].is_former)
+        if let Some(Process::Master(shell)) = machines[host.0]
+            .process
+            .as_ref()
+            .filter(|_| !machines[host.0].is_former)
         {
             self.history.on_master_start(host, shell);
         }
@@ -89,12 +99,16 @@ impl Checker {
         if !is_one_of(frame, &CHECKED_ON_ARRIVAL) {
             return StaleCommandCheck::default();
         }
-        let Ok(message) = Message::decode(frame) else { return StaleCommandCheck::default() };
+        let Ok(message) = Message::decode(frame) else {
+            return StaleCommandCheck::default();
+        };
         if let Some(Process::Master(shell)) = machines[to.0].process.as_ref() {
-            self.history.on_arrival_at_master(machines, shell, from, &message, now);
+            self.history
+                .on_arrival_at_master(machines, shell, from, &message, now);
         }
         if machines[to.0].role == Role::LoadBalancer {
-            self.reruns.on_arrival_at_load_balancer(machines, from, to, &message);
+            self.reruns
+                .on_arrival_at_load_balancer(machines, from, to, &message);
         }
         if let Message::WorkerRequest(request, _) = &message {
             self.reruns.on_request_arriving(&machines[to.0], request);
@@ -103,7 +117,14 @@ impl Checker {
         StaleCommandCheck::of(&machines[to.0], &message)
     }
 
-    pub fn on_sent(&mut self, machines: &[Machine], from: Host, to: Host, frame: &[u8], now: Instant) {
+    pub fn on_sent(
+        &mut self,
+        machines: &[Machine],
+        from: Host,
+        to: Host,
+        frame: &[u8],
+        now: Instant,
+    ) {
         let role = machines[from.0].role;
         if !matches!(role, Role::LoadBalancer | Role::Master)
             || !is_one_of(frame, &CHECKED_WHEN_SENT)
@@ -121,12 +142,25 @@ impl Checker {
         self.epochs.on_sent(&machines[from.0], &message);
         if let Message::WorkerRequest(request, _) = message {
             self.reruns.on_dispatch(machines, from, to, &request, now);
-            self.reserved.on_dispatch(&machines[from.0], &machines[to.0], &request, &self.history.state, now);
+            self.reserved.on_dispatch(
+                &machines[from.0],
+                &machines[to.0],
+                &request,
+                &self.history.state,
+                now,
+            );
         }
     }
 
-    pub fn after_turn(&mut self, machines: &[Machine], host: Host, journal: &RunJournal, now: Instant) {
-        self.waits.check(machines, &self.history.state, journal, now);
+    pub fn after_turn(
+        &mut self,
+        machines: &[Machine],
+        host: Host,
+        journal: &RunJournal,
+        now: Instant,
+    ) {
+        self.waits
+            .check(machines, &self.history.state, journal, now);
         match machines[host.0].process.as_ref() {
             Some(Process::Master(shell)) => {
                 for effect in self.history.advance(host, shell, machines, journal, now) {
@@ -134,7 +168,8 @@ impl Checker {
                 }
             }
             Some(Process::LoadBalancer(shell)) => {
-                self.reruns.on_load_balancer(host, shell, machines, &self.history, now);
+                self.reruns
+                    .on_load_balancer(host, shell, machines, &self.history, now);
             }
             Some(Process::Worker(shell)) => {
                 self.epochs.on_worker(shell, &machines[host.0]);
@@ -145,11 +180,18 @@ impl Checker {
                     overcommit::check_assigned(shell, &machines[host.0], now);
                 }
                 while self.runs_seen < journal.runs.len() {
-                    self.reruns.on_run(&journal.runs[self.runs_seen], machines, journal, &self.history);
+                    self.reruns.on_run(
+                        &journal.runs[self.runs_seen],
+                        machines,
+                        journal,
+                        &self.history,
+                    );
                     self.runs_seen += 1;
                 }
             }
-            Some(Process::Client(client)) => self.acknowledgements.on_client(host, client, &self.history),
+            Some(Process::Client(client)) => {
+                self.acknowledgements.on_client(host, client, &self.history)
+            }
             Some(Process::Storage(shell)) => {
                 let seen = self.discarded_seen.entry(host).or_default();
                 while let Some(file) = shell.disk.discarded.get(*seen) {
@@ -171,12 +213,21 @@ impl Checker {
         self.history.check_end(machines, journal);
         self.acknowledgements.check_end(machines, &self.history);
         for machine in machines {
-            let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
-            assert_eq!(shell.held_count(), 0, "{} still has chunks queued, running or unconfirmed", machine.name);
+            let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+                continue;
+            };
+            assert_eq!(
+                shell.held_count(),
+                0,
+                "{} still has chunks queued, running or unconfirmed",
+                machine.name
+            );
         }
     }
 }
 
 fn is_one_of(frame: &[u8], kinds: &[Kind]) -> bool {
-    frame.first().is_some_and(|number| kinds.iter().any(|kind| *number == *kind as u8))
+    frame
+        .first()
+        .is_some_and(|number| kinds.iter().any(|kind| *number == *kind as u8))
 }

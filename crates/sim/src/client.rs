@@ -15,9 +15,9 @@ use wire::job::Dependency;
 use wire::query::{GetJob, Question};
 use wire::record::StoredFile;
 use wire::{
-    CancelJob, ChangeAccess, ChangeNode, DependencyKind, Duration, ErrorCode, FileClass, FileId, FixedPart, ForgetJob,
-    Instant, JobId, MasterAddress, NodeId, PeerId, PinFile, Record, RecordFile, SubmitGraph, ToClient, WatchBatch,
-    Writer,
+    CancelJob, ChangeAccess, ChangeNode, DependencyKind, Duration, ErrorCode, FileClass, FileId,
+    FixedPart, ForgetJob, Instant, JobId, MasterAddress, NodeId, PeerId, PinFile, Record,
+    RecordFile, SubmitGraph, ToClient, WatchBatch, Writer,
 };
 
 use crate::context::TurnContext;
@@ -211,7 +211,11 @@ impl Client {
     }
 
     /// Sends these requests one after the other.
-    pub fn set_up(&mut self, changes: impl IntoIterator<Item = AccessChange>, context: &mut TurnContext<'_>) {
+    pub fn set_up(
+        &mut self,
+        changes: impl IntoIterator<Item = AccessChange>,
+        context: &mut TurnContext<'_>,
+    ) {
         assert!(self.setup.is_empty(), "the last setup has not ended");
         self.setup.extend(changes);
         self.continue_setup(context);
@@ -225,7 +229,10 @@ impl Client {
 
     fn continue_setup(&mut self, context: &mut TurnContext<'_>) {
         if let Some(body) = self.setup.front().map(Record::to_record) {
-            let fixed = ChangeAccess { request: self.next_request(), ..ChangeAccess::DEFAULT };
+            let fixed = ChangeAccess {
+                request: self.next_request(),
+                ..ChangeAccess::DEFAULT
+            };
             self.send_request(ClientRequest::Setup, fixed.frame(self.node, &body), context);
         }
     }
@@ -241,9 +248,19 @@ impl Client {
         let key = tenants::key_of(plan.owner);
         self.jobs.insert(
             job,
-            SubmittedJob { plan, frame: frame.clone(), accepted: None, ended_at: None, is_forgotten: false },
+            SubmittedJob {
+                plan,
+                frame: frame.clone(),
+                accepted: None,
+                ended_at: None,
+                is_forgotten: false,
+            },
         );
-        self.send_frames(ClientRequest::Submit { job }, vec![frame, key.0.to_vec()], context);
+        self.send_frames(
+            ClientRequest::Submit { job },
+            vec![frame, key.0.to_vec()],
+            context,
+        );
         job
     }
 
@@ -258,44 +275,97 @@ impl Client {
             let frame = plan.frame(self.node, job, 0);
             frames.push(frame.clone());
             let (accepted, ended_at, is_forgotten) = (None, None, false);
-            self.jobs.insert(job, SubmittedJob { plan, frame, accepted, ended_at, is_forgotten });
+            self.jobs.insert(
+                job,
+                SubmittedJob {
+                    plan,
+                    frame,
+                    accepted,
+                    ended_at,
+                    is_forgotten,
+                },
+            );
             jobs.push(job);
         }
         let (request, job_uuid) = (self.next_request(), job_id(context));
-        let body = GraphBody { name: b"graph".to_vec(), jobs: frames }.encode();
-        let frame = SubmitGraph { request, job_uuid, ..SubmitGraph::DEFAULT }.frame(self.node, &body);
+        let body = GraphBody {
+            name: b"graph".to_vec(),
+            jobs: frames,
+        }
+        .encode();
+        let frame = SubmitGraph {
+            request,
+            job_uuid,
+            ..SubmitGraph::DEFAULT
+        }
+        .frame(self.node, &body);
         self.send_request(ClientRequest::SubmitGraph { jobs }, frame, context);
     }
 
     /// A random dependency on a submitted job.
     fn dependency(&self, job: JobId, plan: &JobPlan, context: &mut TurnContext<'_>) -> Dependency {
         let is_alike = self.jobs[&job].plan.chunk_count == plan.chunk_count;
-        let kinds = [DependencyKind::Ok, DependencyKind::Any, DependencyKind::Fail];
-        let kind = if is_alike { DependencyKind::Each } else { *context.random.pick(&kinds) };
+        let kinds = [
+            DependencyKind::Ok,
+            DependencyKind::Any,
+            DependencyKind::Fail,
+        ];
+        let kind = if is_alike {
+            DependencyKind::Each
+        } else {
+            *context.random.pick(&kinds)
+        };
         Dependency::on(kind, job)
     }
 
     pub fn cancel(&mut self, job: JobId, context: &mut TurnContext<'_>) {
-        let fixed = CancelJob { request: self.next_request(), job_uuid: job, ..CancelJob::DEFAULT };
-        self.send_request(ClientRequest::Cancel { job }, fixed.frame(self.node, &[]), context);
+        let fixed = CancelJob {
+            request: self.next_request(),
+            job_uuid: job,
+            ..CancelJob::DEFAULT
+        };
+        self.send_request(
+            ClientRequest::Cancel { job },
+            fixed.frame(self.node, &[]),
+            context,
+        );
     }
 
     fn query(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
-        self.send_request(ClientRequest::Query { job }, GetJob { job }.frame(self.node, request, 0), context);
+        self.send_request(
+            ClientRequest::Query { job },
+            GetJob { job }.frame(self.node, request, 0),
+            context,
+        );
     }
 
     /// Deletes the records of a job that has ended.
     fn forget(&mut self, job: JobId, context: &mut TurnContext<'_>) {
-        self.jobs.get_mut(&job).expect("it was submitted here").is_forgotten = true;
-        let fixed = ForgetJob { request: self.next_request(), job_uuid: job, ..ForgetJob::DEFAULT };
-        self.send_request(ClientRequest::Forget { job }, fixed.frame(self.node, &[]), context);
+        self.jobs
+            .get_mut(&job)
+            .expect("it was submitted here")
+            .is_forgotten = true;
+        let fixed = ForgetJob {
+            request: self.next_request(),
+            job_uuid: job,
+            ..ForgetJob::DEFAULT
+        };
+        self.send_request(
+            ClientRequest::Forget { job },
+            fixed.frame(self.node, &[]),
+            context,
+        );
     }
 
     /// Deletes a file that this client stored.
     fn remove(&mut self, file: FileId, context: &mut TurnContext<'_>) {
         self.files.retain(|known| known.file != file);
-        let fixed = PinFile { request: self.next_request(), file_uuid: file, ..PinFile::DEFAULT };
+        let fixed = PinFile {
+            request: self.next_request(),
+            file_uuid: file,
+            ..PinFile::DEFAULT
+        };
         self.send_request(
             ClientRequest::Remove { file },
             fixed.frame(self.node, &PinStep::Delete.to_record()),
@@ -305,28 +375,67 @@ impl Client {
 
     /// Drains or undrains a node. This replaces an earlier request for the same node.
     pub fn drain(&mut self, node: NodeId, is_drained: bool, context: &mut TurnContext<'_>) {
-        self.open.retain(|_, pending| pending.request != ClientRequest::Drain { node });
-        let step = if is_drained { NodeStep::Drain } else { NodeStep::Undrain };
-        let fixed = ChangeNode { request: self.next_request(), subject: node, ..ChangeNode::DEFAULT };
-        self.send_request(ClientRequest::Drain { node }, fixed.frame(self.node, &step.to_record()), context);
+        self.open
+            .retain(|_, pending| pending.request != ClientRequest::Drain { node });
+        let step = if is_drained {
+            NodeStep::Drain
+        } else {
+            NodeStep::Undrain
+        };
+        let fixed = ChangeNode {
+            request: self.next_request(),
+            subject: node,
+            ..ChangeNode::DEFAULT
+        };
+        self.send_request(
+            ClientRequest::Drain { node },
+            fixed.frame(self.node, &step.to_record()),
+            context,
+        );
     }
 
     /// Asks for a switch to another build. This replaces an earlier request.
     pub fn switch(&mut self, build: &wire::BuildName, context: &mut TurnContext<'_>) {
-        self.open.retain(|_, pending| pending.request != ClientRequest::Switch);
-        let fixed = wire::SwitchBuild { request: self.next_request(), ..wire::SwitchBuild::DEFAULT };
-        self.send_request(ClientRequest::Switch, fixed.frame(self.node, build.as_str().as_bytes()), context);
+        self.open
+            .retain(|_, pending| pending.request != ClientRequest::Switch);
+        let fixed = wire::SwitchBuild {
+            request: self.next_request(),
+            ..wire::SwitchBuild::DEFAULT
+        };
+        self.send_request(
+            ClientRequest::Switch,
+            fixed.frame(self.node, build.as_str().as_bytes()),
+            context,
+        );
     }
 
     fn pin(&mut self, file: StoredFile, context: &mut TurnContext<'_>) {
-        let step = PinStep::Pin { seconds: u32::MAX.into(), name: None };
-        let fixed = PinFile { request: self.next_request(), file_uuid: file.file, ..PinFile::DEFAULT };
-        self.send_request(ClientRequest::Pin { file }, fixed.frame(self.node, &step.to_record()), context);
+        let step = PinStep::Pin {
+            seconds: u32::MAX.into(),
+            name: None,
+        };
+        let fixed = PinFile {
+            request: self.next_request(),
+            file_uuid: file.file,
+            ..PinFile::DEFAULT
+        };
+        self.send_request(
+            ClientRequest::Pin { file },
+            fixed.frame(self.node, &step.to_record()),
+            context,
+        );
     }
 
     /// Starts to upload a file. Once it is stored, the masters are asked to record it.
     fn upload(&mut self, bytes: Vec<u8>, now: Instant) {
-        let upload = SimUpload::new(self.node, self.next_request(), FileClass::Input, bytes, &self.storages, now);
+        let upload = SimUpload::new(
+            self.node,
+            self.next_request(),
+            FileClass::Input,
+            bytes,
+            &self.storages,
+            now,
+        );
         self.uploads.push(upload);
     }
 
@@ -336,23 +445,44 @@ impl Client {
     }
 
     /// Sends a request, and repeats it until it is answered. `frame` must carry the last number from `next_request`.
-    fn send_request(&mut self, request: ClientRequest, frame: Vec<u8>, context: &mut TurnContext<'_>) {
+    fn send_request(
+        &mut self,
+        request: ClientRequest,
+        frame: Vec<u8>,
+        context: &mut TurnContext<'_>,
+    ) {
         self.send_frames(request, vec![frame], context);
     }
 
-    fn send_frames(&mut self, request: ClientRequest, frames: Vec<Vec<u8>>, context: &mut TurnContext<'_>) {
+    fn send_frames(
+        &mut self,
+        request: ClientRequest,
+        frames: Vec<Vec<u8>>,
+        context: &mut TurnContext<'_>,
+    ) {
         // Sometimes behave like a new process that does not know the leader.
         if self.workload.is_some() && context.random.happens(FORGETS_LEADER_PER_MILLE) {
             let master = context.random.between(0, self.masters.len() as u64) as usize;
             self.switch_to(master, context.now);
         }
-        context.sent.push((self.masters[self.leader], frames.clone()));
+        context
+            .sent
+            .push((self.masters[self.leader], frames.clone()));
         let (began_at, wait) = (context.now, ANSWER_WAIT_MIN);
         let is_early = match request {
-            ClientRequest::Cancel { job } | ClientRequest::Query { job } => self.jobs[&job].accepted.is_none(),
+            ClientRequest::Cancel { job } | ClientRequest::Query { job } => {
+                self.jobs[&job].accepted.is_none()
+            }
             _ => false,
         };
-        let pending = OpenRequest { request, frames, began_at, resend_at: began_at + wait, wait, is_early };
+        let pending = OpenRequest {
+            request,
+            frames,
+            began_at,
+            resend_at: began_at + wait,
+            wait,
+            is_early,
+        };
         self.open.insert(self.requests, pending);
     }
 
@@ -369,22 +499,44 @@ impl Client {
             ToClient::JobAccepted(accepted, _) => {
                 self.on_accepted(accepted.request, accepted.number, accepted.index, context);
             }
-            ToClient::Committed(committed, _) => self.on_committed(committed.request, committed.index, context),
-            ToClient::LedgerReply(fixed, reply) => self.on_reply(fixed.request, fixed.index, reply, context.now),
-            ToClient::Answer(answer, body) => self.on_answer(answer.request, answer.index, body, context.now),
+            ToClient::Committed(committed, _) => {
+                self.on_committed(committed.request, committed.index, context)
+            }
+            ToClient::LedgerReply(fixed, reply) => {
+                self.on_reply(fixed.request, fixed.index, reply, context.now)
+            }
+            ToClient::Answer(answer, body) => {
+                self.on_answer(answer.request, answer.index, body, context.now)
+            }
             ToClient::WatchBatch(batch, body) => self.on_watch_batch(&batch, body, context),
             ToClient::Error(error, detail) => {
-                self.on_error(error.request, error.code, &wire::bytes_text(detail), context.now);
+                self.on_error(
+                    error.request,
+                    error.code,
+                    &wire::bytes_text(detail),
+                    context.now,
+                );
             }
             _ => {}
         }
     }
 
-    fn on_accepted(&mut self, number: u64, job_number: u64, index: u64, context: &mut TurnContext<'_>) {
-        let Some(pending) = self.open.remove(&number) else { return };
+    fn on_accepted(
+        &mut self,
+        number: u64,
+        job_number: u64,
+        index: u64,
+        context: &mut TurnContext<'_>,
+    ) {
+        let Some(pending) = self.open.remove(&number) else {
+            return;
+        };
         if let ClientRequest::SubmitGraph { jobs } = &pending.request {
             for (number, job) in (job_number + 1..).zip(jobs) {
-                self.jobs.get_mut(job).expect("it was submitted here").accepted = Some((number, index));
+                self.jobs
+                    .get_mut(job)
+                    .expect("it was submitted here")
+                    .accepted = Some((number, index));
             }
             return self.acknowledge(pending, index, context.now);
         }
@@ -393,12 +545,17 @@ impl Client {
         };
         let submitted = self.jobs.get_mut(&job).expect("it was submitted here");
         let accepted = *submitted.accepted.get_or_insert((job_number, index));
-        assert_eq!(accepted, (job_number, index), "job {job} was accepted twice with different answers");
+        assert_eq!(
+            accepted,
+            (job_number, index),
+            "job {job} was accepted twice with different answers"
+        );
         let chunk_count = submitted.plan.chunk_count;
         self.acknowledge(pending, index, context.now);
         if context.random.happens(WATCHED_PER_MILLE) {
             // A job that depends on an ended job may end in the entry that accepts it.
-            self.watchers.insert(job, Watcher::new(job, chunk_count, index - 1));
+            self.watchers
+                .insert(job, Watcher::new(job, chunk_count, index - 1));
             self.watch(job, context);
         }
     }
@@ -407,23 +564,35 @@ impl Client {
     fn watch(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
         let watcher = self.watchers.get_mut(&job).expect("the job is watched");
-        context.send(self.masters[self.leader], watcher.request_frame(self.node, request, context.now));
+        context.send(
+            self.masters[self.leader],
+            watcher.request_frame(self.node, request, context.now),
+        );
     }
 
     fn on_watch_batch(&mut self, batch: &WatchBatch, body: &[u8], context: &mut TurnContext<'_>) {
         let is_it = |watcher: &Watcher| watcher.request == batch.request;
-        let Some((&job, watcher)) = self.watchers.iter_mut().find(|(_, watcher)| is_it(watcher)) else { return };
+        let Some((&job, watcher)) = self.watchers.iter_mut().find(|(_, watcher)| is_it(watcher))
+        else {
+            return;
+        };
         watcher.receive(batch, body);
         if watcher.is_done {
             self.watchers.remove(&job);
-            self.jobs.get_mut(&job).expect("it was submitted here").ended_at.get_or_insert(batch.index);
+            self.jobs
+                .get_mut(&job)
+                .expect("it was submitted here")
+                .ended_at
+                .get_or_insert(batch.index);
         } else {
             self.watch(job, context);
         }
     }
 
     fn on_committed(&mut self, number: u64, index: u64, context: &mut TurnContext<'_>) {
-        let Some(pending) = self.open.remove(&number) else { return };
+        let Some(pending) = self.open.remove(&number) else {
+            return;
+        };
         match &pending.request {
             ClientRequest::Record { file } if file.hash == content::hash_bytes(PROGRAM) => {
                 self.pin(file.clone(), context);
@@ -441,7 +610,8 @@ impl Client {
             }
             ClientRequest::Access => {
                 if !self.guests.on_answer(true) {
-                    self.unexpected_errors.push(format!("a request was accepted: {:?}", self.guests));
+                    self.unexpected_errors
+                        .push(format!("a request was accepted: {:?}", self.guests));
                 }
             }
             ClientRequest::Submit { .. }
@@ -455,33 +625,58 @@ impl Client {
     }
 
     fn on_reply(&mut self, number: u64, index: u64, reply: &[u8], now: Instant) {
-        let Some(pending) = self.open.remove(&number) else { return };
+        let Some(pending) = self.open.remove(&number) else {
+            return;
+        };
         let reply = ledger::Reply::decode(reply).expect("masters send valid replies");
-        assert!(pending.request == ClientRequest::Command && reply.outcome.is_ok(), "{:?}: {reply:?}", pending.request);
+        assert!(
+            pending.request == ClientRequest::Command && reply.outcome.is_ok(),
+            "{:?}: {reply:?}",
+            pending.request
+        );
         self.ledger_client.is_waiting = false;
         self.acknowledge(pending, index, now);
     }
 
     fn on_answer(&mut self, number: u64, index: u64, body: &[u8], now: Instant) {
-        let Some(pending) = self.open.remove(&number) else { return };
+        let Some(pending) = self.open.remove(&number) else {
+            return;
+        };
         let ClientRequest::Query { job } = pending.request else {
             panic!("{:?} was answered with an answer", pending.request)
         };
         let record = GetJob::read_answer(body).expect("masters send valid records");
         let submitted = self.jobs.get_mut(&job).expect("it was submitted here");
-        assert_eq!((record.job, record.counts.total()), (job, u64::from(submitted.plan.chunk_count)));
+        assert_eq!(
+            (record.job, record.counts.total()),
+            (job, u64::from(submitted.plan.chunk_count))
+        );
         let is_ended = record.state.is_terminal();
         let was_ended = submitted.ended_at.is_some_and(|ended_at| ended_at <= index);
-        assert!(is_ended || !was_ended, "job {job} had ended before index {index} and is live again");
+        assert!(
+            is_ended || !was_ended,
+            "job {job} had ended before index {index} and is live again"
+        );
         if is_ended {
-            submitted.ended_at = Some(submitted.ended_at.map_or(index, |ended_at| ended_at.min(index)));
+            submitted.ended_at = Some(
+                submitted
+                    .ended_at
+                    .map_or(index, |ended_at| ended_at.min(index)),
+            );
         }
         self.acknowledge(pending, index, now);
     }
 
     fn acknowledge(&mut self, pending: OpenRequest, index: u64, at: Instant) {
-        let OpenRequest { request, began_at, .. } = pending;
-        self.acknowledgements.push(Acknowledgement { request, index, began_at, at });
+        let OpenRequest {
+            request, began_at, ..
+        } = pending;
+        self.acknowledgements.push(Acknowledgement {
+            request,
+            index,
+            began_at,
+            at,
+        });
     }
 
     fn on_error(&mut self, number: u64, code: u16, detail: &str, now: Instant) {
@@ -489,20 +684,34 @@ impl Client {
             let soon = now + NOT_LEADER_PAUSE;
             if let Some(pending) = self.open.get_mut(&number) {
                 pending.resend_at = pending.resend_at.min(soon);
-            } else if let Some(watcher) = self.watchers.values_mut().find(|watcher| watcher.request == number) {
+            } else if let Some(watcher) = self
+                .watchers
+                .values_mut()
+                .find(|watcher| watcher.request == number)
+            {
                 watcher.resend_at = watcher.resend_at.min(soon);
             } else {
                 return;
             }
-            let named = MasterAddress::parse(detail.as_bytes()).and_then(|named| network::host_at(&named.endpoint));
-            if let Some(named) = named.map(network::server).filter(|named| !self.masters.contains(named)) {
+            let named = MasterAddress::parse(detail.as_bytes())
+                .and_then(|named| network::host_at(&named.endpoint));
+            if let Some(named) = named
+                .map(network::server)
+                .filter(|named| !self.masters.contains(named))
+            {
                 self.masters.push(named);
             }
-            let named = named.and_then(|named| self.masters.iter().position(|of| *of == network::server(named)));
+            let named = named.and_then(|named| {
+                self.masters
+                    .iter()
+                    .position(|of| *of == network::server(named))
+            });
             self.switch_to(named.unwrap_or(self.leader + 1), now);
             return;
         }
-        let Some(pending) = self.open.get_mut(&number) else { return };
+        let Some(pending) = self.open.get_mut(&number) else {
+            return;
+        };
         match ErrorCode::from_number(code) {
             Some(ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::DiskFull) => {
                 pending.resend_at = pending.resend_at.min(now + ANSWER_WAIT_MIN);
@@ -513,14 +722,18 @@ impl Client {
                     // The input was deleted as unused.
                     ClientRequest::Submit { job } if code == Some(ErrorCode::FileUnknown) => {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
-                        let input = refused.plan.input.expect("only a job with an input can fail this way");
+                        let input = refused
+                            .plan
+                            .input
+                            .expect("only a job with an input can fail this way");
                         self.files.retain(|known| known.file != input.file);
                         true
                     }
                     // Fewer workers are registered than the job's redundancy requires.
-                    ClientRequest::Submit { job } if detail.contains("different owners") => {
-                        self.jobs.remove(job).is_some_and(|refused| refused.plan.spec.redundancy > Some(1))
-                    }
+                    ClientRequest::Submit { job } if detail.contains("different owners") => self
+                        .jobs
+                        .remove(job)
+                        .is_some_and(|refused| refused.plan.spec.redundancy > Some(1)),
                     // Its dependency was forgotten.
                     ClientRequest::Submit { job } if code == Some(ErrorCode::UnknownJob) => {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
@@ -529,12 +742,17 @@ impl Client {
                     // The file is already deleted: by another client, or by this request if its first answer was lost.
                     ClientRequest::Remove { .. } => code == Some(ErrorCode::FileUnknown),
                     ClientRequest::Cancel { job } | ClientRequest::Query { job } => {
-                        code == Some(ErrorCode::UnknownJob) && (pending.is_early || self.jobs[job].is_forgotten)
+                        code == Some(ErrorCode::UnknownJob)
+                            && (pending.is_early || self.jobs[job].is_forgotten)
                     }
-                    ClientRequest::Switch => detail.contains("is not ready on") || detail.contains("it is broken"),
+                    ClientRequest::Switch => {
+                        detail.contains("is not ready on") || detail.contains("it is broken")
+                    }
                     // The node has not registered yet.
                     ClientRequest::Drain { .. } => code == Some(ErrorCode::InvalidRequest),
-                    ClientRequest::Access => code == Some(ErrorCode::NotAllowed) && self.guests.on_answer(false),
+                    ClientRequest::Access => {
+                        code == Some(ErrorCode::NotAllowed) && self.guests.on_answer(false)
+                    }
                     ClientRequest::Pin { .. } if code == Some(ErrorCode::FileUnknown) => {
                         self.upload(PROGRAM.to_vec(), now);
                         true
@@ -542,7 +760,10 @@ impl Client {
                     _ => false,
                 };
                 if !is_expected {
-                    self.unexpected_errors.push(format!("{:?} was refused: {code:?} {detail}", pending.request));
+                    self.unexpected_errors.push(format!(
+                        "{:?} was refused: {code:?} {detail}",
+                        pending.request
+                    ));
                 }
             }
         }
@@ -552,8 +773,12 @@ impl Client {
         if let Some(workload) = self.workload
             && self.next_request_at <= context.now
         {
-            let (min, max) = (workload.pause_min.as_micros() as u64, workload.pause_max.as_micros() as u64);
-            self.next_request_at = context.now + Duration::from_micros(context.random.between(min, max));
+            let (min, max) = (
+                workload.pause_min.as_micros() as u64,
+                workload.pause_max.as_micros() as u64,
+            );
+            self.next_request_at =
+                context.now + Duration::from_micros(context.random.between(min, max));
             self.send_random_request(workload, context);
             if std::mem::take(&mut self.ledger_client.needs_program) {
                 self.upload(PROGRAM.to_vec(), context.now);
@@ -571,17 +796,33 @@ impl Client {
         }
         let now = context.now;
         // A master that does not answer may not be the leader any more, or may be down.
-        let is_silent = self.open.values().any(|pending| pending.resend_at <= now && pending.wait > ANSWER_WAIT_MIN)
-            || self.watchers.values().any(|watcher| watcher.resend_at <= now);
+        let is_silent = self
+            .open
+            .values()
+            .any(|pending| pending.resend_at <= now && pending.wait > ANSWER_WAIT_MIN)
+            || self
+                .watchers
+                .values()
+                .any(|watcher| watcher.resend_at <= now);
         if is_silent && now.since(self.switched_at) >= ANSWER_WAIT_MIN {
             self.switch_to(self.leader + 1, now);
         }
-        for pending in self.open.values_mut().filter(|pending| pending.resend_at <= now) {
-            context.sent.push((self.masters[self.leader], pending.frames.clone()));
+        for pending in self
+            .open
+            .values_mut()
+            .filter(|pending| pending.resend_at <= now)
+        {
+            context
+                .sent
+                .push((self.masters[self.leader], pending.frames.clone()));
             pending.wait = (pending.wait * 2).min(ANSWER_WAIT_MAX);
             pending.resend_at = now + pending.wait;
         }
-        let due = self.watchers.iter().filter(|(_, watcher)| watcher.resend_at <= now).map(|(job, _)| *job);
+        let due = self
+            .watchers
+            .iter()
+            .filter(|(_, watcher)| watcher.resend_at <= now)
+            .map(|(job, _)| *job);
         for job in due.collect::<Vec<_>>() {
             self.watch(job, context);
         }
@@ -593,11 +834,17 @@ impl Client {
     }
 
     fn send_random_request(&mut self, workload: ClientLoad, context: &mut TurnContext<'_>) {
-        let live: Vec<JobId> = self.jobs.iter().filter(|(_, job)| job.ended_at.is_none()).map(|(id, _)| *id).collect();
+        let live: Vec<JobId> = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.ended_at.is_none())
+            .map(|(id, _)| *id)
+            .collect();
         let recent_job = |random: &mut Random| {
             // The latest jobs are most likely still live.
             let low = live.len().saturating_sub(8) as u64;
-            live.get(random.between(low, live.len() as u64) as usize).copied()
+            live.get(random.between(low, live.len() as u64) as usize)
+                .copied()
         };
         let choice = match workload.is_about_files {
             // One request in eight submits a job.
@@ -617,7 +864,12 @@ impl Client {
                         && !job.is_forgotten
                         && !self.watchers.contains_key(id)
                 };
-                let ended: Vec<JobId> = self.jobs.iter().filter(has_ended).map(|(id, _)| *id).collect();
+                let ended: Vec<JobId> = self
+                    .jobs
+                    .iter()
+                    .filter(has_ended)
+                    .map(|(id, _)| *id)
+                    .collect();
                 if !ended.is_empty() {
                     self.forget(*context.random.pick(&ended), context);
                 }
@@ -652,7 +904,13 @@ impl Client {
                     plan.draw_needs(context.random);
                 }
                 if workload.is_about_files && !self.files.is_empty() {
-                    plan = JobPlan::new(2, Behaviour { output_per_mille: 500, ..Behaviour::default() });
+                    plan = JobPlan::new(
+                        2,
+                        Behaviour {
+                            output_per_mille: 500,
+                            ..Behaviour::default()
+                        },
+                    );
                     plan.input = Some(context.random.pick(&self.files).clone());
                 }
                 if context.random.happens(FOLLOWS_PER_MILLE)
@@ -663,15 +921,17 @@ impl Client {
                 }
                 if context.random.happens(GRAPHS_PER_MILLE) {
                     let count = context.random.between(2, 5);
-                    let mut plans: Vec<JobPlan> =
-                        (0..count).map(|_| JobPlan::random(&[], workload.long_per_cent, context.random)).collect();
+                    let mut plans: Vec<JobPlan> = (0..count)
+                        .map(|_| JobPlan::random(&[], workload.long_per_cent, context.random))
+                        .collect();
                     // With equal sizes, the second job depends on the first chunk by chunk.
                     plans[1].chunk_count = plans[0].chunk_count;
                     self.submit_graph(plans, context);
                 } else {
                     // Files and earlier jobs belong to the operators.
-                    let is_plain =
-                        plan.input.is_none() && plan.spec.start.after.is_empty() && plan.spec.redundancy.is_none();
+                    let is_plain = plan.input.is_none()
+                        && plan.spec.start.after.is_empty()
+                        && plan.spec.redundancy.is_none();
                     if self.has_tenants && self.setup.is_empty() && is_plain {
                         plan.owner = *context.random.pick(&tenants::accounts());
                     }
@@ -686,15 +946,27 @@ impl Client {
             self.requests += 1;
             upload.switch_node_if_stalled(self.node, self.requests, &self.storages, context.now);
             let storage = network::server(upload.to);
-            context.sent.extend(upload.messages(context.now).into_iter().map(|frames| (storage, frames)));
+            context.sent.extend(
+                upload
+                    .messages(context.now)
+                    .into_iter()
+                    .map(|frames| (storage, frames)),
+            );
         }
         let stored: Vec<StoredFile> = self.uploads.iter().filter_map(SimUpload::stored).collect();
         self.uploads.retain(|upload| upload.stored().is_none());
         for file in stored {
             let mut body = Writer::new();
             file.encode(&mut body);
-            let fixed = RecordFile { request: self.next_request(), ..RecordFile::DEFAULT };
-            self.send_request(ClientRequest::Record { file }, fixed.frame(self.node, &body.bytes), context);
+            let fixed = RecordFile {
+                request: self.next_request(),
+                ..RecordFile::DEFAULT
+            };
+            self.send_request(
+                ClientRequest::Record { file },
+                fixed.frame(self.node, &body.bytes),
+                context,
+            );
         }
     }
 

@@ -1,6 +1,9 @@
 //! The environment of a simulated process: its settings, its disk, and its effects during one turn.
 
-use wire::{BootNonce, BuildName, ClientKey, Duration, Instant, MasterAddress, NodeId, PeerId, Role, WallTime};
+use wire::{
+    BootNonce, BuildName, ClientKey, Duration, Instant, MasterAddress, NodeId, PeerId, Role,
+    WallTime,
+};
 
 use crate::disk::{MasterDisk, StorageDisk};
 use crate::hardware::Hardware;
@@ -42,7 +45,9 @@ pub struct SimSettings {
 
 /// The build with this number. All have the same rules, but `BROKEN_BUILD` loads no snapshot.
 pub fn build(number: u8) -> BuildName {
-    format!("{}+{number}", wire::health::VERSION).parse().expect("it is a valid name")
+    format!("{}+{number}", wire::health::VERSION)
+        .parse()
+        .expect("it is a valid name")
 }
 
 pub const BROKEN_BUILD: u8 = 9;
@@ -54,7 +59,13 @@ pub fn key(host: Host) -> ClientKey {
 
 /// Returns the peer id of a master, and its address as other processes have it in their settings.
 pub(crate) fn master(host: Host) -> (PeerId, MasterAddress) {
-    (network::server(host), MasterAddress { endpoint: network::endpoint(host), key: key(host) })
+    (
+        network::server(host),
+        MasterAddress {
+            endpoint: network::endpoint(host),
+            key: key(host),
+        },
+    )
 }
 
 /// Connects to a master that is not in the settings.
@@ -72,11 +83,19 @@ pub struct DiskPace {
 }
 
 impl DiskPace {
-    pub const FAST: Self = Self { min: Duration::from_micros(100), max: Duration::from_millis(2) };
-    pub const SLOW: Self = Self { min: Duration::from_millis(5), max: Duration::from_millis(400) };
+    pub const FAST: Self = Self {
+        min: Duration::from_micros(100),
+        max: Duration::from_millis(2),
+    };
+    pub const SLOW: Self = Self {
+        min: Duration::from_millis(5),
+        max: Duration::from_millis(400),
+    };
 
     pub fn draw(&self, random: &mut Random) -> Duration {
-        Duration::from_micros(random.between(self.min.as_micros() as u64, self.max.as_micros() as u64 + 1))
+        Duration::from_micros(
+            random.between(self.min.as_micros() as u64, self.max.as_micros() as u64 + 1),
+        )
     }
 }
 

@@ -38,10 +38,16 @@ fn plan_switches(world: &mut World, random: &mut Random) {
     for start in (FAULTS_FROM.0..=FAULTS_UNTIL.0 - ROUND_US).step_by(ROUND_US as usize) {
         let build = *random.pick(&[0, 1, 1, 2, 2, BROKEN_BUILD]);
         for host in world.masters() {
-            world.plan(Instant(start + random.between(0, ROUND_US / 3)), FaultStep::Install { host, build });
+            world.plan(
+                Instant(start + random.between(0, ROUND_US / 3)),
+                FaultStep::Install { host, build },
+            );
         }
         for _ in 0..3 {
-            world.plan(Instant(start + random.between(ROUND_US / 4, ROUND_US)), FaultStep::Switch { build });
+            world.plan(
+                Instant(start + random.between(ROUND_US / 4, ROUND_US)),
+                FaultStep::Switch { build },
+            );
         }
     }
 }
@@ -83,8 +89,20 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
         80..84 => {
             let host = any_host(world, random);
             if !world.masters().contains(&host) {
-                world.plan(at, FaultStep::Drain { host, is_drained: true });
-                world.plan(end, FaultStep::Drain { host, is_drained: false });
+                world.plan(
+                    at,
+                    FaultStep::Drain {
+                        host,
+                        is_drained: true,
+                    },
+                );
+                world.plan(
+                    end,
+                    FaultStep::Drain {
+                        host,
+                        is_drained: false,
+                    },
+                );
             }
         }
         84..90 => {
@@ -92,20 +110,53 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
             let duplicate_per_mille = random.between(0, 300);
             let late_per_mille = random.between(0, 200);
             let keeps_order = random.happens(500);
-            let quality =
-                LinkQuality { loss_per_mille, duplicate_per_mille, late_per_mille, keeps_order, ..LinkQuality::BAD };
+            let quality = LinkQuality {
+                loss_per_mille,
+                duplicate_per_mille,
+                late_per_mille,
+                keeps_order,
+                ..LinkQuality::BAD
+            };
             world.plan(at, FaultStep::LinkQuality(quality));
             world.plan(end, FaultStep::LinkQuality(LinkQuality::GOOD));
         }
         90..92 => {
             let host = any_master(world, random);
-            world.plan(at, FaultStep::DiskFull { host, is_full: true });
-            world.plan(end, FaultStep::DiskFull { host, is_full: false });
+            world.plan(
+                at,
+                FaultStep::DiskFull {
+                    host,
+                    is_full: true,
+                },
+            );
+            world.plan(
+                end,
+                FaultStep::DiskFull {
+                    host,
+                    is_full: false,
+                },
+            );
         }
         92..96 => {
-            let host = if random.between(0, 2) == 0 { any_master(world, random) } else { any_storage(world, random) };
-            world.plan(at, FaultStep::DiskPace { host, pace: DiskPace::SLOW });
-            world.plan(end, FaultStep::DiskPace { host, pace: DiskPace::FAST });
+            let host = if random.between(0, 2) == 0 {
+                any_master(world, random)
+            } else {
+                any_storage(world, random)
+            };
+            world.plan(
+                at,
+                FaultStep::DiskPace {
+                    host,
+                    pace: DiskPace::SLOW,
+                },
+            );
+            world.plan(
+                end,
+                FaultStep::DiskPace {
+                    host,
+                    pace: DiskPace::FAST,
+                },
+            );
         }
         96..98 => {
             let host = any_storage(world, random);
@@ -139,7 +190,11 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
         (client, master),
         (client, storage),
     ];
-    let others: Vec<Host> = masters.iter().copied().filter(|other| *other != master).collect();
+    let others: Vec<Host> = masters
+        .iter()
+        .copied()
+        .filter(|other| *other != master)
+        .collect();
     pairs.extend(others.iter().map(|other| (master, *other)));
     pairs.extend(others.iter().map(|other| (master, *other)));
     let (a, b) = *random.pick(&pairs);
@@ -151,7 +206,11 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
     let both_ways = |a: Host, b: Host| [(a, b), (b, a)];
     // Sometimes a master is cut off from the other masters, but not from its clients.
     if random.happens(200) {
-        directions.extend(others.into_iter().flat_map(|other| both_ways(master, other)));
+        directions.extend(
+            others
+                .into_iter()
+                .flat_map(|other| both_ways(master, other)),
+        );
     }
     // Sometimes a worker is cut off from all masters and load balancers.
     if random.happens(300) {

@@ -28,8 +28,17 @@ pub struct Hardware {
 impl Hardware {
     /// A machine with more memory than its chunks need.
     pub fn with_cpus(cpus: u32) -> Self {
-        let offer = WorkerOffer { default_memory: DEFAULT_MEMORY, ..WorkerOffer::default() };
-        Self { cpus, memory: 64 * GIB, offer, ends_at: None, is_broken: false }
+        let offer = WorkerOffer {
+            default_memory: DEFAULT_MEMORY,
+            ..WorkerOffer::default()
+        };
+        Self {
+            cpus,
+            memory: 64 * GIB,
+            offer,
+            ends_at: None,
+            is_broken: false,
+        }
     }
 
     /// The machines of a random run. The first can run every job that `JobPlan::random` draws.
@@ -37,8 +46,15 @@ impl Hardware {
         let mut all = vec![Self::of(4, 4 * GIB, 2, true)];
         while all.len() < count {
             let (cpus, memory) = (*random.pick(&[1, 2, 2, 4]), *random.pick(&[GIB, 4 * GIB]));
-            let mut machine = Self::of(cpus, memory, *random.pick(&[0, 0, 1, 2]), random.happens(500));
-            machine.ends_at = random.happens(200).then(|| Instant(random.between(FAULTS_FROM.0, FAULTS_UNTIL.0)));
+            let mut machine = Self::of(
+                cpus,
+                memory,
+                *random.pick(&[0, 0, 1, 2]),
+                random.happens(500),
+            );
+            machine.ends_at = random
+                .happens(200)
+                .then(|| Instant(random.between(FAULTS_FROM.0, FAULTS_UNTIL.0)));
             machine.is_broken = random.happens(80);
             all.push(machine);
         }
@@ -46,7 +62,10 @@ impl Hardware {
     }
 
     fn of(cpus: u32, memory: u64, gpus: u32, has_disk: bool) -> Self {
-        let mut machine = Self { memory, ..Self::with_cpus(cpus) };
+        let mut machine = Self {
+            memory,
+            ..Self::with_cpus(cpus)
+        };
         machine.offer.gpus = gpus;
         if has_disk {
             machine.offer.pools.insert(WORKER_POOL.into(), 2);

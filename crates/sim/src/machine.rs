@@ -55,7 +55,13 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(host: Host, role: Role, node: NodeId, name: String, disk: MachineDisk) -> Self {
+    pub(crate) fn new(
+        host: Host,
+        role: Role,
+        node: NodeId,
+        name: String,
+        disk: MachineDisk,
+    ) -> Self {
         Self {
             host,
             role,
@@ -117,14 +123,20 @@ impl Machine {
 
     /// Flips a bit in the last log entry while the process is down.
     pub fn corrupt_log(&mut self) {
-        let MachineDisk::Master(disk) = &mut self.disk else { panic!("{} is not a stopped master", self.name) };
+        let MachineDisk::Master(disk) = &mut self.disk else {
+            panic!("{} is not a stopped master", self.name)
+        };
         disk.corrupt_log();
         self.is_corrupted = true;
     }
 
     /// Deletes everything on a master's disk while the process is down, including the boot count.
     pub fn wipe(&mut self) {
-        assert!(matches!(self.disk, MachineDisk::Master(_)), "{} is not a stopped master", self.name);
+        assert!(
+            matches!(self.disk, MachineDisk::Master(_)),
+            "{} is not a stopped master",
+            self.name
+        );
         self.disk = MachineDisk::Master(MasterDisk::default());
         self.boots_forgotten = self.boots;
         self.is_corrupted = true;

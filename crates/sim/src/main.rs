@@ -46,14 +46,25 @@ fn run_one(number: u64, level: CheckLevel) -> ExitCode {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "this measures how fast seeds run; it does not affect them")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this measures how fast seeds run; it does not affect them"
+)]
 fn run_many(first: u64, count: u64) -> ExitCode {
     let began = Instant::now();
     let seeds: Vec<u64> = (first..first + count).collect();
-    let mut sum = SeedReport { faults: 0, acknowledged: 0, runs: 0, steps: 0, excused: 0, trace_hash: 0 };
+    let mut sum = SeedReport {
+        faults: 0,
+        acknowledged: 0,
+        runs: 0,
+        steps: 0,
+        excused: 0,
+        trace_hash: 0,
+    };
     let mut failures = 0;
-    let results =
-        many::on_all_cpus(&seeds, |number| seed::run_quickly(*number).inspect_err(|failure| println!("{failure}")));
+    let results = many::on_all_cpus(&seeds, |number| {
+        seed::run_quickly(*number).inspect_err(|failure| println!("{failure}"))
+    });
     for result in results {
         match result {
             Ok(report) => {
@@ -78,5 +89,9 @@ fn run_many(first: u64, count: u64) -> ExitCode {
         sum.excused as f64 / passed,
         sum.steps as f64 / passed,
     );
-    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failures == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

@@ -15,7 +15,9 @@ pub fn on_all_cpus<I: Sync, T: Send>(items: &[I], each: impl Fn(&I) -> T + Sync)
                     && let Some(item) = items.get(position)
                 {
                     let made = each(item);
-                    done.lock().expect("no thread panics").push((position, made));
+                    done.lock()
+                        .expect("no thread panics")
+                        .push((position, made));
                 }
             });
         }

@@ -30,7 +30,10 @@ pub fn caller(host: Host, boot: u64) -> PeerId {
 /// The host at an address, and the boot if it is a caller's.
 pub fn resolve(peer: PeerId) -> (Host, Option<u64>) {
     let boot = peer.0 % BOOTS_MAX;
-    (Host((peer.0 / BOOTS_MAX) as usize - 1), (boot != 0).then_some(boot))
+    (
+        Host((peer.0 / BOOTS_MAX) as usize - 1),
+        (boot != 0).then_some(boot),
+    )
 }
 
 /// The endpoint of a host, as in settings and records.
@@ -96,7 +99,12 @@ impl LinkQuality {
 
     /// Returns this quality without duplicates, late messages or reordering, for protocols that rely on a connection.
     pub fn on_a_connection(&self) -> Self {
-        Self { duplicate_per_mille: 0, late_per_mille: 0, keeps_order: true, ..*self }
+        Self {
+            duplicate_per_mille: 0,
+            late_per_mille: 0,
+            keeps_order: true,
+            ..*self
+        }
     }
 }
 
@@ -113,14 +121,28 @@ pub struct Network {
 
 impl Network {
     /// Sends a message, which may be lost, delayed or duplicated.
-    pub fn send(&mut self, envelope: Box<Envelope>, now: Instant, link_quality: &LinkQuality, random: &mut Random) {
-        if self.cut.contains(&(envelope.from, envelope.to)) || random.happens(link_quality.loss_per_mille) {
+    pub fn send(
+        &mut self,
+        envelope: Box<Envelope>,
+        now: Instant,
+        link_quality: &LinkQuality,
+        random: &mut Random,
+    ) {
+        if self.cut.contains(&(envelope.from, envelope.to))
+            || random.happens(link_quality.loss_per_mille)
+        {
             return;
         }
-        let copies = if random.happens(link_quality.duplicate_per_mille) { 2 } else { 1 };
+        let copies = if random.happens(link_quality.duplicate_per_mille) {
+            2
+        } else {
+            1
+        };
         for copy in 0..copies {
-            let mut at =
-                now + Duration::from_micros(random.between(link_quality.delay_min_us, link_quality.delay_max_us));
+            let mut at = now
+                + Duration::from_micros(
+                    random.between(link_quality.delay_min_us, link_quality.delay_max_us),
+                );
             if random.happens(link_quality.late_per_mille) {
                 at = at + Duration::from_micros(random.between(0, link_quality.late_max_us));
             } else if link_quality.keeps_order && copy == 0 {

@@ -45,7 +45,11 @@ impl Default for Behaviour {
 impl Behaviour {
     pub fn lasting(duration: Duration) -> Self {
         let us = duration.as_micros() as u64;
-        Self { duration_min_us: us, duration_max_us: us, ..Self::default() }
+        Self {
+            duration_min_us: us,
+            duration_max_us: us,
+            ..Self::default()
+        }
     }
 
     /// The job's arguments that encode this behaviour.
@@ -59,14 +63,20 @@ impl Behaviour {
             self.output_per_mille,
             u64::from(self.is_poison),
         ];
-        std::iter::once(b"sim".to_vec()).chain(numbers.iter().map(|n| n.to_string().into_bytes())).collect()
+        std::iter::once(b"sim".to_vec())
+            .chain(numbers.iter().map(|n| n.to_string().into_bytes()))
+            .collect()
     }
 
     /// Decodes `arguments`.
     pub fn parse(arguments: &[Vec<u8>]) -> Option<Self> {
-        let [name, numbers @ ..] = arguments else { return None };
-        let numbers: Vec<u64> =
-            numbers.iter().map(|text| std::str::from_utf8(text).ok()?.parse().ok()).collect::<Option<_>>()?;
+        let [name, numbers @ ..] = arguments else {
+            return None;
+        };
+        let numbers: Vec<u64> = numbers
+            .iter()
+            .map(|text| std::str::from_utf8(text).ok()?.parse().ok())
+            .collect::<Option<_>>()?;
         let [
             duration_min_us,
             duration_max_us,
@@ -140,7 +150,10 @@ impl RunJournal {
     pub fn start(&mut self, run: RunEntry) -> RunNumber {
         let number = RunNumber(self.runs.len());
         for job in BTreeSet::from([run.job, run.shown_job]) {
-            self.by_chunk.entry((job, run.chunk)).or_default().push(number);
+            self.by_chunk
+                .entry((job, run.chunk))
+                .or_default()
+                .push(number);
         }
         self.runs.push(run);
         number
@@ -154,6 +167,10 @@ impl RunJournal {
 
     /// All runs of a chunk and of its copies, in order.
     pub fn of_chunk(&self, job: JobId, chunk: u32) -> impl Iterator<Item = &RunEntry> {
-        self.by_chunk.get(&(job, chunk)).into_iter().flatten().map(|number| &self.runs[number.0])
+        self.by_chunk
+            .get(&(job, chunk))
+            .into_iter()
+            .flatten()
+            .map(|number| &self.runs[number.0])
     }
 }

@@ -21,7 +21,11 @@ impl Random {
 
     /// A number in `low..high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        if high <= low { low } else { low + self.draw() % (high - low) }
+        if high <= low {
+            low
+        } else {
+            low + self.draw() % (high - low)
+        }
     }
 
     /// One of the items, which must not be empty.

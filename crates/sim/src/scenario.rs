@@ -6,8 +6,8 @@
 use wire::change::AccessChange;
 use wire::quota::QuotaChange;
 use wire::{
-    AccountId, ChunkRange, ChunkState, Duration, ErrorCode, FixedPart, Inventory, JobId, Kind, WorkerRequest,
-    WorkerStatus,
+    AccountId, ChunkRange, ChunkState, Duration, ErrorCode, FixedPart, Inventory, JobId, Kind,
+    WorkerRequest, WorkerStatus,
 };
 
 use crate::client::{Client, JobPlan, tenants};
@@ -32,24 +32,40 @@ pub struct Scenario {
 impl Scenario {
     /// One master, load balancer and storage node, and workers with two slots each.
     pub fn with_workers(workers: usize) -> Self {
-        Self::new(Settings { workers, ..Settings::default() })
+        Self::new(Settings {
+            workers,
+            ..Settings::default()
+        })
     }
 
     /// A cluster in which no chunk may wait beside room for it, because the test injects no faults.
     pub fn calm(hardware: Vec<Hardware>) -> Self {
-        let mut cluster = Self::new(Settings { workers: hardware.len(), hardware, ..Settings::default() });
+        let mut cluster = Self::new(Settings {
+            workers: hardware.len(),
+            hardware,
+            ..Settings::default()
+        });
         cluster.world.checker.waits.is_calm = true;
         cluster
     }
 
     pub fn with_three_masters(workers: usize) -> Self {
-        Self::new(Settings { masters: 3, workers, ..Settings::default() })
+        Self::new(Settings {
+            masters: 3,
+            workers,
+            ..Settings::default()
+        })
     }
 
     /// Starts a cluster, and waits until all workers have joined the primary load balancer's epoch.
     pub fn new(settings: Settings) -> Self {
         let is_traced = std::env::var_os("SIM_TRACE").is_some();
-        let mut world = World::new(Settings { clients: 1, is_traced, reconnected_per_mille: 0, ..settings });
+        let mut world = World::new(Settings {
+            clients: 1,
+            is_traced,
+            reconnected_per_mille: 0,
+            ..settings
+        });
         world.sent = Some(Vec::new());
         let mut cluster = Self { world };
         cluster.until_ready();
@@ -59,14 +75,25 @@ impl Scenario {
     /// Waits until there is a primary load balancer and all running workers have joined its epoch.
     pub fn until_ready(&mut self) {
         self.until("a primary knows its workers", |cluster| {
-            let Some(epoch) = cluster.epoch() else { return false };
-            let up = cluster.world.workers().filter(|host| cluster.world.machine(*host).is_up());
+            let Some(epoch) = cluster.epoch() else {
+                return false;
+            };
+            let up = cluster
+                .world
+                .workers()
+                .filter(|host| cluster.world.machine(*host).is_up());
             let mut epochs = up.map(|host| cluster.worker(host).core.epoch());
-            let servers = [MASTER, LOAD_BALANCER, STORAGE].into_iter().chain(cluster.world.load_balancers());
+            let servers = [MASTER, LOAD_BALANCER, STORAGE]
+                .into_iter()
+                .chain(cluster.world.load_balancers());
             let mut servers = servers.map(|server| cluster.world.machine(server));
             let nodes = &cluster.world.checker.history.state.nodes;
             epochs.all(|of_worker| of_worker == epoch)
-                && servers.all(|server| nodes.get(&server.node).is_some_and(|node| node.boot == server.boot))
+                && servers.all(|server| {
+                    nodes
+                        .get(&server.node)
+                        .is_some_and(|node| node.boot == server.boot)
+                })
         });
         self.run(Duration::from_millis(100));
     }
@@ -76,7 +103,9 @@ impl Scenario {
     /// Submits a job, and waits until it is accepted.
     pub fn submit(&mut self, plan: JobPlan) -> JobId {
         let job = self.client("submit", |client, context| client.submit(plan, context));
-        self.until("the job is accepted", |cluster| cluster.world.checker.history.state.jobs.contains_key(&job));
+        self.until("the job is accepted", |cluster| {
+            cluster.world.checker.history.state.jobs.contains_key(&job)
+        });
         job
     }
 
@@ -88,7 +117,9 @@ impl Scenario {
     }
 
     pub fn set_quota(&mut self, change: QuotaChange) {
-        self.set_up(vec![AccessChange::SetQuotas { changes: vec![change] }]);
+        self.set_up(vec![AccessChange::SetQuotas {
+            changes: vec![change],
+        }]);
     }
 
     pub fn set_up(&mut self, changes: Vec<AccessChange>) {
@@ -102,11 +133,18 @@ impl Scenario {
         self.until_ended(job);
     }
 
-    fn client<R>(&mut self, why: &'static str, action: impl FnOnce(&mut Client, &mut TurnContext<'_>) -> R) -> R {
-        self.world.turn(self.world.client(1), why, |process, context| {
-            let Process::Client(client) = process else { unreachable!("it is a client") };
-            action(client, context)
-        })
+    fn client<R>(
+        &mut self,
+        why: &'static str,
+        action: impl FnOnce(&mut Client, &mut TurnContext<'_>) -> R,
+    ) -> R {
+        self.world
+            .turn(self.world.client(1), why, |process, context| {
+                let Process::Client(client) = process else {
+                    unreachable!("it is a client")
+                };
+                action(client, context)
+            })
     }
 
     /// Cuts the connection between two machines.
@@ -117,8 +155,16 @@ impl Scenario {
 
     /// Cuts all connections of a machine.
     pub fn isolate(&mut self, host: Host) {
-        let others: Vec<Host> = self.world.machines.iter().map(|machine| machine.host).collect();
-        others.into_iter().filter(|other| *other != host).for_each(|other| self.cut(host, other));
+        let others: Vec<Host> = self
+            .world
+            .machines
+            .iter()
+            .map(|machine| machine.host)
+            .collect();
+        others
+            .into_iter()
+            .filter(|other| *other != host)
+            .for_each(|other| self.cut(host, other));
     }
 
     /// Restores all connections.
@@ -136,25 +182,30 @@ impl Scenario {
 
     /// Reconnects a worker to the load balancer, so that it sends an inventory.
     pub fn reconnect(&mut self, worker: Host) {
-        self.world.turn(worker, "reconnected", |process, context| process.reconnected(LOAD_BALANCER, context));
+        self.world.turn(worker, "reconnected", |process, context| {
+            process.reconnected(LOAD_BALANCER, context)
+        });
     }
 
     /// Holds back messages of this kind until `release`.
     pub fn hold(&mut self, from: Host, to: Host, kind: Kind) -> FilterId {
-        self.world.hold(move |envelope| is_of(envelope, from, to, kind))
+        self.world
+            .hold(move |envelope| is_of(envelope, from, to, kind))
     }
 
     /// Holds back the results of a worker until `release`. Its other statuses are delivered.
     pub fn hold_results(&mut self, worker: Host) -> FilterId {
         self.world.hold(move |envelope| {
             is_of(envelope, worker, MASTER, Kind::WorkerStatus)
-                && WorkerStatus::decode(&envelope.frames[0], |status, _| status.num_runs > 0) == Ok(true)
+                && WorkerStatus::decode(&envelope.frames[0], |status, _| status.num_runs > 0)
+                    == Ok(true)
         })
     }
 
     /// Drops messages of this kind until `release`.
     pub fn lose(&mut self, from: Host, to: Host, kind: Kind) -> FilterId {
-        self.world.lose(move |envelope| is_of(envelope, from, to, kind))
+        self.world
+            .lose(move |envelope| is_of(envelope, from, to, kind))
     }
 
     pub fn release(&mut self, filter: FilterId) {
@@ -182,9 +233,10 @@ impl Scenario {
 
     /// Runs until a chunk has been started this many times.
     pub fn until_started(&mut self, job: JobId, chunk: u32, times: usize) {
-        self.until(&format!("chunk {chunk} has started {times} times"), |cluster| {
-            cluster.runs(job, chunk).len() == times
-        });
+        self.until(
+            &format!("chunk {chunk} has started {times} times"),
+            |cluster| cluster.runs(job, chunk).len() == times,
+        );
     }
 
     pub fn until_ended(&mut self, job: JobId) {
@@ -194,7 +246,9 @@ impl Scenario {
     /// Ends all faults, waits until every job has ended, and runs the final checks.
     pub fn settle(&mut self) {
         seed::end_faults(&mut self.world);
-        self.within(seed::RECOVERY_MAX, "everything has ended", |cluster| seed::is_settled(&cluster.world));
+        self.within(seed::RECOVERY_MAX, "everything has ended", |cluster| {
+            seed::is_settled(&cluster.world)
+        });
         self.world.check_end();
     }
 
@@ -208,7 +262,11 @@ impl Scenario {
     /// The masters that do not lead.
     pub fn followers(&self) -> Vec<Host> {
         let leader = self.leader().expect("a master leads");
-        self.world.masters().into_iter().filter(|master| *master != leader).collect()
+        self.world
+            .masters()
+            .into_iter()
+            .filter(|master| *master != leader)
+            .collect()
     }
 
     /// Index of the last entry that a master has applied.
@@ -227,7 +285,11 @@ impl Scenario {
     /// The load balancer with the highest epoch. Another one may still act as primary.
     pub fn primary(&self) -> Option<Host> {
         let has_epoch = |host: &Host| self.epoch_of(*host).is_some();
-        self.world.load_balancers().into_iter().filter(has_epoch).max_by_key(|host| self.epoch_of(*host))
+        self.world
+            .load_balancers()
+            .into_iter()
+            .filter(has_epoch)
+            .max_by_key(|host| self.epoch_of(*host))
     }
 
     /// The epoch of a load balancer that acts as primary.
@@ -263,7 +325,10 @@ impl Scenario {
 
     /// True if the first load balancer lists the chunk as held by the worker.
     pub fn counts_as_held(&self, worker: Host, job: JobId, chunk: u32) -> bool {
-        self.load_balancer().core.held_by(self.world.machine(worker).node, job).contains(chunk)
+        self.load_balancer()
+            .core
+            .held_by(self.world.machine(worker).node, job)
+            .contains(chunk)
     }
 
     pub fn is_live(&self, job: JobId) -> bool {
@@ -292,41 +357,68 @@ impl Scenario {
 
     /// The worker and the attempt of each run of a chunk.
     pub fn history(&self, job: JobId, chunk: u32) -> Vec<(Host, u32)> {
-        self.runs(job, chunk).iter().map(|run| (run.host, run.attempt)).collect()
+        self.runs(job, chunk)
+            .iter()
+            .map(|run| (run.host, run.attempt))
+            .collect()
     }
 
     /// All messages of one kind that were sent, whether or not they arrived.
     pub fn sent<T: FixedPart>(&self, from: Host, to: Host) -> Vec<T> {
-        let sent = self.world.sent.as_ref().expect("scenarios keep sent messages").iter();
-        let is_it = |sent: &&SentMessage| sent.from == from && sent.to == to && sent.frame[0] == T::KIND as u8;
+        let sent = self
+            .world
+            .sent
+            .as_ref()
+            .expect("scenarios keep sent messages")
+            .iter();
+        let is_it = |sent: &&SentMessage| {
+            sent.from == from && sent.to == to && sent.frame[0] == T::KIND as u8
+        };
         sent.filter(is_it)
-            .map(|sent| T::decode(&sent.frame, |fixed, _| fixed).expect("nodes send valid messages"))
+            .map(|sent| {
+                T::decode(&sent.frame, |fixed, _| fixed).expect("nodes send valid messages")
+            })
             .collect()
     }
 
     /// Number of errors with this code that were sent.
     pub fn errors(&self, from: Host, to: Host, code: ErrorCode) -> usize {
-        self.sent(from, to).into_iter().filter(|error: &wire::Error| error.code == code as u16).count()
+        self.sent(from, to)
+            .into_iter()
+            .filter(|error: &wire::Error| error.code == code as u16)
+            .count()
     }
 
     /// All results that a worker sent to a master.
     pub fn sent_results(&self, worker: Host, master: Host) -> Vec<WorkerStatus> {
-        self.sent(worker, master).into_iter().filter(|status: &WorkerStatus| status.num_runs > 0).collect()
+        self.sent(worker, master)
+            .into_iter()
+            .filter(|status: &WorkerStatus| status.num_runs > 0)
+            .collect()
     }
 
     /// All requests for chunks of a job that the first load balancer sent to a worker.
     pub fn requests(&self, to: Host, job: JobId) -> Vec<WorkerRequest> {
-        self.sent(LOAD_BALANCER, to).into_iter().filter(|request: &WorkerRequest| request.job_uuid == job).collect()
+        self.sent(LOAD_BALANCER, to)
+            .into_iter()
+            .filter(|request: &WorkerRequest| request.job_uuid == job)
+            .collect()
     }
 
     /// True if a request for the chunk was sent to the worker.
     pub fn was_requested(&self, to: Host, job: JobId, chunk: u32) -> bool {
-        self.requests(to, job).iter().any(|request| range_of(request).contains(chunk))
+        self.requests(to, job)
+            .iter()
+            .any(|request| range_of(request).contains(chunk))
     }
 
     /// The worker to which the first load balancer sent requests for a job in an epoch.
     pub fn holder_in(&self, epoch: u64, job: JobId) -> Option<Host> {
-        self.world.workers().find(|worker| self.requests(*worker, job).iter().any(|request| request.epoch == epoch))
+        self.world.workers().find(|worker| {
+            self.requests(*worker, job)
+                .iter()
+                .any(|request| request.epoch == epoch)
+        })
     }
 
     /// All inventories that a worker sent.

@@ -75,9 +75,21 @@ pub enum FaultStep {
 #[derive(Clone, Debug)]
 pub(crate) enum Scheduled {
     Arrival(Box<Envelope>),
-    Timer { host: Host, boots: u32, number: u64 },
-    Reconnected { host: Host, boots: u32, server: Host },
-    PeerGone { host: Host, boots: u32, peer: PeerId },
+    Timer {
+        host: Host,
+        boots: u32,
+        number: u64,
+    },
+    Reconnected {
+        host: Host,
+        boots: u32,
+        server: Host,
+    },
+    PeerGone {
+        host: Host,
+        boots: u32,
+        peer: PeerId,
+    },
     Change(FaultStep),
     Mark,
 }

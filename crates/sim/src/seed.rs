@@ -69,7 +69,10 @@ const WORKLOAD: ClientLoad = ClientLoad {
     long_per_cent: 5,
 };
 /// After the recovery from the faults, so many long chunks arrive that some have to wait.
-const BUSY_WORKLOAD: ClientLoad = ClientLoad { long_per_cent: 35, ..WORKLOAD };
+const BUSY_WORKLOAD: ClientLoad = ClientLoad {
+    long_per_cent: 35,
+    ..WORKLOAD
+};
 const BUSY_TIME: Duration = Duration::from_secs(4);
 
 pub fn run(seed: u64, level: CheckLevel) -> Result<SeedReport, SeedFailure> {
@@ -77,16 +80,32 @@ pub fn run(seed: u64, level: CheckLevel) -> Result<SeedReport, SeedFailure> {
 }
 
 /// Runs one seed with another workload.
-pub fn run_as(seed: u64, level: CheckLevel, workload: ClientLoad) -> Result<SeedReport, SeedFailure> {
-    let invariants_every = if level == CheckLevel::Quick { INVARIANTS_EVERY } else { 1 };
+pub fn run_as(
+    seed: u64,
+    level: CheckLevel,
+    workload: ClientLoad,
+) -> Result<SeedReport, SeedFailure> {
+    let invariants_every = if level == CheckLevel::Quick {
+        INVARIANTS_EVERY
+    } else {
+        1
+    };
     let is_traced = level == CheckLevel::Traced;
     let settings = Settings {
         seed,
         masters: MASTERS,
         load_balancers: LOAD_BALANCERS,
         // Some seeds have more storage nodes than copies of each file, others the same number.
-        storages: if seed.is_multiple_of(4) { STORAGES + 1 } else { STORAGES },
-        copies: if seed.is_multiple_of(8) { COPIES_DEFAULT + 1 } else { COPIES_DEFAULT },
+        storages: if seed.is_multiple_of(4) {
+            STORAGES + 1
+        } else {
+            STORAGES
+        },
+        copies: if seed.is_multiple_of(8) {
+            COPIES_DEFAULT + 1
+        } else {
+            COPIES_DEFAULT
+        },
         workers: WORKERS,
         hardware: Hardware::random(WORKERS, &mut Random::new(!seed)),
         workload: Some(workload),
@@ -109,13 +128,19 @@ pub fn run_as(seed: u64, level: CheckLevel, workload: ClientLoad) -> Result<Seed
         }
     }));
     let (step, trace_hash) = world.map_or((0, 0), |world| (world.steps, world.trace.hash()));
-    result.map_err(|panic| SeedFailure { seed, step, what: text_of(&*panic), trace_hash })
+    result.map_err(|panic| SeedFailure {
+        seed,
+        step,
+        what: text_of(&*panic),
+        trace_hash,
+    })
 }
 
 /// Runs one seed with few invariant checks. If it fails, it is run again with all of them, to report the event at
 /// which it went wrong.
 pub fn run_quickly(seed: u64) -> Result<SeedReport, SeedFailure> {
-    run(seed, CheckLevel::Quick).map_err(|late| run(seed, CheckLevel::Thorough).err().unwrap_or(late))
+    run(seed, CheckLevel::Quick)
+        .map_err(|late| run(seed, CheckLevel::Thorough).err().unwrap_or(late))
 }
 
 fn live(world: &mut World) {
@@ -143,10 +168,21 @@ fn live(world: &mut World) {
 
 fn undrain_all(world: &mut World) {
     let nodes = &world.checker.history.state.nodes;
-    let is_drained = |node: &NodeId| nodes.get(node).is_some_and(|record| record.state == NodeState::Draining);
-    let drained = world.machines.iter().filter(|machine| is_drained(&machine.node)).map(|machine| machine.host);
+    let is_drained = |node: &NodeId| {
+        nodes
+            .get(node)
+            .is_some_and(|record| record.state == NodeState::Draining)
+    };
+    let drained = world
+        .machines
+        .iter()
+        .filter(|machine| is_drained(&machine.node))
+        .map(|machine| machine.host);
     for host in drained.collect::<Vec<_>>() {
-        world.change(FaultStep::Drain { host, is_drained: false });
+        world.change(FaultStep::Drain {
+            host,
+            is_drained: false,
+        });
     }
 }
 
@@ -155,11 +191,28 @@ pub fn end_faults(world: &mut World) {
     let now = world.now;
     world.network.heal();
     world.link_quality = LinkQuality::GOOD;
-    for host in world.machines.iter().map(|machine| machine.host).collect::<Vec<_>>() {
+    for host in world
+        .machines
+        .iter()
+        .map(|machine| machine.host)
+        .collect::<Vec<_>>()
+    {
         world.plan(now, FaultStep::Resume { host });
         world.plan(now, FaultStep::Restart { host });
-        world.plan(now, FaultStep::DiskFull { host, is_full: false });
-        world.plan(now, FaultStep::DiskPace { host, pace: crate::context::DiskPace::FAST });
+        world.plan(
+            now,
+            FaultStep::DiskFull {
+                host,
+                is_full: false,
+            },
+        );
+        world.plan(
+            now,
+            FaultStep::DiskPace {
+                host,
+                pace: crate::context::DiskPace::FAST,
+            },
+        );
     }
     // Run everything that is due now.
     world.run_until(Instant(now.0 + 1));
@@ -195,5 +248,6 @@ pub fn is_settled(world: &World) -> bool {
 
 fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "it panicked".into())
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "it panicked".into())
 }

@@ -15,7 +15,10 @@ pub struct Trace {
 
 impl Trace {
     pub fn new(is_printed: bool) -> Self {
-        Self { hash: 0, is_printed }
+        Self {
+            hash: 0,
+            is_printed,
+        }
     }
 
     /// The hash of all events so far. Equal runs have equal hashes.
@@ -81,7 +84,9 @@ pub fn fold(hash: u64, bytes: &[u8]) -> u64 {
         let mut word = [0; 8];
         word[..piece.len()].copy_from_slice(piece);
         let word = u64::from_le_bytes(word).wrapping_add(piece.len() as u64);
-        (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+        (hash ^ word)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(29)
     })
 }
 
@@ -93,18 +98,32 @@ fn describe(frame: &[u8]) -> String {
     };
     // `Kind(Kind { header: Header { .. }, field: value, .. }, [body])`
     let text = format!("{message:?}");
-    let fields =
-        text.split_once(" }, ").and_then(|(_, rest)| rest.rsplit_once(" }, [")).map_or("", |(fields, _)| fields);
-    let fields: Vec<&str> = fields.split(", ").filter(|field| !field.ends_with(": 0")).collect();
+    let fields = text
+        .split_once(" }, ")
+        .and_then(|(_, rest)| rest.rsplit_once(" }, ["))
+        .map_or("", |(fields, _)| fields);
+    let fields: Vec<&str> = fields
+        .split(", ")
+        .filter(|field| !field.ends_with(": 0"))
+        .collect();
     let body = match message {
-        Message::Inventory(Inventory { num_items, .. }, body) | Message::Lost(Lost { num_items, .. }, body) => {
-            chunks(body, num_items)
+        Message::Inventory(Inventory { num_items, .. }, body)
+        | Message::Lost(Lost { num_items, .. }, body) => chunks(body, num_items),
+        Message::RetractAnswer(_, body) => {
+            chunks(body, (body.len() / size_of::<ChunkItem>()) as u32)
         }
-        Message::RetractAnswer(_, body) => chunks(body, (body.len() / size_of::<ChunkItem>()) as u32),
-        Message::WorkerStatus(status, body) if status.num_runs == 0 => chunks(body, status.num_items),
+        Message::WorkerStatus(status, body) if status.num_runs == 0 => {
+            chunks(body, status.num_items)
+        }
         Message::WorkerStatus(status, body) => wire::run::decode_batch(&status, body).map_or_else(
             |error| error.to_string(),
-            |results| results.runs.iter().map(|run| format!(" {:?}", run.range())).collect(),
+            |results| {
+                results
+                    .runs
+                    .iter()
+                    .map(|run| format!(" {:?}", run.range()))
+                    .collect()
+            },
         ),
         Message::Error(_, detail) => format!(" {}", wire::bytes_text(detail)),
         _ => String::new(),
@@ -113,10 +132,16 @@ fn describe(frame: &[u8]) -> String {
 }
 
 fn chunks(body: &[u8], count: u32) -> String {
-    let items = record::records_of::<ChunkItem>(body, count).unwrap_or_default().iter();
+    let items = record::records_of::<ChunkItem>(body, count)
+        .unwrap_or_default()
+        .iter();
     let text = |item: &ChunkItem| {
         let (attempt, state) = ({ item.attempt }, item.state);
-        format!(" ({:?}, {:?}, attempt {attempt}, state {state})", item.job(), item.range())
+        format!(
+            " ({:?}, {:?}, attempt {attempt}, state {state})",
+            item.job(),
+            item.range()
+        )
     };
     items.map(text).collect()
 }

@@ -22,7 +22,14 @@ pub struct SimUpload {
 
 impl SimUpload {
     /// `class` is 0 for an input and 1 for a result. `number` must be unique for the sender.
-    pub fn new(sender: NodeId, number: u64, class: FileClass, bytes: Vec<u8>, nodes: &[Host], now: Instant) -> Self {
+    pub fn new(
+        sender: NodeId,
+        number: u64,
+        class: FileClass,
+        bytes: Vec<u8>,
+        nodes: &[Host],
+        now: Instant,
+    ) -> Self {
         let content = PutContent {
             hash: hash_bytes(&bytes),
             length: bytes.len() as u64,
@@ -32,7 +39,13 @@ impl SimUpload {
         };
         // Choose the node by hash, to spread the load.
         let to = nodes[usize::from(content.hash.0[0]) % nodes.len()];
-        Self { to, put: Put::new(sender, number, content), began_at: now, content, bytes }
+        Self {
+            to,
+            put: Put::new(sender, number, content),
+            began_at: now,
+            content,
+            bytes,
+        }
     }
 
     /// A copy from one storage node to another.
@@ -45,11 +58,22 @@ impl SimUpload {
 
     /// True if there was no progress for `STALLED_AFTER`.
     pub fn is_stalled(&self, now: Instant) -> bool {
-        now.since(self.put.progressed_at().unwrap_or(self.began_at).max(self.began_at)) >= STALLED_AFTER
+        now.since(
+            self.put
+                .progressed_at()
+                .unwrap_or(self.began_at)
+                .max(self.began_at),
+        ) >= STALLED_AFTER
     }
 
     /// Restarts a stalled upload at the next node, with a new number.
-    pub fn switch_node_if_stalled(&mut self, sender: NodeId, number: u64, nodes: &[Host], now: Instant) {
+    pub fn switch_node_if_stalled(
+        &mut self,
+        sender: NodeId,
+        number: u64,
+        nodes: &[Host],
+        now: Instant,
+    ) {
         if nodes.len() > 1 && self.is_stalled(now) {
             (self.to, self.began_at) = (next_of(nodes, self.to), now);
             self.put = Put::new(sender, number, self.content);
@@ -61,15 +85,24 @@ impl SimUpload {
         let actions = self.put.actions(now).into_iter();
         let message = |action| match action {
             PutAction::Send { frame } => vec![frame],
-            PutAction::SendBlock { frame, offset, length } => {
-                vec![frame, bytes[offset as usize..offset as usize + length].to_vec()]
+            PutAction::SendBlock {
+                frame,
+                offset,
+                length,
+            } => {
+                vec![
+                    frame,
+                    bytes[offset as usize..offset as usize + length].to_vec(),
+                ]
             }
         };
         actions.map(message).collect()
     }
 
     pub fn receive(&mut self, message: &ToClient<'_>, now: Instant) {
-        self.put.receive(message, now).expect("a valid file is accepted");
+        self.put
+            .receive(message, now)
+            .expect("a valid file is accepted");
     }
 
     /// When to call `messages` next.
@@ -80,8 +113,20 @@ impl SimUpload {
     /// The file and its receipts, once it is durable.
     pub fn stored(&self) -> Option<StoredFile> {
         let receipts = self.put.receipts()?.to_vec();
-        let PutContent { hash, length, class, is_checked: _, is_copy: _ } = self.content;
-        Some(StoredFile { file: FileId::of(hash), hash, length, class, receipts })
+        let PutContent {
+            hash,
+            length,
+            class,
+            is_checked: _,
+            is_copy: _,
+        } = self.content;
+        Some(StoredFile {
+            file: FileId::of(hash),
+            hash,
+            length,
+            class,
+            receipts,
+        })
     }
 }
 
@@ -94,12 +139,22 @@ pub struct SimDownload {
 
 impl SimDownload {
     pub fn new(sender: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
-        Self { inner: content::Download::of_file(sender, first_request, hash, length), bytes: Vec::new() }
+        Self {
+            inner: content::Download::of_file(sender, first_request, hash, length),
+            bytes: Vec::new(),
+        }
     }
 
     /// The requests to send to `nodes`, each with its receiver. Returns an error if none of them can send the file now.
-    pub fn messages(&mut self, nodes: &[Host], now: Instant) -> Result<Vec<(PeerId, Vec<u8>)>, FetchError> {
-        let named: Vec<_> = nodes.iter().map(|host| (network::server(*host), network::endpoint(*host))).collect();
+    pub fn messages(
+        &mut self,
+        nodes: &[Host],
+        now: Instant,
+    ) -> Result<Vec<(PeerId, Vec<u8>)>, FetchError> {
+        let named: Vec<_> = nodes
+            .iter()
+            .map(|host| (network::server(*host), network::endpoint(*host)))
+            .collect();
         self.inner.set_holders(&named, now);
         self.take_blocks(now);
         self.inner.tick(now);
@@ -109,7 +164,11 @@ impl SimDownload {
 
     pub fn receive(&mut self, from: Host, frame: &[u8], content: &[Vec<u8>], now: Instant) {
         let frames = std::iter::once(frame).chain(content.iter().map(Vec::as_slice));
-        self.inner.receive(network::server(from), frames.map(|frame| frame.to_vec().into()).collect(), now);
+        self.inner.receive(
+            network::server(from),
+            frames.map(|frame| frame.to_vec().into()).collect(),
+            now,
+        );
         self.take_blocks(now);
     }
 
@@ -122,7 +181,10 @@ impl SimDownload {
     /// True if the download is complete. Panics if the content is wrong.
     pub fn is_done(&self) -> bool {
         let done = self.inner.is_complete();
-        assert!(!done || FileId::of(hash_bytes(&self.bytes)) == self.inner.address.file, "the fetched file is wrong");
+        assert!(
+            !done || FileId::of(hash_bytes(&self.bytes)) == self.inner.address.file,
+            "the fetched file is wrong"
+        );
         done
     }
 
@@ -132,6 +194,9 @@ impl SimDownload {
 }
 
 fn next_of(nodes: &[Host], node: Host) -> Host {
-    let position = nodes.iter().position(|known| *known == node).map_or(0, |position| position + 1);
+    let position = nodes
+        .iter()
+        .position(|known| *known == node)
+        .map_or(0, |position| position + 1);
     nodes[position % nodes.len()]
 }

@@ -145,9 +145,17 @@ impl World {
             draining: None,
         };
         world.checker.history.copies = settings.copies;
-        world.add(Role::Master, "m1".into(), MachineDisk::Master(MasterDisk::default()));
+        world.add(
+            Role::Master,
+            "m1".into(),
+            MachineDisk::Master(MasterDisk::default()),
+        );
         world.add(Role::LoadBalancer, "lb1".into(), MachineDisk::None);
-        world.add(Role::Storage, "s1".into(), MachineDisk::Storage(StorageDisk::default()));
+        world.add(
+            Role::Storage,
+            "s1".into(),
+            MachineDisk::Storage(StorageDisk::default()),
+        );
         for worker in 1..=settings.workers {
             world.add(Role::Worker, format!("w{worker}"), MachineDisk::None);
         }
@@ -156,13 +164,25 @@ impl World {
         }
         // These are added last, so that the other machines keep their indices.
         for master in 2..=settings.masters {
-            world.add(Role::Master, format!("m{master}"), MachineDisk::Master(MasterDisk::default()));
+            world.add(
+                Role::Master,
+                format!("m{master}"),
+                MachineDisk::Master(MasterDisk::default()),
+            );
         }
         for storage in 2..=settings.storages {
-            world.add(Role::Storage, format!("s{storage}"), MachineDisk::Storage(StorageDisk::default()));
+            world.add(
+                Role::Storage,
+                format!("s{storage}"),
+                MachineDisk::Storage(StorageDisk::default()),
+            );
         }
         for load_balancer in 2..=settings.load_balancers {
-            world.add(Role::LoadBalancer, format!("lb{load_balancer}"), MachineDisk::None);
+            world.add(
+                Role::LoadBalancer,
+                format!("lb{load_balancer}"),
+                MachineDisk::None,
+            );
         }
         for (host, hardware) in world.workers().zip(settings.hardware) {
             world.machines[host.0].hardware = hardware;
@@ -178,7 +198,10 @@ impl World {
         let (upper, lower) = (self.random.draw(), self.random.draw());
         let node = NodeId::from_halves(upper, lower);
         let machine = Machine::new(host, role, node, name, disk);
-        self.machines.push(Machine { is_traced: self.settings.is_traced, ..machine });
+        self.machines.push(Machine {
+            is_traced: self.settings.is_traced,
+            ..machine
+        });
     }
 
     pub fn masters(&self) -> Vec<Host> {
@@ -196,19 +219,28 @@ impl World {
     /// The master that leads.
     pub fn leader(&self) -> Option<Host> {
         let leads = |host: &Host| match &self.machines[host.0].process {
-            Some(Process::Master(shell)) => shell.core.is_ready() && !self.machines[host.0].is_former,
+            Some(Process::Master(shell)) => {
+                shell.core.is_ready() && !self.machines[host.0].is_former
+            }
             _ => false,
         };
         self.masters().into_iter().find(leads)
     }
 
     fn of_role(&self, role: Role) -> Vec<Host> {
-        self.machines.iter().filter(|machine| machine.role == role).map(|machine| machine.host).collect()
+        self.machines
+            .iter()
+            .filter(|machine| machine.role == role)
+            .map(|machine| machine.host)
+            .collect()
     }
 
     /// Worker `n`, from 1.
     pub fn worker(&self, n: usize) -> Host {
-        assert!(n >= 1 && n <= self.settings.workers, "there is no worker {n}");
+        assert!(
+            n >= 1 && n <= self.settings.workers,
+            "there is no worker {n}"
+        );
         Host(FIRST_WORKER + n - 1)
     }
 
@@ -218,7 +250,10 @@ impl World {
 
     /// Client `n`, from 1.
     pub fn client(&self, n: usize) -> Host {
-        assert!(n >= 1 && n <= self.settings.clients, "there is no client {n}");
+        assert!(
+            n >= 1 && n <= self.settings.clients,
+            "there is no client {n}"
+        );
         Host(FIRST_WORKER + self.settings.workers + n - 1)
     }
 
@@ -246,11 +281,21 @@ impl World {
         let deadline = self.next_deadline();
         let arrival = self.network.next_arrival();
         let planned = self.schedule.keys().next().map(|(at, _)| *at);
-        let next = [planned, arrival, deadline.map(|(at, _)| at)].into_iter().flatten().min();
+        let next = [planned, arrival, deadline.map(|(at, _)| at)]
+            .into_iter()
+            .flatten()
+            .min();
         // The deadline of a machine that was paused may have passed.
         let next = self.now.max(next.expect("a cluster always has a deadline"));
-        self.steps_now = if next == self.now { self.steps_now + 1 } else { 0 };
-        assert!(self.steps_now < STEPS_AT_ONCE_MAX, "{deadline:?} keeps expiring without progress");
+        self.steps_now = if next == self.now {
+            self.steps_now + 1
+        } else {
+            0
+        };
+        assert!(
+            self.steps_now < STEPS_AT_ONCE_MAX,
+            "{deadline:?} keeps expiring without progress"
+        );
         self.now = next;
         if planned.is_some_and(|at| at <= self.now) {
             let (_, due) = self.schedule.pop_first().expect("it was peeked above");
@@ -271,7 +316,9 @@ impl World {
 
     fn next_deadline(&self) -> Option<(Instant, Host)> {
         let awake = self.machines.iter().filter(|machine| !machine.is_paused);
-        awake.filter_map(|machine| Some((machine.deadline?, machine.host))).min()
+        awake
+            .filter_map(|machine| Some((machine.deadline?, machine.host)))
+            .min()
     }
 
     fn run_event(&mut self, due: Scheduled) {
@@ -285,24 +332,39 @@ impl World {
                 // File transfers rely on an ordered connection: a message of a storage node does not arrive after the
                 // node has restarted.
                 let sender = &self.machines[envelope.from.0];
-                let is_bygone = sender.role == Role::Storage && envelope.from_boot != u64::from(sender.boots);
+                let is_bygone =
+                    sender.role == Role::Storage && envelope.from_boot != u64::from(sender.boots);
                 if !is_bygone && self.is_for_this_boot(envelope.to, envelope.to_boot) {
                     self.arrive(*envelope);
                 }
             }
-            Scheduled::Timer { host, boots, number } => {
+            Scheduled::Timer {
+                host,
+                boots,
+                number,
+            } => {
                 if self.is_for_this_boot(host, Some(boots.into())) {
                     self.turn(host, "due", |process, context| process.due(number, context));
                 }
             }
-            Scheduled::Reconnected { host, boots, server } => {
-                if self.is_for_this_boot(host, Some(boots.into())) && !self.network.is_cut(host, server) {
-                    self.turn(host, "reconnected", |process, context| process.reconnected(server, context));
+            Scheduled::Reconnected {
+                host,
+                boots,
+                server,
+            } => {
+                if self.is_for_this_boot(host, Some(boots.into()))
+                    && !self.network.is_cut(host, server)
+                {
+                    self.turn(host, "reconnected", |process, context| {
+                        process.reconnected(server, context)
+                    });
                 }
             }
             Scheduled::PeerGone { host, boots, peer } => {
                 if self.is_for_this_boot(host, Some(boots.into())) {
-                    self.turn(host, "peer gone", |process, context| process.peer_gone(peer, context));
+                    self.turn(host, "peer gone", |process, context| {
+                        process.peer_gone(peer, context)
+                    });
                 }
             }
             Scheduled::Change(change) => self.change(change),
@@ -316,12 +378,31 @@ impl World {
     }
 
     fn arrive(&mut self, envelope: Envelope) {
-        let Envelope { from, to, sender, mark, mut frames, .. } = envelope;
-        if self.machines[to.0].is_older_release && frames[0].windows(NEWER_JOB.len()).any(|bytes| bytes == NEWER_JOB) {
+        let Envelope {
+            from,
+            to,
+            sender,
+            mark,
+            mut frames,
+            ..
+        } = envelope;
+        if self.machines[to.0].is_older_release
+            && frames[0]
+                .windows(NEWER_JOB.len())
+                .any(|bytes| bytes == NEWER_JOB)
+        {
             frames[0].extend(UNKNOWN_FIELD);
         }
-        self.trace.arrival(self.now, &self.machines[to.0].name, &self.machines[from.0].name, &frames[0], mark);
-        let before = self.checker.before_arrival(&self.machines, from, to, &frames[0], self.now);
+        self.trace.arrival(
+            self.now,
+            &self.machines[to.0].name,
+            &self.machines[from.0].name,
+            &frames[0],
+            mark,
+        );
+        let before = self
+            .checker
+            .before_arrival(&self.machines, from, to, &frames[0], self.now);
         self.turn(to, "message", |process, context| {
             process.receive(sender, &frames, context);
             before.check(process);
@@ -348,20 +429,39 @@ impl World {
             process.check_invariants();
         }
         self.trace.notes(self.now, &machine.name, process);
-        let TurnContext { sent, due, crashes_machine, halted, starts_afresh, generation, .. } = context;
+        let TurnContext {
+            sent,
+            due,
+            crashes_machine,
+            halted,
+            starts_afresh,
+            generation,
+            ..
+        } = context;
         let starts_afresh = starts_afresh || process.is_outdated();
         machine.generation = generation.unwrap_or(machine.generation);
         self.post(host, sent);
         let boots = self.machines[host.0].boots;
         for (at, number) in due {
-            self.schedule(at, Scheduled::Timer { host, boots, number });
+            self.schedule(
+                at,
+                Scheduled::Timer {
+                    host,
+                    boots,
+                    number,
+                },
+            );
         }
-        self.checker.after_turn(&self.machines, host, &self.journal, self.now);
+        self.checker
+            .after_turn(&self.machines, host, &self.journal, self.now);
         if crashes_machine {
             self.crash_and_restart(host);
         }
         if let Some(why) = halted {
-            assert!(self.machines[host.0].is_corrupted, "a master without corrupt data halted: {why}");
+            assert!(
+                self.machines[host.0].is_corrupted,
+                "a master without corrupt data halted: {why}"
+            );
             self.change(FaultStep::Crash { host });
         }
         if starts_afresh && self.machines[host.0].is_up() {
@@ -377,28 +477,67 @@ impl World {
             let (to, to_boot) = network::resolve(peer);
             let boots = u64::from(self.machines[from.0].boots);
             // A caller identifies the server by its address.
-            let sender = if to_boot.is_some() { network::server(from) } else { network::caller(from, boots) };
-            let mark = self.trace.sent(self.now, &self.machines[from.0].name, &self.machines[to.0].name, &frames);
-            self.checker.on_sent(&self.machines, from, to, &frames[0], self.now);
+            let sender = if to_boot.is_some() {
+                network::server(from)
+            } else {
+                network::caller(from, boots)
+            };
+            let mark = self.trace.sent(
+                self.now,
+                &self.machines[from.0].name,
+                &self.machines[to.0].name,
+                &frames,
+            );
+            self.checker
+                .on_sent(&self.machines, from, to, &frames[0], self.now);
             if let Some(log) = &mut self.sent {
-                log.push(SentMessage { at: self.now, from, to, frame: frames[0].clone() });
+                log.push(SentMessage {
+                    at: self.now,
+                    from,
+                    to,
+                    frame: frames[0].clone(),
+                });
             }
-            let envelope = Box::new(Envelope { from, from_boot: boots, to, to_boot, sender, mark, frames });
-            let filter = self.filters.iter_mut().find(|filter| filter.is_on && (filter.which)(&envelope));
+            let envelope = Box::new(Envelope {
+                from,
+                from_boot: boots,
+                to,
+                to_boot,
+                sender,
+                mark,
+                frames,
+            });
+            let filter = self
+                .filters
+                .iter_mut()
+                .find(|filter| filter.is_on && (filter.which)(&envelope));
             if let Some(filter) = filter {
-                filter.held.iter_mut().for_each(|held| held.push((*envelope).clone()));
+                filter
+                    .held
+                    .iter_mut()
+                    .for_each(|held| held.push((*envelope).clone()));
                 continue;
             }
             // File transfers rely on their connection: messages may be lost, but not duplicated or reordered.
-            let is_transfer = [from, to].iter().any(|host| self.machines[host.0].role == Role::Storage);
-            let link_quality = if is_transfer { self.link_quality.on_a_connection() } else { self.link_quality };
-            self.network.send(envelope, self.now, &link_quality, &mut self.random);
+            let is_transfer = [from, to]
+                .iter()
+                .any(|host| self.machines[host.0].role == Role::Storage);
+            let link_quality = if is_transfer {
+                self.link_quality.on_a_connection()
+            } else {
+                self.link_quality
+            };
+            self.network
+                .send(envelope, self.now, &link_quality, &mut self.random);
         }
     }
 
     /// Runs the final checks.
     pub fn check_end(&mut self) {
-        self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()).for_each(Process::check_invariants);
+        self.machines
+            .iter_mut()
+            .filter_map(|machine| machine.process.as_mut())
+            .for_each(Process::check_invariants);
         self.checker.check_end(&self.machines, &self.journal);
     }
 }
@@ -406,9 +545,9 @@ impl World {
 fn target(due: &Scheduled) -> Option<Host> {
     match due {
         Scheduled::Arrival(envelope) => Some(envelope.to),
-        Scheduled::Timer { host, .. } | Scheduled::Reconnected { host, .. } | Scheduled::PeerGone { host, .. } => {
-            Some(*host)
-        }
+        Scheduled::Timer { host, .. }
+        | Scheduled::Reconnected { host, .. }
+        | Scheduled::PeerGone { host, .. } => Some(*host),
         Scheduled::Change(_) | Scheduled::Mark => None,
     }
 }

@@ -20,10 +20,15 @@ fn chunks_of_an_old_boot_are_reassigned_at_once() {
     let since = cluster.world.now;
     cluster.until_started(job, 0, 2);
     cluster.until_started(job, 1, 2);
-    assert!(cluster.world.now.since(since) < SECOND, "the load balancer waited for the grace period of an old boot");
+    assert!(
+        cluster.world.now.since(since) < SECOND,
+        "the load balancer waited for the grace period of an old boot"
+    );
     assert_eq!(cluster.history(job, 0), [(w1, 1), (w1, 2)]);
-    let flags =
-        cluster.sent(LOAD_BALANCER, MASTER).into_iter().map(|lost: Lost| (lost.has_newer_boot, lost.was_stopped));
+    let flags = cluster
+        .sent(LOAD_BALANCER, MASTER)
+        .into_iter()
+        .map(|lost: Lost| (lost.has_newer_boot, lost.was_stopped));
     assert_eq!(flags.collect::<Vec<_>>(), [(true, false)]);
     cluster.settle();
     assert_eq!(cluster.ended(job, 0), Some(ChunkState::Finished));
@@ -39,7 +44,11 @@ fn late_inventory_of_an_old_boot_is_ignored() {
     let late = cluster.hold(first, LOAD_BALANCER, Kind::Inventory);
     cluster.reconnect(first);
     cluster.run(SECOND / 100);
-    let items: u32 = cluster.inventories(first).last().expect("it reconnected").num_items;
+    let items: u32 = cluster
+        .inventories(first)
+        .last()
+        .expect("it reconnected")
+        .num_items;
     assert_eq!((cluster.world.held(late).len(), items), (1, 1));
     let inventory = cluster.world.held(late)[0].clone();
     cluster.release(late);
@@ -57,7 +66,10 @@ fn late_inventory_of_an_old_boot_is_ignored() {
     cluster.world.network.deliver(inventory, cluster.world.now);
     cluster.run(SECOND / 10);
     assert_ne!(cluster.runs(job, 0)[1].host, first);
-    assert!(!cluster.counts_as_held(first, job, 0), "an inventory of an old boot was used");
+    assert!(
+        !cluster.counts_as_held(first, job, 0),
+        "an inventory of an old boot was used"
+    );
     cluster.settle();
     assert_eq!(cluster.runs(job, 0).len(), 2);
 }
@@ -69,17 +81,30 @@ fn empty_request_fills_a_gap_in_the_sequence() {
     // The job is canceled after its first request was lost.
     let requests = cluster.lose(LOAD_BALANCER, w1, Kind::WorkerRequest);
     let canceled = cluster.submit(JobPlan::new(2, Behaviour::default()));
-    cluster.until("the chunk is requested", |cluster| cluster.was_requested(w1, canceled, 0));
+    cluster.until("the chunk is requested", |cluster| {
+        cluster.was_requested(w1, canceled, 0)
+    });
     cluster.cancel(canceled);
     cluster.run(SECOND / 100);
     cluster.release(requests);
     let next = cluster.submit(JobPlan::new(1, Behaviour::default()));
     let since = cluster.world.now;
     cluster.until_ended(next);
-    assert!(cluster.world.now.since(since) < 3 * SECOND, "the worker waits for a lost request");
+    assert!(
+        cluster.world.now.since(since) < 3 * SECOND,
+        "the worker waits for a lost request"
+    );
     let requests = cluster.requests(w1, canceled);
-    let lost = requests.iter().find(|request| range_of(request).count == 2).expect("it was sent once").sequence;
-    assert!(requests.iter().any(|request| request.sequence == lost && range_of(request).count == 0));
+    let lost = requests
+        .iter()
+        .find(|request| range_of(request).count == 2)
+        .expect("it was sent once")
+        .sequence;
+    assert!(
+        requests
+            .iter()
+            .any(|request| request.sequence == lost && range_of(request).count == 0)
+    );
     cluster.settle();
     assert_eq!(cluster.runs(canceled, 0).len(), 0);
     assert_eq!(cluster.history(next, 0), [(w1, 1)]);

@@ -19,7 +19,8 @@ fn only_unused_files_are_deleted() {
     let (mut requests, mut seed) = (0, 0);
     while requests < REQUESTS {
         seed += 1;
-        let report = run_as(seed, CheckLevel::Quick, workload).unwrap_or_else(|failure| panic!("{failure}"));
+        let report =
+            run_as(seed, CheckLevel::Quick, workload).unwrap_or_else(|failure| panic!("{failure}"));
         requests += report.acknowledged;
     }
     println!("{requests} requests in {seed} seeds");

@@ -15,14 +15,23 @@ const SECOND: Duration = Duration::from_secs(1);
 fn a_snapshot_that_does_not_fit_on_the_disk_blocks_no_requests() {
     let mut cluster = Scenario::with_workers(1);
     // A slow disk, so that the snapshot is still pending when the disk fills up.
-    cluster.world.change(FaultStep::DiskPace { host: MASTER, pace: DiskPace::SLOW });
+    cluster.world.change(FaultStep::DiskPace {
+        host: MASTER,
+        pace: DiskPace::SLOW,
+    });
     while !cluster.master().disk.is_snapshot_next() {
         cluster.submit(JobPlan::new(1, Behaviour::lasting(600 * SECOND)));
     }
-    cluster.world.change(FaultStep::DiskFull { host: MASTER, is_full: true });
+    cluster.world.change(FaultStep::DiskFull {
+        host: MASTER,
+        is_full: true,
+    });
     cluster.run(SECOND);
     assert!(cluster.master().disk.is_snapshot_next());
-    cluster.world.change(FaultStep::DiskFull { host: MASTER, is_full: false });
+    cluster.world.change(FaultStep::DiskFull {
+        host: MASTER,
+        is_full: false,
+    });
     cluster.submit(JobPlan::new(1, Behaviour::default()));
 }
 
@@ -30,13 +39,23 @@ fn a_snapshot_that_does_not_fit_on_the_disk_blocks_no_requests() {
 fn a_write_interrupted_by_a_crash_is_dropped() {
     let mut cluster = Scenario::with_three_masters(1);
     let follower = cluster.followers()[0];
-    let is_torn = |cluster: &Scenario| cluster.world.machine(follower).master_disk().is_some_and(MasterDisk::is_torn);
+    let is_torn = |cluster: &Scenario| {
+        cluster
+            .world
+            .machine(follower)
+            .master_disk()
+            .is_some_and(MasterDisk::is_torn)
+    };
     // A crash may leave no record of the write at all, so several may be needed.
     while !is_torn(&cluster) {
         cluster.restart(follower);
-        cluster.world.change(FaultStep::CrashOnWrite { host: follower });
+        cluster
+            .world
+            .change(FaultStep::CrashOnWrite { host: follower });
         cluster.submit(JobPlan::new(1, Behaviour::default()));
-        cluster.until("the master has crashed", |cluster| !cluster.world.machine(follower).is_up());
+        cluster.until("the master has crashed", |cluster| {
+            !cluster.world.machine(follower).is_up()
+        });
     }
     cluster.restart(follower);
     assert!(!is_torn(&cluster));

@@ -36,7 +36,12 @@ fn of(owner: AccountId, plan: JobPlan) -> JobPlan {
 }
 
 fn runs(cluster: &Scenario, job: JobId) -> impl Iterator<Item = &RunEntry> {
-    cluster.world.journal.runs.iter().filter(move |run| run.job == job)
+    cluster
+        .world
+        .journal
+        .runs
+        .iter()
+        .filter(move |run| run.job == job)
 }
 
 fn running(cluster: &Scenario, job: JobId) -> usize {
@@ -44,13 +49,18 @@ fn running(cluster: &Scenario, job: JobId) -> usize {
 }
 
 fn failed(cluster: &Scenario, job: JobId, chunks: u32) -> usize {
-    (0..chunks).filter(|chunk| cluster.ended(job, *chunk) == Some(ChunkState::Failed)).count()
+    (0..chunks)
+        .filter(|chunk| cluster.ended(job, *chunk) == Some(ChunkState::Failed))
+        .count()
 }
 
 #[track_caller]
 fn assert_near(since: Instant, at: Instant, ideal: f64) {
     let seconds = at.since(since).as_secs_f64();
-    assert!((seconds - ideal).abs() < 0.1, "{seconds} s instead of {ideal} s");
+    assert!(
+        (seconds - ideal).abs() < 0.1,
+        "{seconds} s instead of {ideal} s"
+    );
 }
 
 /// Submits a job, and checks the seconds until its last program has ended.
@@ -59,7 +69,10 @@ fn assert_takes(cluster: &mut Scenario, plan: JobPlan, ideal: f64) -> JobId {
     let since = cluster.world.now;
     let job = cluster.submit(plan);
     cluster.until("the job has ended", |cluster| !cluster.is_live(job));
-    let end = runs(cluster, job).filter_map(|run| Some(run.ended?.0)).max().expect("it has run");
+    let end = runs(cluster, job)
+        .filter_map(|run| Some(run.ended?.0))
+        .max()
+        .expect("it has run");
     assert_near(since, end, ideal);
     job
 }
@@ -67,8 +80,17 @@ fn assert_takes(cluster: &mut Scenario, plan: JobPlan, ideal: f64) -> JobId {
 /// Waits for the first start of a job, and checks its time.
 #[track_caller]
 fn assert_starts(cluster: &mut Scenario, job: JobId, since: Instant, ideal: f64) {
-    cluster.until("the job starts", |cluster| runs(cluster, job).next().is_some());
-    assert_near(since, runs(cluster, job).next().expect("it has started").started_at, ideal);
+    cluster.until("the job starts", |cluster| {
+        runs(cluster, job).next().is_some()
+    });
+    assert_near(
+        since,
+        runs(cluster, job)
+            .next()
+            .expect("it has started")
+            .started_at,
+        ideal,
+    );
 }
 
 #[test]
@@ -138,7 +160,10 @@ fn accounts_share_by_weight_whatever_their_jobs_and_priorities() {
 
 #[test]
 fn the_dominant_resource_decides_the_share() {
-    let mut cluster = Scenario::calm(vec![Hardware { memory: 18 * GIB, ..Hardware::with_cpus(9) }]);
+    let mut cluster = Scenario::calm(vec![Hardware {
+        memory: 18 * GIB,
+        ..Hardware::with_cpus(9)
+    }]);
     let [ann, bob] = ["ann", "bob"].map(|name| cluster.add_account(name));
     cluster.submit(array(1, 9.0, 1.0));
     // The example of Ghodsi et al., "Dominant Resource Fairness", section 4.1.
@@ -172,9 +197,19 @@ fn a_broken_worker_fails_few_chunks_and_none_with_retries() {
         let job = cluster.submit(plan);
         cluster.run(10 * SECOND);
         let paused = cluster.load_balancer().core.explain(job).paused_workers;
-        assert_eq!(paused.iter().map(|worker| &worker.name[..]).collect::<Vec<_>>(), ["w3"]);
+        assert_eq!(
+            paused
+                .iter()
+                .map(|worker| &worker.name[..])
+                .collect::<Vec<_>>(),
+            ["w3"]
+        );
         cluster.until_ended(job);
-        assert!(failed(&cluster, job, 120) <= failed_max, "{} failed", failed(&cluster, job, 120));
+        assert!(
+            failed(&cluster, job, 120) <= failed_max,
+            "{} failed",
+            failed(&cluster, job, 120)
+        );
 
         let second = cluster.submit(array(120, 1.0, 1.0));
         cluster.run(3 * SECOND);
@@ -191,7 +226,11 @@ fn a_broken_job_fails_at_full_speed() {
         let since = cluster.world.now;
         let job = cluster.submit(plan);
         cluster.until_ended(job);
-        assert!(cluster.world.now.since(since) < 6 * SECOND, "{:?}", cluster.world.now.since(since));
+        assert!(
+            cluster.world.now.since(since) < 6 * SECOND,
+            "{:?}",
+            cluster.world.now.since(since)
+        );
     }
 }
 
@@ -204,8 +243,21 @@ fn chunks_that_end_in_time_fill_the_room_that_is_kept_for_a_wide_one() {
     let unlimited = cluster.submit(array(1, 1.0, 1.0));
     assert_takes(&mut cluster, limited(array(70, 1.0, 1.0), 2), 10.0);
     assert!(cluster.world.checker.reserved.backfills >= 10);
-    assert_eq!(cluster.load_balancer().core.explain(wide).kept_worker.as_deref(), Some("w1"));
-    assert_eq!(cluster.load_balancer().core.explain(unlimited).obstacle, Obstacle::Kept { worker: "w1".into() });
+    assert_eq!(
+        cluster
+            .load_balancer()
+            .core
+            .explain(wide)
+            .kept_worker
+            .as_deref(),
+        Some("w1")
+    );
+    assert_eq!(
+        cluster.load_balancer().core.explain(unlimited).obstacle,
+        Obstacle::Kept {
+            worker: "w1".into()
+        }
+    );
     assert_starts(&mut cluster, wide, since, 15.0);
 }
 
@@ -213,14 +265,21 @@ fn chunks_that_end_in_time_fill_the_room_that_is_kept_for_a_wide_one() {
 fn a_wide_chunk_does_not_starve_behind_narrow_ones_without_limits() {
     let mut cluster = cluster_of(3, 4);
     let ann = cluster.add_account("ann");
-    let behaviour = Behaviour { duration_min_us: 500_000, duration_max_us: 2_000_000, ..Behaviour::default() };
+    let behaviour = Behaviour {
+        duration_min_us: 500_000,
+        duration_max_us: 2_000_000,
+        ..Behaviour::default()
+    };
     let narrow = cluster.submit(JobPlan::new(1_000, behaviour));
     cluster.run(3 * SECOND);
     let since = cluster.world.now;
     let wide = cluster.submit(of(ann, array(1, 4.0, 1.0)));
     while runs(&cluster, wide).next().is_none() {
         cluster.run(SECOND / 20);
-        assert!(running(&cluster, narrow) >= 7, "more than one worker is kept");
+        assert!(
+            running(&cluster, narrow) >= 7,
+            "more than one worker is kept"
+        );
     }
     assert!(cluster.world.now.since(since) < SECOND * 21 / 10);
 }
@@ -246,7 +305,10 @@ fn limits_and_pools_count_the_chunks_of_silent_workers() {
     let mut cluster = Scenario::with_workers(3);
     let ann = cluster.add_account("ann");
     cluster.set_quota(tenants::limit(ann, LimitKind::Cpus, 1_000));
-    cluster.set_quota(QuotaChange::Pool { name: CLUSTER_POOL.into(), amount: Some(1) });
+    cluster.set_quota(QuotaChange::Pool {
+        name: CLUSTER_POOL.into(),
+        amount: Some(1),
+    });
     let mut licensed = array(2, 1.0, 20.0);
     licensed.spec.requirements.named = [(CLUSTER_POOL.into(), 1)].into();
     let jobs = [of(ann, array(2, 1.0, 20.0)), licensed].map(|plan| cluster.submit(plan));
@@ -257,7 +319,13 @@ fn limits_and_pools_count_the_chunks_of_silent_workers() {
     assert_eq!(jobs.map(|job| runs(&cluster, job).count()), [1, 1]);
     let obstacles = jobs.map(|job| cluster.load_balancer().core.explain(job).obstacle);
     assert!(
-        matches!(obstacles, [Obstacle::Limit { held: 1_000, .. }, Obstacle::Pool { held: 1, .. }]),
+        matches!(
+            obstacles,
+            [
+                Obstacle::Limit { held: 1_000, .. },
+                Obstacle::Pool { held: 1, .. }
+            ]
+        ),
         "{obstacles:?}"
     );
     cluster.settle();
@@ -265,15 +333,29 @@ fn limits_and_pools_count_the_chunks_of_silent_workers() {
 
 #[test]
 fn a_worker_with_an_end_gets_no_chunk_that_would_pass_it_and_returns_the_others() {
-    let hardware = vec![Hardware { ends_at: Some(Instant(10_000_000)), ..Hardware::with_cpus(2) }];
-    let mut cluster = Scenario::new(Settings { workers: 1, hardware, ..Settings::default() });
+    let hardware = vec![Hardware {
+        ends_at: Some(Instant(10_000_000)),
+        ..Hardware::with_cpus(2)
+    }];
+    let mut cluster = Scenario::new(Settings {
+        workers: 1,
+        hardware,
+        ..Settings::default()
+    });
     let mut too_long = limited(array(1, 1.0, 1.0), 20);
     too_long.spec.start.waits_for_workers = true;
-    let (too_long, unlimited) = (cluster.submit(too_long), cluster.submit(array(1, 1.0, 15.0)));
+    let (too_long, unlimited) = (
+        cluster.submit(too_long),
+        cluster.submit(array(1, 1.0, 15.0)),
+    );
     cluster.settle();
     assert!(cluster.runs(too_long, 0)[0].started_at > Instant(10_000_000));
     assert_eq!(cluster.runs(unlimited, 0).len(), 2);
-    assert_eq!(cluster.ended(unlimited, 0), Some(ChunkState::Finished), "the return uses no retry");
+    assert_eq!(
+        cluster.ended(unlimited, 0),
+        Some(ChunkState::Finished),
+        "the return uses no retry"
+    );
 }
 
 #[test]
@@ -289,15 +371,28 @@ fn heartbeats_without_news_cause_no_search() {
 #[test]
 fn the_cost_of_a_start_does_not_grow_with_waiting_jobs_or_workers() {
     let steps_per_start = |workers: usize, jobs: usize| {
-        let mut cluster = Scenario::new(Settings { workers, invariants_every: 100_000, ..Settings::default() });
+        let mut cluster = Scenario::new(Settings {
+            workers,
+            invariants_every: 100_000,
+            ..Settings::default()
+        });
         let blocker = cluster.submit(array(2 * workers as u32, 1.0, 1_000.0));
-        let behaviour = Behaviour { duration_min_us: 500_000, duration_max_us: 1_500_000, ..Behaviour::default() };
+        let behaviour = Behaviour {
+            duration_min_us: 500_000,
+            duration_max_us: 1_500_000,
+            ..Behaviour::default()
+        };
         for _ in 0..jobs {
             cluster.submit(JobPlan::new(1, behaviour));
         }
         cluster.cancel(blocker);
-        let (steps, runs) = (cluster.load_balancer().core.steps(), cluster.world.journal.runs.len());
-        cluster.until("some have started", |cluster| cluster.world.journal.runs.len() >= runs + 150);
+        let (steps, runs) = (
+            cluster.load_balancer().core.steps(),
+            cluster.world.journal.runs.len(),
+        );
+        cluster.until("some have started", |cluster| {
+            cluster.world.journal.runs.len() >= runs + 150
+        });
         (cluster.load_balancer().core.steps() - steps) / 150
     };
     let (few, many) = (steps_per_start(4, 200), steps_per_start(40, 3_000));
@@ -306,14 +401,27 @@ fn the_cost_of_a_start_does_not_grow_with_waiting_jobs_or_workers() {
 
 #[test]
 fn a_worker_that_has_left_delays_no_take_over() {
-    let mut cluster = Scenario::new(Settings { workers: 2, load_balancers: 2, ..Settings::default() });
-    cluster.world.change(FaultStep::Stop { host: cluster.world.worker(2) });
+    let mut cluster = Scenario::new(Settings {
+        workers: 2,
+        load_balancers: 2,
+        ..Settings::default()
+    });
+    cluster.world.change(FaultStep::Stop {
+        host: cluster.world.worker(2),
+    });
     let job = cluster.submit(array(100, 1.0, 0.2));
     cluster.run(5 * SECOND);
     cluster.crash(cluster.primary().expect("there is one"));
     cluster.until_ended(job);
-    let starts: Vec<Instant> =
-        runs(&cluster, job).map(|run| run.started_at).collect::<BTreeSet<_>>().into_iter().collect();
-    let pause = starts.windows(2).map(|pair| pair[1].since(pair[0])).max().expect("chunks have run");
+    let starts: Vec<Instant> = runs(&cluster, job)
+        .map(|run| run.started_at)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect();
+    let pause = starts
+        .windows(2)
+        .map(|pair| pair[1].since(pair[0]))
+        .max()
+        .expect("chunks have run");
     assert!(pause < SECOND, "no chunk started for {pause:?}");
 }

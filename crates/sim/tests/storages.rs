@@ -9,13 +9,20 @@ use wire::{Duration, FileId, NodeId, PutBegin};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn with_two_storages() -> Scenario {
-    Scenario::new(Settings { storages: 2, workers: 1, ..Settings::default() })
+    Scenario::new(Settings {
+        storages: 2,
+        workers: 1,
+        ..Settings::default()
+    })
 }
 
 /// The storage nodes of each file.
 fn copies(cluster: &Scenario) -> Vec<Vec<NodeId>> {
     let files = &cluster.world.checker.history.state.files;
-    files.all_after(FileId::NIL).map(|(_, known)| known.copies.clone()).collect()
+    files
+        .all_after(FileId::NIL)
+        .map(|(_, known)| known.copies.clone())
+        .collect()
 }
 
 #[test]
@@ -24,22 +31,35 @@ fn outputs_are_stored_while_one_storage_node_is_down() {
     let w1 = cluster.world.worker(1);
     cluster.crash(STORAGE);
     // Enough chunks for several uploads, some of which start at the node that is down.
-    let behaviour = Behaviour { output_per_mille: 1000, ..Behaviour::lasting(SECOND) };
+    let behaviour = Behaviour {
+        output_per_mille: 1000,
+        ..Behaviour::lasting(SECOND)
+    };
     let job = cluster.submit(JobPlan::new(24, behaviour));
     cluster.until_ended(job);
     assert!(!cluster.world.machine(STORAGE).is_up());
     assert!(!cluster.sent::<PutBegin>(w1, STORAGE).is_empty());
     let down = cluster.world.machine(STORAGE).node;
-    assert!(copies(&cluster).iter().all(|copies| copies.len() == 1 && copies[0] != down));
+    assert!(
+        copies(&cluster)
+            .iter()
+            .all(|copies| copies.len() == 1 && copies[0] != down)
+    );
     cluster.settle();
-    assert!(copies(&cluster).iter().all(|copies| copies.len() == 2), "the restarted node has no copies");
+    assert!(
+        copies(&cluster).iter().all(|copies| copies.len() == 2),
+        "the restarted node has no copies"
+    );
 }
 
 #[test]
 fn an_upload_is_confirmed_once_the_file_has_all_copies() {
     let mut cluster = with_two_storages();
     cluster.run(2 * SECOND);
-    let behaviour = Behaviour { output_per_mille: 1000, ..Behaviour::default() };
+    let behaviour = Behaviour {
+        output_per_mille: 1000,
+        ..Behaviour::default()
+    };
     let job = cluster.submit(JobPlan::new(24, behaviour));
     cluster.until_ended(job);
     let copies = copies(&cluster);

@@ -15,11 +15,15 @@ const LONG: Duration = Duration::from_secs(4);
 
 fn install(cluster: &mut Scenario, masters: &[Host], number: u8) {
     for host in masters {
-        cluster.world.change(FaultStep::Install { host: *host, build: number });
+        cluster.world.change(FaultStep::Install {
+            host: *host,
+            build: number,
+        });
         let node = cluster.world.machine(*host).node;
         cluster.until("the master offers the build", |cluster| {
             let record = cluster.world.checker.history.state.nodes.get(&node);
-            record.is_some_and(|it| it.next_build == Some(build(number))) && cluster.leader().is_some()
+            record.is_some_and(|it| it.next_build == Some(build(number)))
+                && cluster.leader().is_some()
         });
     }
 }
@@ -29,7 +33,12 @@ fn runs_build(world: &World, host: Host, number: u8) -> bool {
 }
 
 fn all_run(cluster: &Scenario, number: u8) -> bool {
-    cluster.world.masters().iter().all(|host| runs_build(&cluster.world, *host, number)) && cluster.leader().is_some()
+    cluster
+        .world
+        .masters()
+        .iter()
+        .all(|host| runs_build(&cluster.world, *host, number))
+        && cluster.leader().is_some()
 }
 
 /// Three masters with build 1 installed, one job whose chunks run during the switch, and one whose results arrive.
@@ -38,7 +47,10 @@ fn a_busy_cluster() -> (Scenario, [JobId; 2]) {
     let masters = cluster.world.masters();
     install(&mut cluster, &masters, 1);
     let long = cluster.submit(JobPlan::new(2, Behaviour::lasting(LONG)));
-    let short = cluster.submit(JobPlan::new(20, Behaviour::lasting(Duration::from_millis(40))));
+    let short = cluster.submit(JobPlan::new(
+        20,
+        Behaviour::lasting(Duration::from_millis(40)),
+    ));
     cluster.until_started(short, 3, 1);
     (cluster, [long, short])
 }
@@ -47,7 +59,10 @@ fn expect_one_run_each(cluster: &mut Scenario, jobs: [JobId; 2]) {
     cluster.settle();
     for job in jobs {
         let state = &cluster.world.checker.history.state.jobs[&job];
-        assert_eq!(state.counts().finished, u64::from(state.settings.chunk_count));
+        assert_eq!(
+            state.counts().finished,
+            u64::from(state.settings.chunk_count)
+        );
         assert!((0..state.settings.chunk_count).all(|chunk| cluster.runs(job, chunk).len() == 1));
     }
 }
@@ -57,11 +72,24 @@ fn run_until_a_master_acts(cluster: &mut Scenario) {
     let progress = |cluster: &Scenario| {
         let of = |host: Host| {
             let machine = cluster.world.machine(host);
-            let (disk, applied) =
-                (machine.master_disk().expect("a master"), machine.is_up().then(|| cluster.applied(host)));
-            (machine.boots, applied, disk.is_writing(), disk.snapshot_index, disk.durable.hard_state.term)
+            let (disk, applied) = (
+                machine.master_disk().expect("a master"),
+                machine.is_up().then(|| cluster.applied(host)),
+            );
+            (
+                machine.boots,
+                applied,
+                disk.is_writing(),
+                disk.snapshot_index,
+                disk.durable.hard_state.term,
+            )
         };
-        cluster.world.masters().into_iter().map(of).collect::<Vec<_>>()
+        cluster
+            .world
+            .masters()
+            .into_iter()
+            .map(of)
+            .collect::<Vec<_>>()
     };
     let before = progress(cluster);
     cluster.until("a master acts", |cluster| progress(cluster) != before);
@@ -76,11 +104,19 @@ fn a_switch_survives_a_crash_at_every_step() {
         steps += 1;
     }
     assert!(steps > 20, "{steps} steps");
-    let cases: Vec<(u32, usize)> = (0..=steps).flat_map(|step| (0..4).map(move |victims| (step, victims))).collect();
+    let cases: Vec<(u32, usize)> = (0..=steps)
+        .flat_map(|step| (0..4).map(move |victims| (step, victims)))
+        .collect();
     many::on_all_cpus(&cases, |(step, victims)| {
         let (mut cluster, jobs) = a_busy_cluster();
         let (leader, followers) = (cluster.leader().expect("a leader"), cluster.followers());
-        let victims = [vec![leader], vec![followers[0]], followers, cluster.world.masters()][*victims].clone();
+        let victims = [
+            vec![leader],
+            vec![followers[0]],
+            followers,
+            cluster.world.masters(),
+        ][*victims]
+            .clone();
         cluster.world.change(FaultStep::Switch { build: 1 });
         for _ in 0..*step {
             run_until_a_master_acts(&mut cluster);
@@ -92,9 +128,15 @@ fn a_switch_survives_a_crash_at_every_step() {
         for host in &victims {
             cluster.restart(*host);
         }
-        cluster.until("all masters run the next build", |cluster| all_run(cluster, 1));
+        cluster.until("all masters run the next build", |cluster| {
+            all_run(cluster, 1)
+        });
         expect_one_run_each(&mut cluster, jobs);
-        assert_eq!(cluster.world.checker.history.switches.len(), 1, "step {step}, {victims:?}");
+        assert_eq!(
+            cluster.world.checker.history.switches.len(),
+            1,
+            "step {step}, {victims:?}"
+        );
     });
 }
 
@@ -102,11 +144,17 @@ fn a_switch_survives_a_crash_at_every_step() {
 fn a_switch_waits_for_every_voter_and_a_refusal_changes_nothing() {
     let (mut cluster, jobs) = a_busy_cluster();
     let (masters, client) = (cluster.world.masters(), cluster.world.client(1));
-    let refusals =
-        |it: &Scenario| masters.iter().map(|host| it.errors(*host, client, ErrorCode::InvalidRequest)).sum::<usize>();
+    let refusals = |it: &Scenario| {
+        masters
+            .iter()
+            .map(|host| it.errors(*host, client, ErrorCode::InvalidRequest))
+            .sum::<usize>()
+    };
     for (installed_on, refused) in [(&masters[..2], 1), (&masters[2..], 2)] {
         install(&mut cluster, installed_on, BROKEN_BUILD);
-        cluster.world.change(FaultStep::Switch { build: BROKEN_BUILD });
+        cluster.world.change(FaultStep::Switch {
+            build: BROKEN_BUILD,
+        });
         cluster.until("it is refused", |cluster| refusals(cluster) >= refused);
     }
     expect_one_run_each(&mut cluster, jobs);
@@ -119,18 +167,34 @@ fn a_master_that_missed_an_upgrade_and_a_downgrade_follows_by_snapshots() {
     let (masters, late) = (cluster.world.masters(), cluster.followers()[0]);
     cluster.crash(late);
     cluster.world.change(FaultStep::Switch { build: 1 });
-    cluster.until("the next build leads", |it| it.leader().is_some_and(|host| runs_build(&it.world, host, 1)));
+    cluster.until("the next build leads", |it| {
+        it.leader()
+            .is_some_and(|host| runs_build(&it.world, host, 1))
+    });
     cluster.submit(JobPlan::new(1, Behaviour::default()));
     cluster.restart(late);
     cluster.until("it runs the next build", |cluster| all_run(cluster, 1));
     let switch = cluster.world.checker.history.switches[0];
-    let has_backup =
-        |host: &Host| cluster.world.machine(*host).master_disk().expect("a master").switches.contains(&switch);
-    assert!(masters.iter().all(|host| has_backup(host) == (*host != late)));
+    let has_backup = |host: &Host| {
+        cluster
+            .world
+            .machine(*host)
+            .master_disk()
+            .expect("a master")
+            .switches
+            .contains(&switch)
+    };
+    assert!(
+        masters
+            .iter()
+            .all(|host| has_backup(host) == (*host != late))
+    );
 
     install(&mut cluster, &masters, 0);
     cluster.world.change(FaultStep::Switch { build: 0 });
-    cluster.until("all run the first build again", |cluster| all_run(cluster, 0));
+    cluster.until("all run the first build again", |cluster| {
+        all_run(cluster, 0)
+    });
     expect_one_run_each(&mut cluster, jobs);
 }
 
@@ -153,7 +217,10 @@ fn a_worker_returns_a_job_that_it_cannot_decode_and_is_not_offered_it_again() {
     assert_eq!(cluster.requests(old, job).len(), offers);
     let explanation = cluster.load_balancer().core.explain(job);
     assert_eq!(explanation.unreadable_on, ["w1"]);
-    assert!(format!("{:?}", explanation.obstacle).contains("cannot decode"), "{explanation:?}");
+    assert!(
+        format!("{:?}", explanation.obstacle).contains("cannot decode"),
+        "{explanation:?}"
+    );
 
     cluster.restart(new);
     cluster.until_ended(job);

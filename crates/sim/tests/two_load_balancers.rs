@@ -12,7 +12,11 @@ use wire::{ChunkState, Duration, ErrorCode, JobId, Kind};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn with_two_load_balancers(workers: usize) -> Scenario {
-    Scenario::new(Settings { load_balancers: 2, workers, ..Settings::default() })
+    Scenario::new(Settings {
+        load_balancers: 2,
+        workers,
+        ..Settings::default()
+    })
 }
 
 /// Starts four chunks that take `duration` on two workers. Returns the cluster, the job, and the primary.
@@ -25,17 +29,25 @@ fn a_busy_cluster(duration: Duration) -> (Scenario, JobId, Host) {
 }
 
 fn until_all_run(cluster: &mut Scenario, job: JobId) {
-    cluster.until("all chunks run", |cluster| (0..4).all(|chunk| cluster.runs(job, chunk).len() == 1));
+    cluster.until("all chunks run", |cluster| {
+        (0..4).all(|chunk| cluster.runs(job, chunk).len() == 1)
+    });
 }
 
 fn until_replaced(cluster: &mut Scenario, primary: Host) {
-    cluster.until("the other is primary", |cluster| cluster.primary().is_some_and(|now| now != primary));
+    cluster.until("the other is primary", |cluster| {
+        cluster.primary().is_some_and(|now| now != primary)
+    });
 }
 
 /// Checks that every chunk ran once and finished.
 fn assert_undisturbed(cluster: &Scenario, job: JobId, chunks: u32) {
     for chunk in 0..chunks {
-        assert_eq!((cluster.runs(job, chunk).len(), cluster.attempt(job, chunk)), (1, 1), "chunk {chunk}");
+        assert_eq!(
+            (cluster.runs(job, chunk).len(), cluster.attempt(job, chunk)),
+            (1, 1),
+            "chunk {chunk}"
+        );
         assert_eq!(cluster.ended(job, chunk), Some(ChunkState::Finished));
     }
 }
@@ -80,7 +92,11 @@ fn a_stale_primary_does_no_harm() {
     cluster.run(10 * SECOND);
     cluster.world.change(FaultStep::Resume { host: primary });
     let other = cluster.submit(JobPlan::new(50, Behaviour::default()));
-    assert_eq!(cluster.epoch_of(primary), Some(1), "the old primary detected its replacement too early");
+    assert_eq!(
+        cluster.epoch_of(primary),
+        Some(1),
+        "the old primary detected its replacement too early"
+    );
     cluster.run(SECOND);
     cluster.release(log);
     cluster.settle();
@@ -92,10 +108,15 @@ fn a_stale_primary_does_no_harm() {
 #[test]
 fn late_request_of_a_replaced_primary_is_refused() {
     let mut cluster = with_two_load_balancers(1);
-    let (w1, primary) = (cluster.world.worker(1), cluster.primary().expect("there is a primary"));
+    let (w1, primary) = (
+        cluster.world.worker(1),
+        cluster.primary().expect("there is a primary"),
+    );
     let requests = cluster.hold(primary, w1, Kind::WorkerRequest);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(SECOND)));
-    cluster.until("the chunks are requested", |cluster| !cluster.world.held(requests).is_empty());
+    cluster.until("the chunks are requested", |cluster| {
+        !cluster.world.held(requests).is_empty()
+    });
     cluster.world.change(FaultStep::Pause { host: primary });
     until_replaced(&mut cluster, primary);
     until_all_run(&mut cluster, job);

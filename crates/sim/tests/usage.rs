@@ -41,5 +41,8 @@ fn a_canceled_run_is_counted_until_it_has_stopped() {
     cluster.cancel(job);
     cluster.settle();
     let run = cluster.runs(job, 0)[0];
-    assert_eq!(held(&cluster, job), run.ended.expect("it was stopped").0.since(run.started_at));
+    assert_eq!(
+        held(&cluster, job),
+        run.ended.expect("it was stopped").0.since(run.started_at)
+    );
 }

@@ -14,7 +14,15 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds `zg`, which contains all roles, and returns its directory.
 pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    let mut arguments = vec!["build", "--locked", "--profile", profile, "--bins", "--package", "zg"];
+    let mut arguments = vec![
+        "build",
+        "--locked",
+        "--profile",
+        profile,
+        "--bins",
+        "--package",
+        "zg",
+    ];
     arguments.extend(more);
     run("cargo", &arguments)?;
     Ok(target()?.join(profile))
@@ -37,24 +45,50 @@ impl DevCluster {
         // The directory's path must be short, because paths of Unix sockets are limited to about 100 bytes.
         let folder = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
         let log = folder.join("dev.log");
-        std::fs::create_dir(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-        let stderr = File::create(&log).map_err(|error| format!("cannot write {}: {error}", log.display()))?;
+        std::fs::create_dir(&folder)
+            .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+        let stderr = File::create(&log)
+            .map_err(|error| format!("cannot write {}: {error}", log.display()))?;
         let mut command = Command::new(&zg);
-        command.arg("dev").args(options).arg("--dir").arg(folder.join("cluster"));
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
-        let mut dev = command.spawn().map_err(|error| format!("cannot start {}: {error}", zg.display()))?;
+        command
+            .arg("dev")
+            .args(options)
+            .arg("--dir")
+            .arg(folder.join("cluster"));
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(stderr);
+        let mut dev = command
+            .spawn()
+            .map_err(|error| format!("cannot start {}: {error}", zg.display()))?;
         let (sender, printed) = channel();
         let stdout = BufReader::new(dev.stdout.take().expect("its standard output is piped"));
         // This thread ends when `zg dev` exits. It keeps reading after the receiver is dropped, so that `zg dev` never
         // blocks on a full pipe.
         std::thread::spawn(move || {
-            stdout.lines().map_while(std::io::Result::ok).for_each(|line| _ = sender.send(line))
+            stdout
+                .lines()
+                .map_while(std::io::Result::ok)
+                .for_each(|line| _ = sender.send(line))
         });
-        let cluster = DevCluster { dev, printed, zg, folder };
-        if cluster.printed.iter().any(|line| line.starts_with("ready:")) {
+        let cluster = DevCluster {
+            dev,
+            printed,
+            zg,
+            folder,
+        };
+        if cluster
+            .printed
+            .iter()
+            .any(|line| line.starts_with("ready:"))
+        {
             return Ok(cluster);
         }
-        Err(format!("zg dev ended before the cluster was ready: {}", cluster.errors()))
+        Err(format!(
+            "zg dev ended before the cluster was ready: {}",
+            cluster.errors()
+        ))
     }
 
     /// The address of the web page, with a token.
@@ -69,12 +103,19 @@ impl DevCluster {
                 return Ok(rest.to_owned());
             }
         }
-        Err(format!("zg dev printed no line that begins with '{prefix}': {}", self.errors()))
+        Err(format!(
+            "zg dev printed no line that begins with '{prefix}': {}",
+            self.errors()
+        ))
     }
 
     /// Runs `zg` in this cluster and returns its output.
     pub(crate) fn zg(&self, arguments: &[&str]) -> Result<String> {
-        zg(Command::new(&self.zg), &self.folder.join("cluster"), arguments)
+        zg(
+            Command::new(&self.zg),
+            &self.folder.join("cluster"),
+            arguments,
+        )
     }
 
     /// Runs `zg --json` in this cluster.
@@ -85,16 +126,25 @@ impl DevCluster {
     /// Stops the cluster as Ctrl-C does.
     pub(crate) fn stop(mut self) -> Result {
         let status = self.interrupt()?;
-        if status.success() { Ok(()) } else { Err(format!("zg dev failed ({status}): {}", self.errors())) }
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("zg dev failed ({status}): {}", self.errors()))
+        }
     }
 
     fn interrupt(&mut self) -> Result<std::process::ExitStatus> {
         shell("kill -INT $1", &[&self.dev.id().to_string()])?;
-        self.dev.wait().map_err(|error| format!("cannot wait for zg dev: {error}"))
+        self.dev
+            .wait()
+            .map_err(|error| format!("cannot wait for zg dev: {error}"))
     }
 
     fn errors(&self) -> String {
-        std::fs::read_to_string(self.folder.join("dev.log")).unwrap_or_default().trim().to_owned()
+        std::fs::read_to_string(self.folder.join("dev.log"))
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
     }
 }
 

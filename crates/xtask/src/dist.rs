@@ -20,25 +20,43 @@ const PACKAGES: [&str; 4] = ["tarball", "deb", "wheel", "image"];
 /// Builds the named packages, or all. Returns the directory that has them.
 pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
     if let Some(name) = names.iter().find(|name| !PACKAGES.contains(name)) {
-        return Err(format!("no package '{name}': choose from {}", PACKAGES.join(", ")));
+        return Err(format!(
+            "no package '{name}': choose from {}",
+            PACKAGES.join(", ")
+        ));
     }
     let names = if names.is_empty() { &PACKAGES } else { names };
     if names.contains(&"image") && !is_root()? {
-        return Err("only root can build the image. For the others: cargo xtask dist tarball deb wheel".into());
+        return Err(
+            "only root can build the image. For the others: cargo xtask dist tarball deb wheel"
+                .into(),
+        );
     }
     setup::install(&["binutils", "make", "python3-venv"])?;
     if names.contains(&"image") {
         setup::install(&["mmdebstrap"])?;
     }
     let tools = tools()?;
-    let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!(
+        "{}:{}",
+        tools.display(),
+        std::env::var("PATH").unwrap_or_default()
+    );
     let program = build(&path)?;
 
     let (out, work) = (target()?.join("dist"), target()?.join("dist-work"));
     for name in names {
-        shell(r#"rm -rf "$1"; mkdir -p "$1" "$2""#, &[&work.to_string_lossy(), &out.to_string_lossy()])?;
+        shell(
+            r#"rm -rf "$1"; mkdir -p "$1" "$2""#,
+            &[&work.to_string_lossy(), &out.to_string_lossy()],
+        )?;
         let mut script = command("sh", &["-eu", &format!("crates/xtask/src/dist/{name}.sh")]);
-        script.envs([("version", VERSION), ("glibc", GLIBC), ("architecture", ARCHITECTURE), ("PATH", &path)]);
+        script.envs([
+            ("version", VERSION),
+            ("glibc", GLIBC),
+            ("architecture", ARCHITECTURE),
+            ("PATH", &path),
+        ]);
         execute(script.envs([("program", &program), ("out", &out), ("work", &work)]))?;
     }
     eprint!("{}", output("ls", &["-lh", &out.to_string_lossy()])?);
@@ -53,14 +71,44 @@ pub(crate) fn tools() -> Result<PathBuf> {
 /// Builds `zg`, checks what it needs from the system, and returns its path.
 fn build(path: &str) -> Result<PathBuf> {
     let triple = format!("{ARCHITECTURE}-unknown-linux-gnu");
-    let options = ["zigbuild", "--locked", "--release", "--package", "zg", "--features", "static-zmq", "--target"];
-    execute(command("cargo", &options).arg(format!("{triple}.{GLIBC}")).env("PATH", path))?;
+    let options = [
+        "zigbuild",
+        "--locked",
+        "--release",
+        "--package",
+        "zg",
+        "--features",
+        "static-zmq",
+        "--target",
+    ];
+    execute(
+        command("cargo", &options)
+            .arg(format!("{triple}.{GLIBC}"))
+            .env("PATH", path),
+    )?;
     let program = target()?.join(triple).join("release/zg");
-    let needs = output("objdump", &["--private-headers", &program.to_string_lossy()])?;
-    let of_glibc = ["libc.", "libm.", "libdl.", "libpthread.", "librt.", "libutil.", "ld-linux"];
-    let mut libraries = needs.lines().filter_map(|line| line.trim().strip_prefix("NEEDED")).map(str::trim);
+    let needs = output(
+        "objdump",
+        &["--private-headers", &program.to_string_lossy()],
+    )?;
+    let of_glibc = [
+        "libc.",
+        "libm.",
+        "libdl.",
+        "libpthread.",
+        "librt.",
+        "libutil.",
+        "ld-linux",
+    ];
+    let mut libraries = needs
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("NEEDED"))
+        .map(str::trim);
     match libraries.find(|library| !of_glibc.iter().any(|prefix| library.starts_with(prefix))) {
-        Some(library) => Err(format!("{} needs {library}, which is not part of glibc", program.display())),
+        Some(library) => Err(format!(
+            "{} needs {library}, which is not part of glibc",
+            program.display()
+        )),
         None => Ok(program),
     }
 }

@@ -79,7 +79,10 @@ fn main() -> ExitCode {
 
 /// The root of the repository.
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is crates/xtask")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("this crate is crates/xtask")
 }
 
 fn own_path() -> Result<PathBuf> {
@@ -89,7 +92,14 @@ fn own_path() -> Result<PathBuf> {
 /// Returns Cargo's target directory, derived from this program's path: `TARGET/PROFILE/xtask`.
 fn target() -> Result<PathBuf> {
     let program = own_path()?;
-    program.ancestors().nth(2).map(Path::to_owned).ok_or(format!("{} is not in a target directory", program.display()))
+    program
+        .ancestors()
+        .nth(2)
+        .map(Path::to_owned)
+        .ok_or(format!(
+            "{} is not in a target directory",
+            program.display()
+        ))
 }
 
 /// A command that runs in the root of the repository.
@@ -104,13 +114,19 @@ fn command(program: &str, arguments: &[&str]) -> Command {
 /// fails the build (see `.cargo/rustc-wrapper`).
 fn cargo(arguments: &str) -> Command {
     let mut cargo = command("cargo", &arguments.split(' ').collect::<Vec<_>>());
-    cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
-    cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1").env("ZG_LINT", "1");
+    cargo
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false");
+    cargo
+        .env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")
+        .env("ZG_LINT", "1");
     cargo
 }
 
 fn line_of(command: &Command) -> String {
-    let words = std::iter::once(command.get_program()).chain(command.get_args()).map(|word| word.to_string_lossy());
+    let words = std::iter::once(command.get_program())
+        .chain(command.get_args())
+        .map(|word| word.to_string_lossy());
     words.collect::<Vec<_>>().join(" ")
 }
 
@@ -123,8 +139,14 @@ fn run(program: &str, arguments: &[&str]) -> Result {
 fn execute(command: &mut Command) -> Result {
     let line = line_of(command);
     eprintln!("+ {line}");
-    let status = command.status().map_err(|error| format!("cannot start `{line}`: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("`{line}` failed ({status})")) }
+    let status = command
+        .status()
+        .map_err(|error| format!("cannot start `{line}`: {error}"))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("`{line}` failed ({status})"))
+    }
 }
 
 /// Runs a command in the root of the repository and returns its standard output.
@@ -135,10 +157,16 @@ fn output(program: &str, arguments: &[&str]) -> Result<String> {
 /// Runs a command and returns its standard output.
 fn output_of(command: &mut Command) -> Result<String> {
     let line = line_of(command);
-    let output = command.output().map_err(|error| format!("cannot start `{line}`: {error}"))?;
+    let output = command
+        .output()
+        .map_err(|error| format!("cannot start `{line}`: {error}"))?;
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("`{line}` failed ({}): {}", output.status, errors.trim()));
+        return Err(format!(
+            "`{line}` failed ({}): {}",
+            output.status,
+            errors.trim()
+        ));
     }
     String::from_utf8(output.stdout).map_err(|_| format!("the output of `{line}` is not UTF-8"))
 }
@@ -155,7 +183,8 @@ fn is_root() -> Result<bool> {
 /// Reads a file by its absolute path, or its path in the repository.
 fn read(path: impl AsRef<Path>) -> Result<String> {
     let path: PathBuf = root().join(path);
-    std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    std::fs::read_to_string(&path)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 fn write(path: impl AsRef<Path>, text: impl AsRef<[u8]>) -> Result {

@@ -24,17 +24,22 @@ pub(crate) fn manual() -> Result {
         run("cargo", &["install", "mdbook", "--locked"])?;
     }
     let work = target()?.join("manual-work");
-    let copy =
-        r#"rm -rf "$1"; mkdir -p "$1/source"; git ls-files -z -- ':!*.rs' | xargs -0 cp --parents -t "$1/source""#;
+    let copy = r#"rm -rf "$1"; mkdir -p "$1/source"; git ls-files -z -- ':!*.rs' | xargs -0 cp --parents -t "$1/source""#;
     shell(copy, &[&work.to_string_lossy()])?;
     write(work.join("book.toml"), BOOK)?;
     // An empty link is a heading without a page.
-    let summary = read("doc/SUMMARY.md")?.replace("](", "](doc/").replace("doc/../", "").replace("(doc/)", "()");
+    let summary = read("doc/SUMMARY.md")?
+        .replace("](", "](doc/")
+        .replace("doc/../", "")
+        .replace("(doc/)", "()");
     write(work.join("source/SUMMARY.md"), summary)?;
     run("mdbook", &["build", &work.to_string_lossy()])?;
     // mdBook copies the first page there, whose links are relative to doc/.
     let start = target()?.join("manual/index.html");
-    write(&start, "<!doctype html><meta http-equiv=\"refresh\" content=\"0; url=doc/index.html\">\n")?;
+    write(
+        &start,
+        "<!doctype html><meta http-equiv=\"refresh\" content=\"0; url=doc/index.html\">\n",
+    )?;
     println!("{}", start.display());
     Ok(())
 }

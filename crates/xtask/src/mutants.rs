@@ -30,8 +30,13 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
     let traced = match arguments {
         [] => None,
         [number] => {
-            let found = numbered.iter().find(|(other, _)| other.to_string() == *number);
-            Some(*found.ok_or(format!("no bug {number}: bugs are numbered from 1 to {}", MUTANTS.len()))?)
+            let found = numbered
+                .iter()
+                .find(|(other, _)| other.to_string() == *number);
+            Some(*found.ok_or(format!(
+                "no bug {number}: bugs are numbered from 1 to {}",
+                MUTANTS.len()
+            ))?)
         }
         _ => return Err("mutants takes at most one bug number".to_owned()),
     };
@@ -43,13 +48,18 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
             .args(["--trace", "--seed", &seed.to_string()])
             .env("BUG", number.to_string())
             .status();
-        return status.map(drop).map_err(|error| format!("cannot start {}: {error}", simulator.display()));
+        return status
+            .map(drop)
+            .map_err(|error| format!("cannot start {}: {error}", simulator.display()));
     }
     let (next, missed) = (Mutex::new(numbered.into_iter()), Mutex::new(Vec::new()));
     let work = || {
         while let Some((number, mutant)) = { next.lock().expect("no thread panics").next() } {
             match find(&simulator, number, mutant) {
-                Ok((seed, failure)) => println!("{number:>2}  {}\n    seed {seed} fails at {failure}", mutant.name),
+                Ok((seed, failure)) => println!(
+                    "{number:>2}  {}\n    seed {seed} fails at {failure}",
+                    mutant.name
+                ),
                 Err(error) => missed.lock().expect("no thread panics").push(error),
             }
         }
@@ -60,7 +70,11 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
         }
     });
     let missed = missed.into_inner().expect("no thread panics");
-    if missed.is_empty() { Ok(()) } else { Err(missed.join("\n")) }
+    if missed.is_empty() {
+        Ok(())
+    } else {
+        Err(missed.join("\n"))
+    }
 }
 
 /// Returns the first seed that fails, and its failure message. The seed is run twice, to check that the failure is
@@ -69,23 +83,48 @@ fn find(simulator: &Path, number: usize, mutant: &Mutant) -> Result<(u64, String
     for seed in mutant.first_seed..mutant.first_seed + SEEDS_MAX {
         let simulate = || {
             let mut command = Command::new(simulator);
-            command.args(["--quick", "--seed", &seed.to_string()]).env("BUG", number.to_string());
-            let output = command.output().map_err(|error| format!("cannot start {}: {error}", simulator.display()))?;
-            Ok::<_, String>((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
+            command
+                .args(["--quick", "--seed", &seed.to_string()])
+                .env("BUG", number.to_string());
+            let output = command
+                .output()
+                .map_err(|error| format!("cannot start {}: {error}", simulator.display()))?;
+            Ok::<_, String>((
+                output.status.success(),
+                String::from_utf8_lossy(&output.stdout).into_owned(),
+            ))
         };
         let (has_passed, printed) = simulate()?;
         if has_passed {
             continue;
         }
         if simulate()? != (has_passed, printed.clone()) {
-            return Err(format!("bug {number} ({}): two runs of seed {seed} differ", mutant.name));
+            return Err(format!(
+                "bug {number} ({}): two runs of seed {seed} differ",
+                mutant.name
+            ));
         }
-        let failure = printed.split_once(" failed at ").and_then(|(_, failure)| failure.split("; replay:").next());
-        let failure = failure.ok_or_else(|| format!("unexpected output of the simulator: `{printed}`"))?;
-        return Ok((seed, failure.lines().next().unwrap_or_default().chars().take(150).collect()));
+        let failure = printed
+            .split_once(" failed at ")
+            .and_then(|(_, failure)| failure.split("; replay:").next());
+        let failure =
+            failure.ok_or_else(|| format!("unexpected output of the simulator: `{printed}`"))?;
+        return Ok((
+            seed,
+            failure
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .chars()
+                .take(150)
+                .collect(),
+        ));
     }
     let last = mutant.first_seed + SEEDS_MAX - 1;
-    Err(format!("bug {number} ({}) is not found by seeds {} to {last}", mutant.name, mutant.first_seed))
+    Err(format!(
+        "bug {number} ({}) is not found by seeds {} to {last}",
+        mutant.name, mutant.first_seed
+    ))
 }
 
 /// Builds the simulator from a copy of the workspace that contains the bugs, and returns its path.
@@ -95,15 +134,23 @@ fn find(simulator: &Path, number: usize, mutant: &Mutant) -> Result<(u64, String
 fn build() -> Result<PathBuf> {
     setup::components()?;
     let changed = apply(MUTANTS, |path| read(path))?;
-    let copied: BTreeSet<&str> = changed.keys().filter_map(|path| path.split('/').next()).collect();
+    let copied: BTreeSet<&str> = changed
+        .keys()
+        .filter_map(|path| path.split('/').next())
+        .collect();
     let (target, copy) = (target()?, target()?.join("mutants"));
     for member in tidy::members()? {
         if copied.contains(&*member) {
             let mut paths = Vec::new();
             tidy::list(&root().join(&member), &format!("{member}/"), &mut paths)?;
             // Golden bytes are not text, and only tests need them.
-            for path in paths.into_iter().filter(|path| !path.contains("/tests/golden/")) {
-                let mut text = changed.get(&*path).map_or_else(|| read(&path), |text| Ok(text.clone()))?;
+            for path in paths
+                .into_iter()
+                .filter(|path| !path.contains("/tests/golden/"))
+            {
+                let mut text = changed
+                    .get(&*path)
+                    .map_or_else(|| read(&path), |text| Ok(text.clone()))?;
                 if path == format!("{member}/src/lib.rs") {
                     text = without_shell(&text) + SWITCH;
                 } else if path == format!("{member}/Cargo.toml") {
@@ -122,7 +169,12 @@ fn build() -> Result<PathBuf> {
     }
     // The same packages and kinds of targets as in `cargo xtask test`, so that dependencies have the same features.
     let build = "build --profile test --workspace --bin sim --example wire_doc --manifest-path";
-    execute(cargo(build).arg(copy.join("Cargo.toml")).arg("--target-dir").arg(&target))?;
+    execute(
+        cargo(build)
+            .arg(copy.join("Cargo.toml"))
+            .arg("--target-dir")
+            .arg(&target),
+    )?;
     Ok(target.join("debug/sim"))
 }
 
@@ -137,16 +189,27 @@ fn without_shell(library: &str) -> String {
     };
     // `main` is the last item, or comes from a module of its own.
     let library = library.split("/// Runs `zg-").next().unwrap_or(library);
-    let kept = library.lines().filter(|line| !is_shell(line) && !line.ends_with("::main;"));
-    ["#![allow(unused)]"].into_iter().chain(kept).collect::<Vec<_>>().join("\n")
+    let kept = library
+        .lines()
+        .filter(|line| !is_shell(line) && !line.ends_with("::main;"));
+    ["#![allow(unused)]"]
+        .into_iter()
+        .chain(kept)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Applies the edits of all mutants in memory. Returns the new text of each changed file, by path.
-fn apply(mutants: &'static [Mutant], read: impl Fn(&str) -> Result<String>) -> Result<BTreeMap<&'static str, String>> {
+fn apply(
+    mutants: &'static [Mutant],
+    read: impl Fn(&str) -> Result<String>,
+) -> Result<BTreeMap<&'static str, String>> {
     let mut changed = BTreeMap::new();
     for (number, mutant) in (1..).zip(mutants) {
         for edit in mutant.edits {
-            let text = changed.remove(edit.file).map_or_else(|| read(edit.file), Ok)?;
+            let text = changed
+                .remove(edit.file)
+                .map_or_else(|| read(edit.file), Ok)?;
             if !text.contains(edit.code) {
                 let (name, file, code) = (mutant.name, edit.file, edit.code);
                 return Err(format!(
@@ -154,7 +217,9 @@ fn apply(mutants: &'static [Mutant], read: impl Fn(&str) -> Result<String>) -> R
                      Update the bug in crates/xtask/src/mutants/table.rs"
                 ));
             }
-            let replacement = edit.replacement.replace("BUG", &format!("crate::has_bug({number})"));
+            let replacement = edit
+                .replacement
+                .replace("BUG", &format!("crate::has_bug({number})"));
             changed.insert(edit.file, text.replace(edit.code, &replacement));
         }
     }
@@ -171,7 +236,8 @@ fn write_changed(path: &Path, text: &str) -> Result {
 }
 
 fn make_folder(path: &Path) -> Result {
-    std::fs::create_dir_all(path).map_err(|error| format!("cannot create {}: {error}", path.display()))
+    std::fs::create_dir_all(path)
+        .map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -187,7 +253,8 @@ mod tests {
     fn a_bug_that_no_longer_applies_names_its_file_and_code() {
         let error = apply(MUTANTS, |_| Ok(String::new())).unwrap_err();
         assert!(
-            error.starts_with("bug 1 (") && error.contains("master/src/core/raft.rs does not contain `let "),
+            error.starts_with("bug 1 (")
+                && error.contains("master/src/core/raft.rs does not contain `let "),
             "{error}"
         );
     }

@@ -53,14 +53,32 @@ impl Options {
     fn parse(words: &[&str]) -> Result<Options> {
         let out = crate::target()?.join("nemesis");
         let (length, faults) = (Duration::from_secs(120), Vec::new());
-        let mut options = Options { length, faults, seed: None, out, programs: None, from: None };
-        let parse_faults =
-            |list: &str| list.split(',').map(Fault::parse).collect::<Result<Vec<_>>>().map(|it| it.concat());
+        let mut options = Options {
+            length,
+            faults,
+            seed: None,
+            out,
+            programs: None,
+            from: None,
+        };
+        let parse_faults = |list: &str| {
+            list.split(',')
+                .map(Fault::parse)
+                .collect::<Result<Vec<_>>>()
+                .map(|it| it.concat())
+        };
         for pair in words.chunks(2) {
-            let &[flag, value] = pair else { return Err(format!("{} needs a value", pair[0])) };
-            let number = || value.parse::<u64>().map_err(|_| format!("{flag} needs a number, not `{value}`"));
+            let &[flag, value] = pair else {
+                return Err(format!("{} needs a value", pair[0]));
+            };
+            let number = || {
+                value
+                    .parse::<u64>()
+                    .map_err(|_| format!("{flag} needs a number, not `{value}`"))
+            };
             // Absolute, because the programs run in other directories.
-            let path = || std::path::absolute(value).map_err(|error| format!("{flag} {value}: {error}"));
+            let path =
+                || std::path::absolute(value).map_err(|error| format!("{flag} {value}: {error}"));
             match flag {
                 "--seconds" => options.length = Duration::from_secs(number()?),
                 "--faults" => options.faults = parse_faults(value)?,
@@ -74,8 +92,12 @@ impl Options {
         let is_switch = |fault: &Fault| fault.kind == Kind::Switch;
         match (&options.from, options.faults.is_empty()) {
             (Some(_), true) => options.faults = parse_faults(FAULTS_OF_SWITCHES)?,
-            (None, true) => options.faults = Fault::all().filter(|fault| !is_switch(fault)).collect(),
-            (None, false) if options.faults.iter().any(is_switch) => return Err("a switch needs --from COMMIT".into()),
+            (None, true) => {
+                options.faults = Fault::all().filter(|fault| !is_switch(fault)).collect()
+            }
+            (None, false) if options.faults.iter().any(is_switch) => {
+                return Err("a switch needs --from COMMIT".into());
+            }
             (_, false) => {}
         }
         Ok(options)
@@ -90,15 +112,26 @@ pub(crate) fn nemesis(options: &[&str]) -> Result {
     }
     let dir = machines::dir();
     let remove_dir = || match std::fs::remove_dir_all(&dir) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("cannot remove {}: {error}", dir.display())),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format!("cannot remove {}: {error}", dir.display()))
+        }
         _ => Ok(()),
     };
     // An interrupted run leaves its directory behind.
     remove_dir()?;
     let xtask = crate::own_path()?;
-    let status = Command::new("unshare").arg("--mount").arg(xtask).arg("nemesis-inside").args(options).status();
+    let status = Command::new("unshare")
+        .arg("--mount")
+        .arg(xtask)
+        .arg("nemesis-inside")
+        .args(options)
+        .status();
     let status = status.map_err(|error| format!("cannot start unshare: {error}"))?;
-    if status.success() { remove_dir() } else { remove_dir().and(Err("nemesis failed".into())) }
+    if status.success() {
+        remove_dir()
+    } else {
+        remove_dir().and(Err("nemesis failed".into()))
+    }
 }
 
 pub(crate) fn run_inside(words: &[&str]) -> Result {
@@ -110,7 +143,10 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     let seed = options.seed.unwrap_or_else(|| fastrand::u32(..).into());
     std::fs::create_dir_all(&options.out)
         .map_err(|error| format!("cannot create {}: {error}", options.out.display()))?;
-    println!("Seed {seed}. The report will be in {}.", options.out.display());
+    println!(
+        "Seed {seed}. The report will be in {}.",
+        options.out.display()
+    );
     let at = |name: &str| options.out.join(name);
     write(at("journal.txt"), "")?;
     let unexpected_ends = run_cluster(&options, seed, &programs)?;
@@ -125,21 +161,33 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     if errors.is_empty() {
         Ok(())
     } else {
-        Err(format!("the cluster violated its guarantees {} times: see {}", errors.len(), at("report.md").display()))
+        Err(format!(
+            "the cluster violated its guarantees {} times: see {}",
+            errors.len(),
+            at("report.md").display()
+        ))
     }
 }
 
 /// Runs a cluster under load, injects faults, and copies its logs to the report. Returns a message for each process that ended
 /// unexpectedly, and for each fault of the restore.
 fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<String>> {
-    let mut builds = options.from.as_ref().map(|commit| Builds::prepare(commit, programs)).transpose()?;
-    let first = builds.as_ref().map_or(programs.join("zg"), |builds| builds.0[0].clone());
+    let mut builds = options
+        .from
+        .as_ref()
+        .map(|commit| Builds::prepare(commit, programs))
+        .transpose()?;
+    let first = builds
+        .as_ref()
+        .map_or(programs.join("zg"), |builds| builds.0[0].clone());
     let mut machines = Machines::start(programs, &first)?;
     let (journal, mut starts_before_restore) = (options.out.join("journal.txt"), None);
     let result = Load::start(programs, &options.out).and_then(|mut load| {
         let backup = inject_faults(options, seed, &mut machines, &mut load, builds.as_mut())?;
         load.finish()?;
-        let Some((backup, builds)) = backup.zip(builds) else { return Ok(Vec::new()) };
+        let Some((backup, builds)) = backup.zip(builds) else {
+            return Ok(Vec::new());
+        };
         starts_before_restore = Some(read(&journal)?);
         backup.restore(&mut machines, &builds.0[0])
     });
@@ -151,7 +199,10 @@ fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<Stri
 }
 
 /// With two builds, also writes a backup after the first switch, and returns it.
-#[expect(clippy::disallowed_methods, reason = "only cores must not read the clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only cores must not read the clock"
+)]
 fn inject_faults(
     options: &Options,
     seed: u64,
@@ -165,7 +216,15 @@ fn inject_faults(
     std::thread::sleep(QUIET);
     let mut plan = Vec::new();
     // There is at least one upgrade and one downgrade.
-    let mut switches_due = if options.faults.iter().any(|fault| fault.kind == Kind::Switch) { 2_u32 } else { 0 };
+    let mut switches_due = if options
+        .faults
+        .iter()
+        .any(|fault| fault.kind == Kind::Switch)
+    {
+        2_u32
+    } else {
+        0
+    };
     while begun.elapsed() < options.length || switches_due > 0 {
         if plan.is_empty() {
             // No fault is repeated before all have been injected.
@@ -182,7 +241,11 @@ fn inject_faults(
                 backup = Some(Acknowledged::back_up(machines)?);
             }
         }
-        println!("{:>4} s  {} ({targets})", begun.elapsed().as_secs(), fault.name());
+        println!(
+            "{:>4} s  {} ({targets})",
+            begun.elapsed().as_secs(),
+            fault.name()
+        );
     }
     machines.wait_until_complete()?;
     std::thread::sleep(QUIET);
@@ -209,8 +272,19 @@ fn inject(
         FaultTarget::Worker => vec![one_of(&WORKERS)],
         FaultTarget::OneOfEach => vec![leader, primary, one_of(&STORAGES), one_of(&WORKERS)],
     };
-    let all = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS, &[CLIENTS]].concat();
-    let others = if fault.target == FaultTarget::PrimaryToWorkers { WORKERS.to_vec() } else { all };
+    let all = [
+        &MASTERS[..],
+        &LOAD_BALANCERS,
+        &STORAGES,
+        &WORKERS,
+        &[CLIENTS],
+    ]
+    .concat();
+    let others = if fault.target == FaultTarget::PrimaryToWorkers {
+        WORKERS.to_vec()
+    } else {
+        all
+    };
     let disks = || targets.iter().map(|name| machines::dir().join(name));
 
     load.record(&format!("{} {}", fault.name(), targets.join(" ")))?;
@@ -224,7 +298,9 @@ fn inject(
         Kind::OneWay if random.bool() => network::cut(&others, &targets)?,
         Kind::OneWay => network::cut(&targets, &others)?,
         Kind::DiskFull => disks().try_for_each(|disk| disk::fill(&disk))?,
-        Kind::Switch => builds.expect("the options were checked").switch(machines, random)?,
+        Kind::Switch => builds
+            .expect("the options were checked")
+            .switch(machines, random)?,
     }
     if ![Kind::Kill, Kind::Switch].contains(&fault.kind) {
         std::thread::sleep(Duration::from_millis(random.u64(FAULT_MS)));
@@ -248,24 +324,42 @@ impl Load {
     /// Starts the load, which writes the history and the journal into `folder`.
     fn start(programs: &Path, folder: &Path) -> Result<Load> {
         let history = File::create(folder.join("history.txt"));
-        let history = history.map_err(|error| format!("cannot write {}: {error}", folder.display()))?;
+        let history =
+            history.map_err(|error| format!("cannot write {}: {error}", folder.display()))?;
         let mut command = network::command(CLIENTS, &programs.join("examples/load"));
-        command.arg(machines::dir()).arg(folder.join("journal.txt")).stdin(Stdio::piped()).stdout(history);
-        let child = command.spawn().map_err(|error| format!("cannot start the load: {error}"))?;
+        command
+            .arg(machines::dir())
+            .arg(folder.join("journal.txt"))
+            .stdin(Stdio::piped())
+            .stdout(history);
+        let child = command
+            .spawn()
+            .map_err(|error| format!("cannot start the load: {error}"))?;
         Ok(Load { child })
     }
 
     /// Adds a line about a fault to the history.
     fn record(&mut self, line: &str) -> Result {
-        let stdin = self.child.stdin.as_mut().expect("standard input is open until `finish`");
+        let stdin = self
+            .child
+            .stdin
+            .as_mut()
+            .expect("standard input is open until `finish`");
         writeln!(stdin, "{line}").map_err(|error| format!("the load has ended: {error}"))
     }
 
     /// Ends the load, and waits until it has written the results of all jobs.
     fn finish(mut self) -> Result {
         drop(self.child.stdin.take());
-        let status = self.child.wait().map_err(|error| format!("cannot wait for the load: {error}"))?;
-        if status.success() { Ok(()) } else { Err(format!("the load failed: {status}")) }
+        let status = self
+            .child
+            .wait()
+            .map_err(|error| format!("cannot wait for the load: {error}"))?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("the load failed: {status}"))
+        }
     }
 }
 
@@ -275,5 +369,8 @@ fn describe_machine() -> String {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = load.split(' ').nth(2).unwrap_or("unknown").to_owned();
     let commit = output("git", &["describe", "--always", "--dirty"]).unwrap_or_default();
-    format!("{cpus} cores for the whole cluster, load average {load}, commit {}", commit.trim())
+    format!(
+        "{cpus} cores for the whole cluster, load average {load}, commit {}",
+        commit.trim()
+    )
 }

@@ -11,36 +11,66 @@ const TESTS: &str = "test(/^compatibility::/) or test(/^releases::/)";
 pub(crate) fn release() -> Result {
     let folder = root().join("tests/releases").join(VERSION);
     if folder.exists() {
-        return Err(format!("{VERSION} is released already: raise the version in Cargo.toml"));
+        return Err(format!(
+            "{VERSION} is released already: raise the version in Cargo.toml"
+        ));
     }
     if !read("CHANGELOG.md")?.contains(&format!("\n## [{VERSION}] - ")) {
-        return Err(format!("CHANGELOG.md has no heading `## [{VERSION}] - DATE`"));
+        return Err(format!(
+            "CHANGELOG.md has no heading `## [{VERSION}] - DATE`"
+        ));
     }
     if !output("git", &["status", "--porcelain"])?.is_empty() {
         return Err("a release is a commit: commit your changes first".into());
     }
-    std::fs::create_dir(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    std::fs::create_dir(&folder)
+        .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let record = || {
-        let mut tests = command("cargo", &["nextest", "run", "--locked", "--workspace", "--filterset", TESTS]);
+        let mut tests = command(
+            "cargo",
+            &[
+                "nextest",
+                "run",
+                "--locked",
+                "--workspace",
+                "--filterset",
+                TESTS,
+            ],
+        );
         execute(tests.env("RECORD_RELEASE", &folder))?;
-        let build = output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;
+        let build =
+            output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;
         let commit = output("git", &["rev-parse", "HEAD"])?;
         let release = json!({ "version": VERSION, "commit": commit.trim(), "build": build.trim() });
         write(folder.join("release.json"), format!("{release:#}\n"))
     };
     record().inspect_err(|_| drop(std::fs::remove_dir_all(&folder)))?;
-    println!("Recorded {VERSION}. Commit tests/releases/{VERSION}, and build the packages with: cargo xtask dist");
+    println!(
+        "Recorded {VERSION}. Commit tests/releases/{VERSION}, and build the packages with: cargo xtask dist"
+    );
     Ok(())
 }
 
 /// The commit of the release with the highest version.
 pub(crate) fn newest_commit() -> Result<String> {
-    let folders =
-        std::fs::read_dir(root().join("tests/releases")).map_err(|error| format!("cannot list releases: {error}"))?;
-    let versions =
-        folders.flatten().filter(|it| it.path().is_dir()).map(|it| it.file_name().to_string_lossy().into_owned());
-    let numbers = |version: &String| version.split('.').map(|number| number.parse().unwrap_or(0)).collect::<Vec<u64>>();
-    let newest = versions.max_by_key(numbers).ok_or("there is no release: run cargo xtask nemesis --from COMMIT")?;
+    let folders = std::fs::read_dir(root().join("tests/releases"))
+        .map_err(|error| format!("cannot list releases: {error}"))?;
+    let versions = folders
+        .flatten()
+        .filter(|it| it.path().is_dir())
+        .map(|it| it.file_name().to_string_lossy().into_owned());
+    let numbers = |version: &String| {
+        version
+            .split('.')
+            .map(|number| number.parse().unwrap_or(0))
+            .collect::<Vec<u64>>()
+    };
+    let newest = versions
+        .max_by_key(numbers)
+        .ok_or("there is no release: run cargo xtask nemesis --from COMMIT")?;
     let release = cluster::parse(&read(format!("tests/releases/{newest}/release.json"))?)?;
-    release["commit"].as_str().map(str::to_owned).ok_or(format!("release {newest} names no commit"))
+    release["commit"]
+        .as_str()
+        .map(str::to_owned)
+        .ok_or(format!("release {newest} names no commit"))
 }

@@ -83,7 +83,10 @@ pub(crate) fn toolchain() -> Result {
 /// Installs these Debian packages, unless they are installed already.
 pub(crate) fn install(packages: &[&str]) -> Result {
     let is_missing = |package: &&str| {
-        let status = output("dpkg-query", &["--show", "--showformat=${db:Status-Status}", package]);
+        let status = output(
+            "dpkg-query",
+            &["--show", "--showformat=${db:Status-Status}", package],
+        );
         status.as_deref() != Ok("installed")
     };
     let missing: Vec<&str> = packages.iter().copied().filter(is_missing).collect();
@@ -92,14 +95,24 @@ pub(crate) fn install(packages: &[&str]) -> Result {
     }
     let names = missing.join(" ");
     if output("apt-get", &["--version"]).is_err() {
-        return Err(format!("this system has no apt-get. Install these Debian packages in another way: {names}"));
+        return Err(format!(
+            "this system has no apt-get. Install these Debian packages in another way: {names}"
+        ));
     }
     if !is_root()? {
-        return Err(format!("Debian packages are missing. Install them as root: apt-get install {names}"));
+        return Err(format!(
+            "Debian packages are missing. Install them as root: apt-get install {names}"
+        ));
     }
     eprintln!("installing {names}");
     apt_get(&["update", "-qq"])?;
-    apt_get(&[&["install", "-qq", "--yes", "--no-install-recommends"][..], &missing].concat())
+    apt_get(
+        &[
+            &["install", "-qq", "--yes", "--no-install-recommends"][..],
+            &missing,
+        ]
+        .concat(),
+    )
 }
 
 /// Installs Python packages into a folder of the target directory. Returns the path of that environment's Python.
@@ -110,9 +123,19 @@ pub(crate) fn python_packages(folder: &str, requirements: &str) -> Result<String
     if std::fs::read_to_string(&installed).is_ok_and(|text| text == wanted) {
         return Ok(python);
     }
-    run("/usr/bin/python3", &["-m", "venv", "--clear", &folder.to_string_lossy()])?;
+    run(
+        "/usr/bin/python3",
+        &["-m", "venv", "--clear", &folder.to_string_lossy()],
+    )?;
     let pip = folder.join("bin/pip");
-    let options = ["install", "--quiet", "--disable-pip-version-check", "--no-deps", "--requirement", requirements];
+    let options = [
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-deps",
+        "--requirement",
+        requirements,
+    ];
     run(&pip.to_string_lossy(), &options)?;
     write(installed, wanted)?;
     Ok(python)
@@ -120,5 +143,9 @@ pub(crate) fn python_packages(folder: &str, requirements: &str) -> Result<String
 
 /// Runs apt-get non-interactively. Its output is shown only if it fails.
 fn apt_get(arguments: &[&str]) -> Result {
-    output("env", &[&["DEBIAN_FRONTEND=noninteractive", "apt-get"], arguments].concat()).map(drop)
+    output(
+        "env",
+        &[&["DEBIAN_FRONTEND=noninteractive", "apt-get"], arguments].concat(),
+    )
+    .map(drop)
 }

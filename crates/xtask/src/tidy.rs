@@ -18,11 +18,21 @@ pub(crate) fn tidy() -> Result {
     let mut violations = Violations::new();
     let workspace = read("Cargo.toml")?;
     let folders = members()?;
-    let members: Vec<String> = folders.iter().map(|folder| folder.replace("crates/", "")).collect();
+    let members: Vec<String> = folders
+        .iter()
+        .map(|folder| folder.replace("crates/", ""))
+        .collect();
     let homes = crates::homes(&workspace, &members);
     for (member, folder) in members.iter().zip(&folders) {
         let path = format!("{folder}/Cargo.toml");
-        crates::check_manifest(member, &path, &read(&path)?, &members, &homes, &mut violations);
+        crates::check_manifest(
+            member,
+            &path,
+            &read(&path)?,
+            &members,
+            &homes,
+            &mut violations,
+        );
     }
     let mut paths = Vec::new();
     list(root(), "", &mut paths)?;
@@ -37,13 +47,36 @@ pub(crate) fn tidy() -> Result {
         }
     }
     for path in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
-        documents::check_paths(path, &read(path)?, &|named| root().join(named).exists(), &mut violations);
+        documents::check_paths(
+            path,
+            &read(path)?,
+            &|named| root().join(named).exists(),
+            &mut violations,
+        );
     }
-    documents::check_members("ARCHITECTURE.md", &read("ARCHITECTURE.md")?, &folders, "`", "`", &mut violations);
+    documents::check_members(
+        "ARCHITECTURE.md",
+        &read("ARCHITECTURE.md")?,
+        &folders,
+        "`",
+        "`",
+        &mut violations,
+    );
     let diagram = "doc/system-diagram.svg";
-    documents::check_members(diagram, &read(diagram)?, &members, "<g id=\"", "\"", &mut violations);
+    documents::check_members(
+        diagram,
+        &read(diagram)?,
+        &members,
+        "<g id=\"",
+        "\"",
+        &mut violations,
+    );
     if !violations.is_empty() {
-        return Err(format!("{} violations\n{}", violations.len(), violations.join("\n")));
+        return Err(format!(
+            "{} violations\n{}",
+            violations.len(),
+            violations.join("\n")
+        ));
     }
     run("cargo", &["fmt", "--check"])
 }
@@ -52,7 +85,11 @@ pub(crate) fn tidy() -> Result {
 pub(crate) fn members() -> Result<Vec<String>> {
     let mut paths = Vec::new();
     list(root(), "", &mut paths)?;
-    Ok(paths.iter().filter_map(|path| path.strip_suffix("/Cargo.toml")).map(str::to_owned).collect())
+    Ok(paths
+        .iter()
+        .filter_map(|path| path.strip_suffix("/Cargo.toml"))
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Lists the files below `folder` in alphabetical order, skipping hidden files and build output.
@@ -61,11 +98,15 @@ pub(crate) fn list(folder: &Path, prefix: &str, paths: &mut Vec<String>) -> Resu
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(cannot_list)? {
         let entry = entry.map_err(cannot_list)?;
-        entries.push((entry.file_name().to_string_lossy().into_owned(), entry.file_type().map_err(cannot_list)?));
+        entries.push((
+            entry.file_name().to_string_lossy().into_owned(),
+            entry.file_type().map_err(cannot_list)?,
+        ));
     }
     entries.sort_by(|(one, _), (other, _)| one.cmp(other));
     for (name, kind) in entries {
-        let is_ours = !name.starts_with('.') && name != "target" && !(prefix.is_empty() && name == "shared");
+        let is_ours =
+            !name.starts_with('.') && name != "target" && !(prefix.is_empty() && name == "shared");
         if is_ours && kind.is_dir() {
             list(&folder.join(&name), &format!("{prefix}{name}/"), paths)?;
         } else if is_ours && kind.is_file() {

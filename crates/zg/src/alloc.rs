@@ -36,7 +36,8 @@ const INVITATION_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 /// An invitation without an allocation is revoked at this age. A younger one may belong to a submit in progress.
 const ORPHAN_AGE: Duration = Duration::from_secs(60);
 
-const STILL_QUEUED: &str = "Allocations may still be queued: cancel them yourself, or start this command again";
+const STILL_QUEUED: &str =
+    "Allocations may still be queued: cancel them yourself, or start this command again";
 
 const EXAMPLES: &str = "Examples:
   zg alloc slurm --cpus 32 --mem 120G --time 4h --max 20 -- -p short
@@ -109,7 +110,11 @@ impl AllocCommand {
         let mut allocator = Allocator {
             worker_command: self.worker_command(&templates)?,
             log_dir: self.log_dir()?,
-            backend: Backend { templates, variables: self.variables(), arguments: self.arguments },
+            backend: Backend {
+                templates,
+                variables: self.variables(),
+                arguments: self.arguments,
+            },
             planner: Planner::new(self.max as usize),
             renew_at: Instant(0),
             tidy_at: Instant(0),
@@ -119,15 +124,25 @@ impl AllocCommand {
             plan,
         };
         // What fails at the start is a mistake in the options. Later failures pass.
-        allocator.list().map_err(|why| Failure::new(ErrorCode::System, why))?;
+        allocator
+            .list()
+            .map_err(|why| Failure::new(ErrorCode::System, why))?;
         allocator.connection.set_allocator(&allocator.plan)?;
         let (name, limit) = (&allocator.plan.name, allocator.plan.time_left_ms / 1_000);
-        allocator.report(&format!("ready: allocations are named {name}-…, and fit time limits below {limit} s"));
-        let interval =
-            Duration::from_millis(self.interval.min(self.idle / 3)).clamp(CONFIRM_INTERVAL, PLAN_LIFETIME / 3);
+        allocator.report(&format!(
+            "ready: allocations are named {name}-…, and fit time limits below {limit} s"
+        ));
+        let interval = Duration::from_millis(self.interval.min(self.idle / 3))
+            .clamp(CONFIRM_INTERVAL, PLAN_LIFETIME / 3);
         let mut last_error = None;
         loop {
-            let pause = allocator.poll().map(|has_new_demand| if has_new_demand { CONFIRM_INTERVAL } else { interval });
+            let pause = allocator.poll().map(|has_new_demand| {
+                if has_new_demand {
+                    CONFIRM_INTERVAL
+                } else {
+                    interval
+                }
+            });
             let error = pause.as_ref().err().cloned();
             if let Some(why) = error.as_ref().filter(|_| error != last_error) {
                 allocator.report(&format!("{why}; trying again"));
@@ -146,7 +161,9 @@ impl AllocCommand {
             } else {
                 ("needs", "Name an image that has zg")
             };
-            return Err(Failure::usage(format!("the back end {} {verb} --image", self.backend)).hint(hint));
+            return Err(
+                Failure::usage(format!("the back end {} {verb} --image", self.backend)).hint(hint),
+            );
         }
         for (option, value_ms, min_s) in [("--time", self.time, 20), ("--idle", self.idle, 3)] {
             if value_ms < min_s * 1_000 {
@@ -155,7 +172,10 @@ impl AllocCommand {
             }
         }
         if self.mem < 64 * MIB {
-            let message = format!("--mem is {} bytes, but a worker needs at least 64M", self.mem);
+            let message = format!(
+                "--mem is {} bytes, but a worker needs at least 64M",
+                self.mem
+            );
             return Err(Failure::usage(message).hint("Give it a unit, such as 120G"));
         }
         Ok(())
@@ -163,13 +183,28 @@ impl AllocCommand {
 
     fn plan(&self, connection: &Connection) -> Result<AllocatorPlan, Failure> {
         // The same options give the same name, so that a new process finds the allocations of an earlier one.
-        let shape = (self.cpus, self.mem, self.gpus, self.time, &self.labels, &self.resources, self.trust_all_accounts);
+        let shape = (
+            self.cpus,
+            self.mem,
+            self.gpus,
+            self.time,
+            &self.labels,
+            &self.resources,
+            self.trust_all_accounts,
+        );
         let key = wire::z85(&connection.cluster().certificate.public.0);
-        let file = Path::new(&self.backend).canonicalize().ok().filter(|_| !backend::is_built_in(&self.backend));
+        let file = Path::new(&self.backend)
+            .canonicalize()
+            .ok()
+            .filter(|_| !backend::is_built_in(&self.backend));
         let backend = file.map_or(self.backend.clone(), |file| file.display().to_string());
-        let identity = serde_json::json!([key, backend, shape, self.image, self.arguments]).to_string();
+        let identity =
+            serde_json::json!([key, backend, shape, self.image, self.arguments]).to_string();
         let time = Duration::from_millis(self.time);
-        let system = Path::new(&self.backend).file_stem().unwrap_or_default().to_string_lossy();
+        let system = Path::new(&self.backend)
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy();
         let offer = WorkerOffer {
             gpus: self.gpus,
             pools: self.resources.iter().cloned().collect(),
@@ -178,7 +213,10 @@ impl AllocCommand {
             ..WorkerOffer::default()
         };
         let plan = AllocatorPlan {
-            name: format!("zg-{}", wire::hex(&content::hash_bytes(identity.as_bytes()).0[..4])),
+            name: format!(
+                "zg-{}",
+                wire::hex(&content::hash_bytes(identity.as_bytes()).0[..4])
+            ),
             system: system.into_owned(),
             cpus_milli: self.cpus * 1_000,
             memory: self.mem,
@@ -193,21 +231,35 @@ impl AllocCommand {
 
     /// The command line of a worker. It offers exactly what the plan promises, even in a larger allocation.
     fn worker_command(&self, templates: &Templates) -> Result<String, Failure> {
-        let own = || std::env::current_exe().map_err(|error| Failure::io(Path::new("/proc/self/exe"), &error));
-        let program = self.program.clone().or(templates.program.clone()).map_or_else(own, |path| Ok(path.into()))?;
+        let own = || {
+            std::env::current_exe()
+                .map_err(|error| Failure::io(Path::new("/proc/self/exe"), &error))
+        };
+        let program = self
+            .program
+            .clone()
+            .or(templates.program.clone())
+            .map_or_else(own, |path| Ok(path.into()))?;
         let options = WorkerOptions {
             cpus: Some(self.cpus),
             mem: Some(self.mem),
             labels: self.labels.clone(),
             resources: self.resources.clone(),
-            until: Some(format!("{}s", working_time(Duration::from_millis(self.time)).as_secs())),
+            until: Some(format!(
+                "{}s",
+                working_time(Duration::from_millis(self.time)).as_secs()
+            )),
             trust_all_accounts: self.trust_all_accounts,
             guest: true,
             no_guest: false,
             idle: Some(IdleLimit(Some(Duration::from_millis(self.idle)))),
         };
         let arguments: Vec<String> = options.to_arguments().iter().map(quoted).collect();
-        Ok(format!("{} worker {}", quoted(program), arguments.join(" ")))
+        Ok(format!(
+            "{} worker {}",
+            quoted(program),
+            arguments.join(" ")
+        ))
     }
 
     fn variables(&self) -> Vec<(&'static str, String)> {
@@ -223,11 +275,18 @@ impl AllocCommand {
 
     fn log_dir(&self) -> Result<PathBuf, Failure> {
         // The home directory is the place that compute nodes are most likely to share.
-        let in_home = || Some(Path::new(&std::env::var_os("HOME")?).join(".local/state/ziggurat/allocations"));
-        let dir =
-            self.log_dir.clone().or_else(in_home).ok_or(Failure::usage("HOME is not set").hint("Use --log-dir"))?;
+        let in_home = || {
+            Some(Path::new(&std::env::var_os("HOME")?).join(".local/state/ziggurat/allocations"))
+        };
+        let dir = self
+            .log_dir
+            .clone()
+            .or_else(in_home)
+            .ok_or(Failure::usage("HOME is not set").hint("Use --log-dir"))?;
         let created = std::fs::create_dir_all(&dir).and_then(|()| dir.canonicalize());
-        created.map_err(|error| Failure::unwritable(&dir, &error).hint("Choose another directory with --log-dir"))
+        created.map_err(|error| {
+            Failure::unwritable(&dir, &error).hint("Choose another directory with --log-dir")
+        })
     }
 }
 
@@ -267,20 +326,31 @@ impl Allocator {
         let was_idle = self.planner.is_idle();
         // The other system is not asked while there is nothing to do.
         let listed = if was_idle { Vec::new() } else { self.list()? };
-        let demand = self.connection.worker_demand(&self.plan.name).map_err(of_cluster)?;
+        let demand = self
+            .connection
+            .worker_demand(&self.plan.name)
+            .map_err(of_cluster)?;
         if let Some(job) = demand.too_long.filter(|_| demand.too_long != self.too_long) {
             let limit = self.plan.time_left_ms / 1_000;
-            self.report(&format!("job {job} does not fit: lower its --time-limit below {limit} s, or raise --time"));
+            self.report(&format!(
+                "job {job} does not fit: lower its --time-limit below {limit} s, or raise --time"
+            ));
         }
         self.too_long = demand.too_long;
         let mut ended = Vec::new();
         let mut may_submit = true;
-        for step in self.planner.on_poll(&listed, &demand, self.connection.clock().now()) {
+        for step in self
+            .planner
+            .on_poll(&listed, &demand, self.connection.clock().now())
+        {
             match step {
                 AllocStep::Submit => may_submit = may_submit && self.submit(),
                 AllocStep::Cancel(allocation) => self.cancel(&allocation),
                 AllocStep::Started(allocation, worker) => {
-                    self.report(&format!("allocation {} runs the worker {worker}", allocation.id));
+                    self.report(&format!(
+                        "allocation {} runs the worker {worker}",
+                        allocation.id
+                    ));
                 }
                 AllocStep::Ended(allocation) => {
                     self.report(&format!("allocation {} has ended", allocation.id));
@@ -294,18 +364,26 @@ impl Allocator {
                 }
             }
         }
-        self.renew().and_then(|()| self.revoke_invitations(&ended)).map_err(of_cluster)?;
+        self.renew()
+            .and_then(|()| self.revoke_invitations(&ended))
+            .map_err(of_cluster)?;
         Ok(was_idle && demand.workers > 0)
     }
 
     fn list(&self) -> Result<Vec<Allocation>, String> {
-        self.backend.list(|name| self.plan.owns(name)).map_err(|why| format!("cannot list the allocations: {why}"))
+        self.backend
+            .list(|name| self.plan.owns(name))
+            .map_err(|why| format!("cannot list the allocations: {why}"))
     }
 
     /// Records the plan again if it has changed, or before it expires.
     fn renew(&mut self) -> Result<(), ClientError> {
         let (now, (queued, running)) = (self.connection.clock().now(), self.planner.counts());
-        let plan = AllocatorPlan { queued: queued as u32, running: running as u32, ..self.plan.clone() };
+        let plan = AllocatorPlan {
+            queued: queued as u32,
+            running: running as u32,
+            ..self.plan.clone()
+        };
         if plan != self.plan || now >= self.renew_at {
             self.connection.set_allocator(&plan)?;
             (self.plan, self.renew_at) = (plan, now + PLAN_LIFETIME / 4);
@@ -316,12 +394,19 @@ impl Allocator {
     /// Submits one allocation. Returns false if that has failed.
     fn submit(&mut self) -> bool {
         let name = format!("{}-{}", self.plan.name, &NodeId::random().to_string()[..8]);
-        let invitation = self.connection.invite_guest(self.account, &name, INVITATION_LIFETIME);
-        let submitted = invitation.map_err(|error| error.to_string()).and_then(|invitation| {
-            let text = quoted(InvitationFile::Single(invitation).to_text());
-            let script = format!("#!/bin/sh\nexport {JOIN_VARIABLE}={text}\nexec {}\n", self.worker_command);
-            self.backend.submit(&name, &self.log_of(&name), &script)
-        });
+        let invitation = self
+            .connection
+            .invite_guest(self.account, &name, INVITATION_LIFETIME);
+        let submitted = invitation
+            .map_err(|error| error.to_string())
+            .and_then(|invitation| {
+                let text = quoted(InvitationFile::Single(invitation).to_text());
+                let script = format!(
+                    "#!/bin/sh\nexport {JOIN_VARIABLE}={text}\nexec {}\n",
+                    self.worker_command
+                );
+                self.backend.submit(&name, &self.log_of(&name), &script)
+            });
         match &submitted {
             Ok(()) => {
                 self.planner.on_submitted(&name);
@@ -329,7 +414,10 @@ impl Allocator {
             }
             Err(why) => {
                 self.planner.on_failure(self.connection.clock().now());
-                self.report(&format!("cannot submit an allocation: {why}; pausing for {}", self.pause_text()));
+                self.report(&format!(
+                    "cannot submit an allocation: {why}; pausing for {}",
+                    self.pause_text()
+                ));
             }
         }
         submitted.is_ok()
@@ -337,11 +425,17 @@ impl Allocator {
 
     fn cancel(&mut self, allocation: &Allocation) {
         match self.backend.cancel(allocation) {
-            Err(why) => self.report(&format!("cannot cancel allocation {}: {why}", allocation.id)),
+            Err(why) => self.report(&format!(
+                "cannot cancel allocation {}: {why}",
+                allocation.id
+            )),
             Ok(()) if allocation.state == AllocationState::Ended => {}
             Ok(()) => {
                 self.planner.on_canceled(&allocation.name);
-                self.report(&format!("canceled the pending allocation {}, which is not needed", allocation.id));
+                self.report(&format!(
+                    "canceled the pending allocation {}, which is not needed",
+                    allocation.id
+                ));
             }
         }
     }
@@ -354,8 +448,10 @@ impl Allocator {
         }
         self.tidy_at = clock.now() + ORPHAN_AGE;
         for key in self.connection.ask(&GetOwnAccount)?.keys {
-            let is_old = clock.wall().0.saturating_sub(key.added_at.0) >= ORPHAN_AGE.as_micros() as u64;
-            let is_unused = ended.contains(&key.note) || is_old && !self.planner.is_tracked(&key.note);
+            let is_old =
+                clock.wall().0.saturating_sub(key.added_at.0) >= ORPHAN_AGE.as_micros() as u64;
+            let is_unused =
+                ended.contains(&key.note) || is_old && !self.planner.is_tracked(&key.note);
             if key.kind == KeyKind::Invitation && self.plan.owns(&key.note) && is_unused {
                 self.connection.revoke_key(key.key, false)?;
             }
@@ -365,31 +461,59 @@ impl Allocator {
 
     /// Cancels the pending allocations, and withdraws the plan.
     fn stop(&mut self) -> Result<(), Failure> {
-        let list = |this: &Self| this.list().map_err(|why| Failure::new(ErrorCode::System, why).hint(STILL_QUEUED));
-        let unused: Vec<Allocation> =
-            list(self)?.into_iter().filter(|it| it.state != AllocationState::Running).collect();
+        let list = |this: &Self| {
+            this.list()
+                .map_err(|why| Failure::new(ErrorCode::System, why).hint(STILL_QUEUED))
+        };
+        let unused: Vec<Allocation> = list(self)?
+            .into_iter()
+            .filter(|it| it.state != AllocationState::Running)
+            .collect();
         unused.iter().for_each(|allocation| self.cancel(allocation));
         let left = list(self)?;
         self.connection.remove_allocator(&self.plan.name)?;
-        let gone = unused.into_iter().map(|it| it.name).filter(|name| left.iter().all(|it| it.name != *name));
+        let gone = unused
+            .into_iter()
+            .map(|it| it.name)
+            .filter(|name| left.iter().all(|it| it.name != *name));
         self.revoke_invitations(&gone.collect::<Vec<_>>())?;
-        let count = |state| left.iter().filter(|allocation| allocation.state == state).count();
-        let (running, pending) = (count(AllocationState::Running), count(AllocationState::Pending));
-        let queued = if pending == 0 { String::new() } else { format!(", and {pending} are still listed as pending") };
-        self.report(&format!("stopped; {running} allocations run on until their workers are idle{queued}"));
+        let count = |state| {
+            left.iter()
+                .filter(|allocation| allocation.state == state)
+                .count()
+        };
+        let (running, pending) = (
+            count(AllocationState::Running),
+            count(AllocationState::Pending),
+        );
+        let queued = if pending == 0 {
+            String::new()
+        } else {
+            format!(", and {pending} are still listed as pending")
+        };
+        self.report(&format!(
+            "stopped; {running} allocations run on until their workers are idle{queued}"
+        ));
         Ok(())
     }
 
     fn report_failure(&self, allocation: &Allocation) {
         let file = self.log_of(&allocation.name);
-        let lines: String = self.backend.log(allocation, &file).iter().map(|line| format!("\n  {line}")).collect();
+        let lines: String = self
+            .backend
+            .log(allocation, &file)
+            .iter()
+            .map(|line| format!("\n  {line}"))
+            .collect();
         let log = match (lines.is_empty(), file.exists()) {
             (true, _) => "It has no log.".into(),
             (false, true) => format!("End of {}:{lines}", file.display()),
             (false, false) => format!("End of its log:{lines}"),
         };
         let (id, pause) = (&allocation.id, self.pause_text());
-        self.report(&format!("allocation {id} has ended without a worker; pausing for {pause}. {log}"));
+        self.report(&format!(
+            "allocation {id} has ended without a worker; pausing for {pause}. {log}"
+        ));
     }
 
     fn pause_text(&self) -> String {
@@ -401,7 +525,14 @@ impl Allocator {
     }
 
     fn report(&self, text: &str) {
-        let lines: Vec<String> = text.lines().map(|line| printable(line.as_bytes())).collect();
-        print(&format!("{} {}", local_time(self.connection.clock().wall()), lines.join("\n")));
+        let lines: Vec<String> = text
+            .lines()
+            .map(|line| printable(line.as_bytes()))
+            .collect();
+        print(&format!(
+            "{} {}",
+            local_time(self.connection.clock().wall()),
+            lines.join("\n")
+        ));
     }
 }

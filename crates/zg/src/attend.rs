@@ -51,31 +51,67 @@ pub fn numbered(
     // A graph has a number of its own.
     let first = submitted.number + u64::from(jobs.len() > 1);
     let numbered = |(number, (draft, table)): (u64, (JobDraft, _))| {
-        (Submitted { job: draft.job, number, ..submitted }, draft, table)
+        (
+            Submitted {
+                job: draft.job,
+                number,
+                ..submitted
+            },
+            draft,
+            table,
+        )
     };
-    (first..).zip(jobs.into_iter().zip(tables)).map(numbered).collect()
+    (first..)
+        .zip(jobs.into_iter().zip(tables))
+        .map(numbered)
+        .collect()
 }
 
 impl Attendance {
     /// Refuses options that would have no effect. `prints` means that the command prints output without `--follow`.
     pub fn check(&self, prints: bool) -> Result<(), Failure> {
         if let Some(directory) = &self.get {
-            refuse_url(directory, &format!("To write the results there: --put {}", directory.display()))?;
+            refuse_url(
+                directory,
+                &format!("To write the results there: --put {}", directory.display()),
+            )?;
         }
-        self.put.iter().try_for_each(|url| transfer::check_destination(url).map(drop))?;
+        self.put
+            .iter()
+            .try_for_each(|url| transfer::check_destination(url).map(drop))?;
         let (prints, gets) = (prints || self.follow, self.get.is_some());
         let needs = [
             (self.printing.label && !prints, "--label needs --follow"),
-            (self.printing.keep_order && !prints, "--keep-order needs --follow"),
-            (self.getting.merge && !gets && self.put.is_none(), "--merge needs --get DIR or --put URL"),
+            (
+                self.printing.keep_order && !prints,
+                "--keep-order needs --follow",
+            ),
+            (
+                self.getting.merge && !gets && self.put.is_none(),
+                "--merge needs --get DIR or --put URL",
+            ),
             (self.getting.force && !gets, "--force needs --get DIR"),
         ];
-        needs.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(Failure::usage(why)))
+        needs
+            .into_iter()
+            .find(|(is_broken, _)| *is_broken)
+            .map_or(Ok(()), |(_, why)| Err(Failure::usage(why)))
     }
 
     /// Submits a job or a graph whose files are stored, and attends it.
-    pub fn submit(&self, connection: &mut Connection, output: &Output, graph: GraphDraft) -> CommandResult {
-        let load = |job| if self.follow { connection.load_table(job) } else { Ok(LoadedTable::default()) };
+    pub fn submit(
+        &self,
+        connection: &mut Connection,
+        output: &Output,
+        graph: GraphDraft,
+    ) -> CommandResult {
+        let load = |job| {
+            if self.follow {
+                connection.load_table(job)
+            } else {
+                Ok(LoadedTable::default())
+            }
+        };
         let tables = graph.jobs.iter().map(load).collect::<Result<_, _>>()?;
         self.check_jobs(&graph)?;
         let submitted = connection.submit_graph(&graph)?;
@@ -83,7 +119,12 @@ impl Attendance {
             connection,
             output,
             submitted,
-            PreparedJobs { graph, tables, advice: Vec::new(), imports: Vec::new() },
+            PreparedJobs {
+                graph,
+                tables,
+                advice: Vec::new(),
+                imports: Vec::new(),
+            },
             None,
         )
     }
@@ -98,18 +139,28 @@ impl Attendance {
         prepared: PreparedJobs,
         agreement: Option<&str>,
     ) -> CommandResult {
-        let PreparedJobs { graph: GraphDraft { jobs, .. }, tables, advice, imports } = prepared;
+        let PreparedJobs {
+            graph: GraphDraft { jobs, .. },
+            tables,
+            advice,
+            imports,
+        } = prepared;
         let puts = self.submit_puts(connection, output, submitted, &jobs)?;
         print_submitted(output, &submitted, jobs.len());
         if !self.wait && !self.follow && self.get.is_none() {
             return Ok(0);
         }
         wait::survive_restarts(connection, output, submitted.number);
-        for (job, draft, table) in numbered(submitted, jobs, tables).into_iter().filter(|_| self.follow) {
+        for (job, draft, table) in numbered(submitted, jobs, tables)
+            .into_iter()
+            .filter(|_| self.follow)
+        {
             let mut printer = Printer::new(connection, job, draft, table, output, self.printing)?;
             let mut served = Ok(());
             let printed = printer.print_while(|connection| {
-                served = agreement.map_or(Ok(()), |agreement| ledger::check_served(connection, agreement, job));
+                served = agreement.map_or(Ok(()), |agreement| {
+                    ledger::check_served(connection, agreement, job)
+                });
                 served.is_ok()
             });
             printed.map_err(|error| match error {
@@ -129,14 +180,20 @@ impl Attendance {
         let missing = self.get_results(connection, output, &ended, self.follow)?;
         transfer::wait_for(connection, output, &[imports, puts].concat())?;
         wait::summarize(connection, output, &ended, self.get.as_deref());
-        advice.iter().filter(|_| ended.counts.failed > 0).for_each(|line| output.note(line));
+        advice
+            .iter()
+            .filter(|_| ended.counts.failed > 0)
+            .for_each(|line| output.note(line));
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 
     /// Refuses options that do not suit these jobs.
     pub fn check_jobs(&self, graph: &GraphDraft) -> Result<(), Failure> {
         if self.put.is_some() && self.getting.merge && graph.jobs.len() > 1 {
-            return Err(Failure::usage("--put cannot merge the results of several jobs").hint("Remove --merge"));
+            return Err(
+                Failure::usage("--put cannot merge the results of several jobs")
+                    .hint("Remove --merge"),
+            );
         }
         Ok(())
     }
@@ -149,11 +206,18 @@ impl Attendance {
         submitted: Submitted,
         jobs: &[JobDraft],
     ) -> Result<Vec<Submitted>, Failure> {
-        let Some(url) = &self.put else { return Ok(Vec::new()) };
+        let Some(url) = &self.put else {
+            return Ok(Vec::new());
+        };
         let puts = transfer::put(connection, submitted, jobs, url, self.getting.merge);
-        let puts = puts.map_err(|failure| failure.at(&format!("job {} runs without --put", submitted.number)))?;
+        let puts = puts.map_err(|failure| {
+            failure.at(&format!("job {} runs without --put", submitted.number))
+        })?;
         let numbers: Vec<String> = puts.iter().map(|put| put.number.to_string()).collect();
-        output.note(&format!("zg: job {} writes the results to {url}", numbers.join(",")));
+        output.note(&format!(
+            "zg: job {} writes the results to {url}",
+            numbers.join(",")
+        ));
         Ok(puts)
     }
 
@@ -165,13 +229,20 @@ impl Attendance {
         ended: &JobRecord,
         is_after_output: bool,
     ) -> CommandResult {
-        match self.get.as_ref().filter(|_| ended.counts.finished > 0 || ended.counts.total() == 1) {
+        match self
+            .get
+            .as_ref()
+            .filter(|_| ended.counts.finished > 0 || ended.counts.total() == 1)
+        {
             Some(directory) => get::get_all(
                 connection,
                 output,
                 ended.number,
                 directory,
-                GetOptions { is_after_output, ..self.getting },
+                GetOptions {
+                    is_after_output,
+                    ..self.getting
+                },
             ),
             None => Ok(0),
         }
@@ -183,7 +254,10 @@ fn print_submitted(output: &Output, submitted: &Submitted, num_jobs: usize) {
     let job = json!({ "id": submitted.job.to_string(), "number": submitted.number });
     output.value("job", job, || match output.is_quiet() {
         true => submitted.number.to_string(),
-        false if num_jobs > 1 => format!("graph {} with {num_jobs} jobs ({})", submitted.number, submitted.job),
+        false if num_jobs > 1 => format!(
+            "graph {} with {num_jobs} jobs ({})",
+            submitted.number, submitted.job
+        ),
         false => format!("job {} ({})", submitted.number, submitted.job),
     });
 }

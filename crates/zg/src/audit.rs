@@ -60,7 +60,9 @@ impl AuditCommand {
 
 fn show(context: &Context) -> CommandResult {
     let ledger = context.connect()?.view("ledger")?.body;
-    context.output.value("ledger", ledger.clone(), || json_text::lines(&ledger));
+    context
+        .output
+        .value("ledger", ledger.clone(), || json_text::lines(&ledger));
     Ok(0)
 }
 
@@ -71,19 +73,24 @@ fn audit(context: &Context, at: Option<u64>, accepts_restore: bool) -> CommandRe
     let present = json_text::plain(&ledger["record"]).parse().unwrap_or(0);
     let last = at.unwrap_or(present);
     if last > present {
-        return Err(Failure::new(ErrorCode::JournalIncomplete, format!("the ledger ends at record {present}")).exit(3));
+        return Err(Failure::new(
+            ErrorCode::JournalIncomplete,
+            format!("the ledger ends at record {present}"),
+        )
+        .exit(3));
     }
     let memory = connection.cluster().dir.join(VERIFIED_FILE);
     let mut verified = VerifiedRecord::read(&memory)?;
     let restores = connection.status()?.restores;
     let generation = restores.last().map_or(0, |restore| restore.generation);
-    let unseen = restores.iter().filter(|restore| restore.generation > verified.generation);
+    let unseen = restores
+        .iter()
+        .filter(|restore| restore.generation > verified.generation);
     if let Some(restore) = unseen.min_by_key(|restore| restore.journal_record) {
         let loss = loss_text(restore, verified.number);
         if !accepts_restore {
-            return Err(
-                Failure::new(ErrorCode::JournalDifferent, loss).hint("To go on: zg ledger audit --accept-restore")
-            );
+            return Err(Failure::new(ErrorCode::JournalDifferent, loss)
+                .hint("To go on: zg ledger audit --accept-restore"));
         }
         context.output.note(&loss);
         // A restore explains nothing about the records that it has kept.
@@ -92,8 +99,9 @@ fn audit(context: &Context, at: Option<u64>, accepts_restore: bool) -> CommandRe
         }
     }
     let rewritten = |number: u64| {
-        let message =
-            format!("the history was changed: it no longer has record {number} as this machine has verified it");
+        let message = format!(
+            "the history was changed: it no longer has record {number} as this machine has verified it"
+        );
         let hint = format!("If you know why, delete {} to accept it", memory.display());
         Failure::new(ErrorCode::JournalDifferent, message).hint(hint)
     };
@@ -111,8 +119,11 @@ fn audit(context: &Context, at: Option<u64>, accepts_restore: bool) -> CommandRe
         rest.extend(bytes);
         let mut unread = &rest[..];
         if audit.number() < verified.number {
-            commands += take_records(&mut audit, &mut unread, verified.number.min(last)).map_err(damaged)?;
-            if audit.number() == verified.number && VerifiedRecord::of(&audit, verified.generation) != verified {
+            commands += take_records(&mut audit, &mut unread, verified.number.min(last))
+                .map_err(damaged)?;
+            if audit.number() == verified.number
+                && VerifiedRecord::of(&audit, verified.generation) != verified
+            {
                 return Err(rewritten(verified.number));
             }
         }
@@ -120,29 +131,47 @@ fn audit(context: &Context, at: Option<u64>, accepts_restore: bool) -> CommandRe
         rest = unread.to_vec();
     }
     if last == present && ledger["hash"] != hex(&audit.hash()) {
-        let message = format!("the journal does not match the ledger: the hashes differ at record {last}");
+        let message =
+            format!("the journal does not match the ledger: the hashes differ at record {last}");
         return Err(Failure::new(ErrorCode::JournalDifferent, message));
     }
-    let newest = if last > verified.number { VerifiedRecord::of(&audit, generation) } else { verified };
+    let newest = if last > verified.number {
+        VerifiedRecord::of(&audit, generation)
+    } else {
+        verified
+    };
     let replayed_from = audit.replayed_from;
     let hint = "Audit with the zg of the masters' release. Before an upgrade, --at needs the release of that time";
     let ledger = audit.ledger().map_err(|error| damaged(error).hint(hint))?;
-    let ledger = ledger.ok_or_else(|| Failure::new(ErrorCode::JournalUnknown, "there is no record to verify"))?;
+    let ledger = ledger
+        .ok_or_else(|| Failure::new(ErrorCode::JournalUnknown, "there is no record to verify"))?;
     ledger.check_invariants();
-    VerifiedRecord { generation, ..newest }.write(&memory)?;
+    VerifiedRecord {
+        generation,
+        ..newest
+    }
+    .write(&memory)?;
     report(context, &ledger, commands, replayed_from)
 }
 
 fn damaged(error: JournalError) -> Failure {
-    Failure::new(ErrorCode::JournalDamaged, format!("the masters' journal is damaged: {error}"))
+    Failure::new(
+        ErrorCode::JournalDamaged,
+        format!("the masters' journal is damaged: {error}"),
+    )
 }
 
 /// Says which records a restore has dropped. `verified` is the last one that this machine has seen.
 fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
     let (first, until) = (restore.journal_record + 1, local_time(restore.kept_until));
-    let seen =
-        if verified >= first { format!(". This machine had verified them up to {verified}") } else { String::new() };
-    format!("the cluster was restored to its state of {until}, and any records from {first} on were lost{seen}")
+    let seen = if verified >= first {
+        format!(". This machine had verified them up to {verified}")
+    } else {
+        String::new()
+    };
+    format!(
+        "the cluster was restored to its state of {until}, and any records from {first} on were lost{seen}"
+    )
 }
 
 /// The newest record that an audit has verified. Masters that change an earlier one cannot get the same hash.
@@ -158,7 +187,11 @@ struct VerifiedRecord {
 
 impl VerifiedRecord {
     fn of(audit: &Audit, generation: u64) -> Self {
-        Self { number: audit.number(), hash: hex(&audit.hash()), generation }
+        Self {
+            number: audit.number(),
+            hash: hex(&audit.hash()),
+            generation,
+        }
     }
 
     fn read(path: &Path) -> Result<Self, Failure> {
@@ -169,15 +202,23 @@ impl VerifiedRecord {
         let mut words = text.trim_end_matches('\n').split(' ');
         let mut parse = || {
             let (number, hash) = (words.next()?.parse().ok()?, words.next()?.into());
-            Some(Self { number, hash, generation: words.next().map_or(Some(0), |word| word.parse().ok())? })
+            Some(Self {
+                number,
+                hash,
+                generation: words.next().map_or(Some(0), |word| word.parse().ok())?,
+            })
         };
         let found = parse();
-        found.ok_or_else(|| Failure::unreadable(path, &io::Error::other("expected a number and a hash")))
+        found.ok_or_else(|| {
+            Failure::unreadable(path, &io::Error::other("expected a number and a hash"))
+        })
     }
 
     fn write(&self, path: &Path) -> Result<(), Failure> {
         let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(path.parent().expect("it is in the cluster directory"))?;
+            let mut file = tempfile::NamedTempFile::new_in(
+                path.parent().expect("it is in the cluster directory"),
+            )?;
             writeln!(file, "{} {} {}", self.number, self.hash, self.generation)?;
             file.as_file().sync_all()?;
             file.persist(path)?;
@@ -187,7 +228,12 @@ impl VerifiedRecord {
     }
 }
 
-fn report(context: &Context, ledger: &ledger::Ledger, commands: u64, replayed_from: Option<u64>) -> CommandResult {
+fn report(
+    context: &Context,
+    ledger: &ledger::Ledger,
+    commands: u64,
+    replayed_from: Option<u64>,
+) -> CommandResult {
     let (number, hash, height) = (ledger.number(), hex(&ledger.hash()), ledger.height());
     let value = json!({"number": number, "hash": hash, "height": height, "commands": commands, "replayed_from": replayed_from.unwrap_or(1)});
     context.output.value("audit", value, || {

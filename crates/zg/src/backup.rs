@@ -34,19 +34,27 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let path = std::path::absolute(&self.file).map_err(|error| Failure::io(&self.file, &error))?;
+        let path =
+            std::path::absolute(&self.file).map_err(|error| Failure::io(&self.file, &error))?;
         let failed = |error: io::Error| Failure::unwritable(&self.file, &error);
-        if path.exists() && !path.is_file() || File::open(&path).is_ok_and(|old| !Backup::begins(old)) {
+        if path.exists() && !path.is_file()
+            || File::open(&path).is_ok_and(|old| !Backup::begins(old))
+        {
             let message = format!("{} exists, and is not a backup", quoted(&self.file));
             return Err(Failure::usage(message).hint("Choose another name"));
         }
-        let dir = path.parent().expect("it is not a directory, so it is not /");
+        let dir = path
+            .parent()
+            .expect("it is not a directory, so it is not /");
         let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
         let mut connection = context.connect()?;
         connection.catch_signals();
         let bytes = connection.read_backup()?;
-        let backup = Backup::read(&bytes[..]).map_err(|error| Failure::unreadable(&self.file, &error))?;
-        let index = SnapshotHeader::decode(&backup.snapshot).map_err(client::ClientError::from)?.index;
+        let backup =
+            Backup::read(&bytes[..]).map_err(|error| Failure::unreadable(&self.file, &error))?;
+        let index = SnapshotHeader::decode(&backup.snapshot)
+            .map_err(client::ClientError::from)?
+            .index;
         // The masters may be newer than this program, which then cannot list the jobs and files.
         let state = state_of(&backup, &self.file).map(|(state, _)| state);
         let jobs = state.as_ref().ok().map(|state| state.jobs.len());
@@ -55,20 +63,34 @@ impl BackupCommand {
             true => copy_files(&mut connection, &state?, file.as_file_mut(), &self.file)?,
             false => (0, Vec::new()),
         };
-        let size = file.as_file().sync_all().and_then(|()| file.stream_position()).map_err(failed)?;
+        let size = file
+            .as_file()
+            .sync_all()
+            .and_then(|()| file.stream_position())
+            .map_err(failed)?;
         file.persist(&path).map_err(|error| failed(error.error))?;
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(failed)?;
         connection.note_backup()?;
-        let value = json!({ "file": path, "bytes": size, "index": index, "jobs": jobs, "files": copied });
+        let value =
+            json!({ "file": path, "bytes": size, "index": index, "jobs": jobs, "files": copied });
         context.output.value("backup", value, || {
             let files = if self.files { format!("{copied} stored files") } else { "no stored files".into() };
             let (file, size) = (quoted(&self.file), size_text(size));
             let jobs = jobs.map_or("all".into(), |count| count.to_string());
             format!("wrote {file} ({size}): {jobs} jobs, {files}. It has the keys of the cluster: keep it secret\n")
         });
-        let Some(first) = missing.first() else { return Ok(0) };
-        let message = format!("{} stored files could not be read, and are not in the backup. {first}", missing.len());
-        Err(Failure::new(ErrorCode::FileUnknown, message).exit(1).hint("See: zg file fsck"))
+        let Some(first) = missing.first() else {
+            return Ok(0);
+        };
+        let message = format!(
+            "{} stored files could not be read, and are not in the backup. {first}",
+            missing.len()
+        );
+        Err(Failure::new(ErrorCode::FileUnknown, message)
+            .exit(1)
+            .hint("See: zg file fsck"))
     }
 }
 
@@ -81,20 +103,30 @@ pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, SnapshotHead
 
 fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Failure> {
     decode_snapshot(&backup.snapshot).map_err(|error| {
-        let hint =
-            SnapshotHeader::decode(&backup.snapshot).map(|header| format!("Use the zg of build {}", header.writer));
+        let hint = SnapshotHeader::decode(&backup.snapshot)
+            .map(|header| format!("Use the zg of build {}", header.writer));
         let error = io::Error::other(format!("its state is unreadable: {error}"));
         Failure::unreadable(path, &error).hint(hint.unwrap_or_default())
     })
 }
 
 /// Appends the files of a state. Returns their number, and the reason for each that still exists but cannot be read.
-fn copy_files(from: &mut Connection, state: &State, to: &mut File, path: &Path) -> Result<(u64, Vec<String>), Failure> {
+fn copy_files(
+    from: &mut Connection,
+    state: &State,
+    to: &mut File,
+    path: &Path,
+) -> Result<(u64, Vec<String>), Failure> {
     let failed = |error: io::Error| Failure::unwritable(path, &error);
     let (mut copied, mut missing) = (0, Vec::new());
-    for (file, known) in state.files.all_after(FileId::NIL).filter(|(_, known)| !known.is_condemned) {
+    for (file, known) in state
+        .files
+        .all_after(FileId::NIL)
+        .filter(|(_, known)| !known.is_condemned)
+    {
         let start = to.stream_position().map_err(failed)?;
-        to.write_all(&[&known.hash.0[..], &known.length.to_le_bytes()].concat()).map_err(failed)?;
+        to.write_all(&[&known.hash.0[..], &known.length.to_le_bytes()].concat())
+            .map_err(failed)?;
         let error = match from.read_to(FileAddress { file, piece: None }, to) {
             Ok(_) => {
                 copied += 1;
@@ -102,10 +134,14 @@ fn copy_files(from: &mut Connection, state: &State, to: &mut File, path: &Path) 
             }
             Err(ReadError::Output(error)) => return Err(failed(error)),
             Err(ReadError::Client(error)) if error.affects_all() => return Err(error.into()),
-            Err(ReadError::Client(error @ client::ClientError::NoStorage { .. })) => return Err(error.into()),
+            Err(ReadError::Client(error @ client::ClientError::NoStorage { .. })) => {
+                return Err(error.into());
+            }
             Err(ReadError::Client(error)) => error,
         };
-        to.set_len(start).and_then(|()| to.seek(SeekFrom::Start(start))).map_err(failed)?;
+        to.set_len(start)
+            .and_then(|()| to.seek(SeekFrom::Start(start)))
+            .map_err(failed)?;
         missing.extend(from.file(file)?.map(|_| format!("{file}: {error}")));
     }
     Ok((copied, missing))
@@ -118,8 +154,13 @@ pub fn store_files(context: &Context, path: &Path) -> CommandResult {
     let (_, state, _) = read(&mut from, path)?;
     let (mut connection, mut stored, mut damaged) = (context.connect()?, 0_usize, 0);
     let (mut hash, mut length) = (Hash::NIL, [0; 8]);
-    while from.read_exact(&mut hash.0).and_then(|()| from.read_exact(&mut length)).is_ok() {
-        let (content, staged) = client::stage_reader(from.by_ref().take(u64::from_le_bytes(length)))?;
+    while from
+        .read_exact(&mut hash.0)
+        .and_then(|()| from.read_exact(&mut length))
+        .is_ok()
+    {
+        let (content, staged) =
+            client::stage_reader(from.by_ref().take(u64::from_le_bytes(length)))?;
         if staged.hash == hash {
             connection.store(content, &staged)?;
             stored += 1;
@@ -127,14 +168,28 @@ pub fn store_files(context: &Context, path: &Path) -> CommandResult {
             damaged += 1;
         }
     }
-    let listed = state.files.all_after(FileId::NIL).filter(|(_, known)| !known.is_condemned).count();
+    let listed = state
+        .files
+        .all_after(FileId::NIL)
+        .filter(|(_, known)| !known.is_condemned)
+        .count();
     if stored + damaged == 0 && listed > 0 {
-        return Err(Failure::usage(format!("{} has no stored files: it was written without --files", quoted(path))));
+        return Err(Failure::usage(format!(
+            "{} has no stored files: it was written without --files",
+            quoted(path)
+        )));
     }
-    context.output.value("files", stored.into(), || format!("stored {stored} of the {listed} files of the backup\n"));
+    context.output.value("files", stored.into(), || {
+        format!("stored {stored} of the {listed} files of the backup\n")
+    });
     if stored >= listed {
         return Ok(0);
     }
-    let message = format!("{} files are missing from the backup or damaged there", listed - stored);
-    Err(Failure::new(ErrorCode::FileUnknown, message).exit(1).hint("To see whether they are lost: zg file fsck"))
+    let message = format!(
+        "{} files are missing from the backup or damaged there",
+        listed - stored
+    );
+    Err(Failure::new(ErrorCode::FileUnknown, message)
+        .exit(1)
+        .hint("To see whether they are lost: zg file fsck"))
 }

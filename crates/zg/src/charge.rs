@@ -105,7 +105,11 @@ impl ProjectCommand {
         let name = match self {
             Self::List => return list(connection, &context.output),
             Self::Info { name } => name,
-            Self::Add { name, members, owner } => {
+            Self::Add {
+                name,
+                members,
+                owner,
+            } => {
                 let owner = owner.map_or_else(|| connection.own_account(), Ok)?;
                 connection.change_project(name, ProjectStep::Create(owner))?;
                 for member in members {
@@ -116,18 +120,26 @@ impl ProjectCommand {
                 }
                 name
             }
-            Self::AddMember(ProjectMember { name, account }) => {
-                connection.change_project(name, ProjectStep::AddMember(account)).map(|_| name)?
-            }
-            Self::RemoveMember(ProjectMember { name, account }) => {
-                connection.change_project(name, ProjectStep::RemoveMember(account)).map(|_| name)?
-            }
+            Self::AddMember(ProjectMember { name, account }) => connection
+                .change_project(name, ProjectStep::AddMember(account))
+                .map(|_| name)?,
+            Self::RemoveMember(ProjectMember { name, account }) => connection
+                .change_project(name, ProjectStep::RemoveMember(account))
+                .map(|_| name)?,
             Self::Remove { name } => {
                 connection.change_project(name, ProjectStep::Remove)?;
-                context.output.value("project", name.to_string().into(), || format!("project {name} is removed"));
+                context
+                    .output
+                    .value("project", name.to_string().into(), || {
+                        format!("project {name} is removed")
+                    });
                 return Ok(0);
             }
-            Self::Fund { name, amount, terms } => fund(connection, name, &amount, terms).map(|()| name)?,
+            Self::Fund {
+                name,
+                amount,
+                terms,
+            } => fund(connection, name, &amount, terms).map(|()| name)?,
             Self::Admit { worker, cpus } => {
                 let offers = offers_to(connection, worker.name)?;
                 let mut arguments = worker.arguments(connection, &offers, "is offered to")?;
@@ -135,8 +147,14 @@ impl ProjectCommand {
                 perform(connection, Kind::RegisterWorker, arguments).map(|_| worker.name)?
             }
             Self::Dismiss(worker) => {
-                let admitted = connection.fund_of(worker.name)?.and_then(|fund| fund["admitted"].as_array().cloned());
-                let arguments = worker.arguments(connection, &admitted.unwrap_or_default(), "was admitted by")?;
+                let admitted = connection
+                    .fund_of(worker.name)?
+                    .and_then(|fund| fund["admitted"].as_array().cloned());
+                let arguments = worker.arguments(
+                    connection,
+                    &admitted.unwrap_or_default(),
+                    "was admitted by",
+                )?;
                 perform(connection, Kind::DeleteWorker, arguments).map(|_| worker.name)?
             }
         };
@@ -146,7 +164,12 @@ impl ProjectCommand {
 
 impl OfferedWorker {
     /// Finds the worker among the rows of a view, and returns the arguments that name it in the jobs contract.
-    fn arguments(&self, connection: &mut Connection, rows: &[Value], relation: &str) -> Result<Value, Failure> {
+    fn arguments(
+        &self,
+        connection: &mut Connection,
+        rows: &[Value],
+        relation: &str,
+    ) -> Result<Value, Failure> {
         let Self { name, node } = self;
         let owner = find(connection, *name)?.owner;
         if connection.own_account()? != owner {
@@ -156,11 +179,17 @@ impl OfferedWorker {
             ));
         }
         if connection.fund_of(*name)?.is_none() {
-            return Err(Failure::usage(format!("project {name} has no fund")).hint("Give it one: zg project fund"));
+            return Err(Failure::usage(format!("project {name} has no fund"))
+                .hint("Give it one: zg project fund"));
         }
         let is_named = |row: &&Value| {
             let own = plain(&row["node"]);
-            [plain(&row["node_id"]), format!("{}/{own}", plain(&row["account"])), own].contains(node)
+            [
+                plain(&row["node_id"]),
+                format!("{}/{own}", plain(&row["account"])),
+                own,
+            ]
+            .contains(node)
         };
         match rows.iter().filter(is_named).collect::<Vec<_>>()[..] {
             [row] => Ok(
@@ -168,31 +197,44 @@ impl OfferedWorker {
             ),
             [] => {
                 let message = format!("no worker '{node}' {relation} project {name}");
-                Err(Failure::new(wire::ErrorCode::NodeUnknown, message).hint(format!("See: zg project info {name}")))
+                Err(Failure::new(wire::ErrorCode::NodeUnknown, message)
+                    .hint(format!("See: zg project info {name}")))
             }
-            _ => {
-                Err(Failure::usage(format!("several workers are called '{node}'"))
-                    .hint("Use ACCOUNT/NAME, or its node_id"))
-            }
+            _ => Err(
+                Failure::usage(format!("several workers are called '{node}'"))
+                    .hint("Use ACCOUNT/NAME, or its node_id"),
+            ),
         }
     }
 }
 
 fn find(connection: &mut Connection, name: AccountId) -> Result<ProjectRecord, Failure> {
     let missing = || Failure::from(client::ClientError::NotFound(format!("no project {name}")));
-    connection.project(name)?.ok_or_else(|| missing().hint("See: zg project list"))
+    connection
+        .project(name)?
+        .ok_or_else(|| missing().hint("See: zg project list"))
 }
 
 fn offers_to(connection: &mut Connection, project: AccountId) -> Result<Vec<Value>, Failure> {
     Ok(connection.view_all(&format!("market/workers?to={}", Name::of(project)))?)
 }
 
-fn fund(connection: &mut Connection, name: AccountId, amount: &str, terms: FundTerms) -> Result<(), Failure> {
+fn fund(
+    connection: &mut Connection,
+    name: AccountId,
+    amount: &str,
+    terms: FundTerms,
+) -> Result<(), Failure> {
     let project = find(connection, name)?;
-    let (owner, researcher) = (name_in_ledger(project.owner).to_string(), Name::of(name).to_string());
+    let (owner, researcher) = (
+        name_in_ledger(project.owner).to_string(),
+        Name::of(name).to_string(),
+    );
     if connection.fund_of(name)?.is_some() {
         if terms != FundTerms::default() {
-            let hint = format!("Leave out the options. To change them, first run: zg ledger protocol remove {name}");
+            let hint = format!(
+                "Leave out the options. To change them, first run: zg ledger protocol remove {name}"
+            );
             return Err(Failure::usage(format!("project {name} already has a fund")).hint(hint));
         }
         return perform(
@@ -205,10 +247,14 @@ fn fund(connection: &mut Connection, name: AccountId, amount: &str, terms: FundT
     if connection.own_account()? != project.owner {
         return Err(Failure::new(
             wire::ErrorCode::NotAllowed,
-            format!("only {} can give project {name} its first fund", project.owner),
+            format!(
+                "only {} can give project {name} its first fund",
+                project.owner
+            ),
         ));
     }
-    let missing = || Failure::usage("a new fund needs --pay").hint("For example: --pay '1 ZIG/cpu-hour'");
+    let missing =
+        || Failure::usage("a new fund needs --pay").hint("For example: --pay '1 ZIG/cpu-hour'");
     let mut arguments = json!({
         "title": name.to_string(),
         "owner": owner,
@@ -235,37 +281,72 @@ fn project_json(project: &ProjectRecord) -> Value {
 }
 
 fn list(connection: &mut Connection, output: &Output) -> CommandResult {
-    let rows: Vec<Value> = connection.list(ListProjects::default())?.iter().map(project_json).collect();
-    output.value("projects", rows.clone().into(), || json_text::table(output, &["name", "owner", "members"], &rows));
+    let rows: Vec<Value> = connection
+        .list(ListProjects::default())?
+        .iter()
+        .map(project_json)
+        .collect();
+    output.value("projects", rows.clone().into(), || {
+        json_text::table(output, &["name", "owner", "members"], &rows)
+    });
     Ok(0)
 }
 
 fn info(connection: &mut Connection, output: &Output, name: AccountId) -> CommandResult {
     let mut project = project_json(&find(connection, name)?);
     let fund = connection.fund_of(name)?;
-    let mut workers = fund.as_ref().and_then(|fund| fund["admitted"].as_array().cloned()).unwrap_or_default();
-    let offers = if fund.is_some() { offers_to(connection, name)? } else { Vec::new() };
+    let mut workers = fund
+        .as_ref()
+        .and_then(|fund| fund["admitted"].as_array().cloned())
+        .unwrap_or_default();
+    let offers = if fund.is_some() {
+        offers_to(connection, name)?
+    } else {
+        Vec::new()
+    };
     for offer in offers {
-        match workers.iter_mut().find(|worker| worker["node_id"] == offer["node_id"]) {
+        match workers
+            .iter_mut()
+            .find(|worker| worker["node_id"] == offer["node_id"])
+        {
             Some(worker) => worker["cpu_price"] = offer["cpu_price"].clone(),
             None => {
-                let copied =
-                    ["node", "node_id", "account", "cpus", "cpu_price"].map(|field| (field, offer[field].clone()));
-                workers.push(copied.into_iter().chain([("state", "offered".into())]).collect());
+                let copied = ["node", "node_id", "account", "cpus", "cpu_price"]
+                    .map(|field| (field, offer[field].clone()));
+                workers.push(
+                    copied
+                        .into_iter()
+                        .chain([("state", "offered".into())])
+                        .collect(),
+                );
             }
         }
     }
     project["fund"] = fund.into();
     project["workers"] = workers.clone().into();
     output.value("project", project.clone(), || {
-        let mut lines = vec![("project", name.to_string()), ("owner", plain(&project["owner"]))];
-        let members: Vec<String> = project["members"].as_array().into_iter().flatten().map(plain).collect();
+        let mut lines = vec![
+            ("project", name.to_string()),
+            ("owner", plain(&project["owner"])),
+        ];
+        let members: Vec<String> = project["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(plain)
+            .collect();
         lines.push(("members", members.join(", ")));
         let of_fund = ["fund", "owed", "pay"].map(|field| (field, plain(&project["fund"][field])));
         lines.extend(of_fund.into_iter().filter(|_| !project["fund"].is_null()));
         let columns = ["node", "account", ">cpus", ">cpu_price", "state"];
-        let table = if workers.is_empty() { String::new() } else { json_text::table(output, &columns, &workers) };
-        format!("{}\n\n{table}", fields(&lines).trim_end()).trim_end().to_owned()
+        let table = if workers.is_empty() {
+            String::new()
+        } else {
+            json_text::table(output, &columns, &workers)
+        };
+        format!("{}\n\n{table}", fields(&lines).trim_end())
+            .trim_end()
+            .to_owned()
     });
     Ok(0)
 }

@@ -44,21 +44,29 @@ impl ChunkCommand {
         let table = connection.table_of(&job).unwrap_or_default();
         if is_table {
             let nodes = connection.nodes()?;
-            output.value("chunks", Value::Null, || text(output, &job, &table, &chunks, &nodes));
+            output.value("chunks", Value::Null, || {
+                text(output, &job, &table, &chunks, &nodes)
+            });
             return Ok(0);
         }
         let first = chunks.first().map_or(0, |chunk| chunk.chunk);
         let remains = connection.remains_from(job.job, first, REMAINS_MAX)?;
         let mut earlier: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
         for (run, outputs) in remains.iter().zip(connection.outputs_of(&remains)?) {
-            earlier.entry(run.chunk).or_default().push(shape::chunk(&job.array, run, outputs.as_deref().ok()).into());
+            earlier
+                .entry(run.chunk)
+                .or_default()
+                .push(shape::chunk(&job.array, run, outputs.as_deref().ok()).into());
         }
         let mut details = Vec::new();
         for (chunk, outputs) in chunks.iter().zip(connection.outputs_of(&chunks)?) {
             let mut value = Value::from(shape::chunk(&job.array, chunk, outputs.as_deref().ok()));
             if let Err(error) = outputs {
                 let number = job.array.number(chunk.chunk);
-                eprint(&format!("zg: cannot list the outputs of {}.{number}: {error}\n", job.number));
+                eprint(&format!(
+                    "zg: cannot list the outputs of {}.{number}: {error}\n",
+                    job.number
+                ));
             }
             if !table.table.is_empty() {
                 value["row"] = super::table::row_json(&table.row(job.array.number(chunk.chunk))?);
@@ -66,8 +74,18 @@ impl ChunkCommand {
             value["earlier_attempts"] = earlier.remove(&chunk.chunk).unwrap_or_default().into();
             details.push(value);
         }
-        let text = |details: &[Value]| details.iter().map(json_text::lines).collect::<Vec<_>>().join("\n");
-        let text = if output.is_json() { String::new() } else { text(&details) };
+        let text = |details: &[Value]| {
+            details
+                .iter()
+                .map(json_text::lines)
+                .collect::<Vec<_>>()
+                .join("\n")
+        };
+        let text = if output.is_json() {
+            String::new()
+        } else {
+            text(&details)
+        };
         output.value("chunks", details.into(), || text);
         Ok(0)
     }
@@ -85,14 +103,20 @@ pub fn select(
         return match selector.state.filter(|_| chunks.is_empty()) {
             Some(state) => {
                 let message = format!("job {} has no {state} chunks", job.number);
-                Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number)))
+                Err(Failure::new(ErrorCode::NotFound, message)
+                    .hint(format!("See: zg chunk list {}", job.number)))
             }
             None => Ok(chunks),
         };
     };
     let missing = |number: u64| {
-        let message = format!("job {} has no chunk {number}; its array is {}", job.number, array_text(&job.array));
-        Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number))
+        let message = format!(
+            "job {} has no chunk {number}; its array is {}",
+            job.number,
+            array_text(&job.array)
+        );
+        Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk list {}", job.number))
     };
     if numbers.count() == 1 {
         let number = numbers.number(0);
@@ -107,9 +131,18 @@ pub fn select(
     Ok(chunks)
 }
 
-fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRecord], nodes: &[NodeRecord]) -> String {
+fn text(
+    output: &Output,
+    job: &JobRecord,
+    table: &LoadedTable,
+    chunks: &[ChunkRecord],
+    nodes: &[NodeRecord],
+) -> String {
     let none = || "-".to_owned();
-    let names: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.node, node.name.as_str())).collect();
+    let names: BTreeMap<NodeId, &str> = nodes
+        .iter()
+        .map(|node| (node.node, node.name.as_str()))
+        .collect();
     let name = |node: NodeId| match names.get(&node) {
         Some(name) => printable(name.as_bytes()),
         None => shape::node_id(node).unwrap_or_else(none),
@@ -125,16 +158,24 @@ fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRe
         };
         let seconds = |micros: u64| format!("{:.3}", micros as f64 / 1e6);
         // A canceled chunk has no result, but may have run.
-        let run_time = chunk.started_at.zip(chunk.finished_at).map(|(start, end)| end.0.saturating_sub(start.0));
+        let run_time = chunk
+            .started_at
+            .zip(chunk.finished_at)
+            .map(|(start, end)| end.0.saturating_sub(start.0));
         let cells = [
             format!("{}.{}", job.number, job.array.number(chunk.chunk)),
             chunk.state.word().to_owned(),
             chunk.attempt.to_string(),
             end,
             client::reason::cause(chunk).map_or_else(none, str::to_owned),
-            result.map(|result| result.duration_us).or(run_time).map_or_else(none, seconds),
+            result
+                .map(|result| result.duration_us)
+                .or(run_time)
+                .map_or_else(none, seconds),
             result.map_or_else(none, |result| seconds(result.cpu_us)),
-            result.map_or_else(none, |result| size_text(result.max_rss_kib.saturating_mul(1024))),
+            result.map_or_else(none, |result| {
+                size_text(result.max_rss_kib.saturating_mul(1024))
+            }),
             match result.map(|result| result.executor) {
                 Some(executor @ (Executor::Crun | Executor::Docker)) => {
                     format!("{} ({executor})", chunk.node.map_or_else(none, &name))
@@ -142,17 +183,39 @@ fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRe
                 Some(Executor::Process) | None => chunk.node.map_or_else(none, &name),
             },
         ];
-        let uses = [used_cpus(chunk.load, job.cpus_milli.into()), used_memory(chunk.load, job.control.memory)];
-        let uses = uses.map(|text| if is_running(chunk) { text } else { none() }).into_iter().filter(|_| has_running);
+        let uses = [
+            used_cpus(chunk.load, job.cpus_milli.into()),
+            used_memory(chunk.load, job.control.memory),
+        ];
+        let uses = uses
+            .map(|text| if is_running(chunk) { text } else { none() })
+            .into_iter()
+            .filter(|_| has_running);
         cells
             .into_iter()
             .chain(uses)
-            .chain(table.name(job.array.number(chunk.chunk)).map(|name| printable(&name)))
+            .chain(
+                table
+                    .name(job.array.number(chunk.chunk))
+                    .map(|name| printable(&name)),
+            )
             .collect()
     };
     let rows: Vec<Vec<String>> = chunks.iter().map(row).collect();
-    let mut headers = vec!["CHUNK", "STATE", ">ATTEMPT", "EXIT", "CAUSE", ">SECONDS", ">CPU S", ">MAX RSS", "NODE"];
-    headers.extend([">CPUS USED/ASKED", ">MEMORY USED/ASKED"].into_iter().filter(|_| has_running));
+    let mut headers = vec![
+        "CHUNK", "STATE", ">ATTEMPT", "EXIT", "CAUSE", ">SECONDS", ">CPU S", ">MAX RSS", "NODE",
+    ];
+    headers.extend(
+        [">CPUS USED/ASKED", ">MEMORY USED/ASKED"]
+            .into_iter()
+            .filter(|_| has_running),
+    );
     headers.extend((!table.table.is_empty()).then_some("ROW"));
-    output.fitted_table(&headers, &rows, &["CPU S", "ATTEMPT", "NODE", "MAX RSS", "CAUSE", "SECONDS", "EXIT"])
+    output.fitted_table(
+        &headers,
+        &rows,
+        &[
+            "CPU S", "ATTEMPT", "NODE", "MAX RSS", "CAUSE", "SECONDS", "EXIT",
+        ],
+    )
 }

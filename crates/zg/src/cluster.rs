@@ -96,7 +96,13 @@ pub struct OtherPlaces {
 
 impl OtherPlaces {
     fn places(self) -> Vec<Place> {
-        [self.load_balancers, self.storages, self.workers, self.gateways].concat()
+        [
+            self.load_balancers,
+            self.storages,
+            self.workers,
+            self.gateways,
+        ]
+        .concat()
     }
 }
 
@@ -105,16 +111,30 @@ impl ClusterCommand {
         match self {
             Self::List => list(context),
             Self::Use { name } => choose(context, &name),
-            Self::Init { dir, masters, others } => init(context, dir, masters, others.places()),
-            Self::Pool { changes } => limit::pools(&mut context.connect()?, &context.output, changes),
-            Self::Move { endpoint, key, dirs } => {
-                move_master::move_master(context, &wire::MasterAddress { endpoint, key }, dirs)
+            Self::Init {
+                dir,
+                masters,
+                others,
+            } => init(context, dir, masters, others.places()),
+            Self::Pool { changes } => {
+                limit::pools(&mut context.connect()?, &context.output, changes)
             }
+            Self::Move {
+                endpoint,
+                key,
+                dirs,
+            } => move_master::move_master(context, &wire::MasterAddress { endpoint, key }, dirs),
             Self::Upgrade => super::upgrade::upgrade(context),
             Self::ResumeDeletion => {
                 let was_paused = context.connect()?.resume_deletion()?;
-                let text = if was_paused { "deletion is resumed" } else { "deletion was not paused" };
-                context.output.value("was_paused", was_paused.into(), || text.into());
+                let text = if was_paused {
+                    "deletion is resumed"
+                } else {
+                    "deletion was not paused"
+                };
+                context
+                    .output
+                    .value("was_paused", was_paused.into(), || text.into());
                 Ok(0)
             }
         }
@@ -123,7 +143,11 @@ impl ClusterCommand {
 
 fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>) -> CommandResult {
     if masters.len().is_multiple_of(2) {
-        let message = format!("{} masters tolerate no more failures than {}", masters.len(), masters.len() - 1);
+        let message = format!(
+            "{} masters tolerate no more failures than {}",
+            masters.len(),
+            masters.len() - 1
+        );
         return Err(Failure::usage(message).hint("Use an odd number: 1, 3 or 5"));
     }
     let places = [masters, others].concat();
@@ -133,17 +157,24 @@ fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>
             let message = format!("the name '{}' is used twice", place.name);
             return Err(Failure::usage(message).hint("Give each process its own name"));
         }
-        let PlaceKind::At { host, port } = &place.location else { continue };
+        let PlaceKind::At { host, port } = &place.location else {
+            continue;
+        };
         if earlier.iter().any(|other| other.location == place.location) {
             let message = format!("the address {host}:{port} is used twice");
-            return Err(Failure::usage(message).hint("Give each process its own port: NAME=HOST:PORT"));
+            return Err(
+                Failure::usage(message).hint("Give each process its own port: NAME=HOST:PORT")
+            );
         }
     }
     let layout = Layout::init(&dir, places, None)?;
     let value = json!({ "dir": layout.dir, "nodes": to_json(&layout.nodes) });
     context.output.value("cluster", value, || {
         let steps: String = layout.nodes.iter().map(start_steps).collect();
-        format!("created {}; clients set ZG_CLUSTER to this directory\n{steps}", layout.dir.display())
+        format!(
+            "created {}; clients set ZG_CLUSTER to this directory\n{steps}",
+            layout.dir.display()
+        )
     });
     Ok(0)
 }
@@ -158,32 +189,55 @@ fn to_json(nodes: &[NodePlan]) -> Value {
 /// Instructions for copying a node's directory to its machine and starting it.
 fn start_steps(node: &NodePlan) -> String {
     let (NodePlan { name, role, .. }, endpoint) = (node, node.endpoint(&node.bind));
-    format!("copy {name}/ to the machine of {endpoint}, and run there: zg-{role} {name}/settings.toml\n")
+    format!(
+        "copy {name}/ to the machine of {endpoint}, and run there: zg-{role} {name}/settings.toml\n"
+    )
 }
 
 pub fn known_clusters() -> Result<KnownClusters, Failure> {
-    KnownClusters::of_user().ok_or_else(|| Failure::usage("HOME is not set").hint("Name a directory with --cluster"))
+    KnownClusters::of_user()
+        .ok_or_else(|| Failure::usage("HOME is not set").hint("Name a directory with --cluster"))
 }
 
 fn list(context: &Context) -> CommandResult {
-    let (known, used) = (known_clusters()?, Cluster::find(context.cluster.as_deref()).ok());
+    let (known, used) = (
+        known_clusters()?,
+        Cluster::find(context.cluster.as_deref()).ok(),
+    );
     let used = used.and_then(|dir| dir.canonicalize().ok());
     let mut clusters = Vec::new();
     for name in known.names().into_iter().chain([DEV.to_owned()]) {
-        let Some(dir) = known.find(&name).and_then(|dir| dir.canonicalize().ok()) else { continue };
-        let masters = Cluster::load(&dir).map(|cluster| cluster.masters).unwrap_or_default();
-        let masters: Vec<String> = masters.into_iter().map(|master| master.endpoint).collect();
-        clusters.push((name, used.as_ref() == Some(&dir), masters, dir.display().to_string()));
-    }
-    let to_json =
-        |(name, is_used, masters, dir): &_| json!({ "name": name, "is_used": is_used, "masters": masters, "dir": dir });
-    context.output.value("clusters", clusters.iter().map(to_json).collect(), || {
-        let row = |(name, is_used, masters, dir): (String, bool, Vec<String>, String)| {
-            vec![name, if is_used { "yes" } else { "" }.into(), masters.join(", "), dir]
+        let Some(dir) = known.find(&name).and_then(|dir| dir.canonicalize().ok()) else {
+            continue;
         };
-        let rows: Vec<Vec<String>> = clusters.iter().cloned().map(row).collect();
-        context.output.table(&["NAME", "USED", "MASTERS", "DIRECTORY"], &rows)
-    });
+        let masters = Cluster::load(&dir)
+            .map(|cluster| cluster.masters)
+            .unwrap_or_default();
+        let masters: Vec<String> = masters.into_iter().map(|master| master.endpoint).collect();
+        clusters.push((
+            name,
+            used.as_ref() == Some(&dir),
+            masters,
+            dir.display().to_string(),
+        ));
+    }
+    let to_json = |(name, is_used, masters, dir): &_| json!({ "name": name, "is_used": is_used, "masters": masters, "dir": dir });
+    context
+        .output
+        .value("clusters", clusters.iter().map(to_json).collect(), || {
+            let row = |(name, is_used, masters, dir): (String, bool, Vec<String>, String)| {
+                vec![
+                    name,
+                    if is_used { "yes" } else { "" }.into(),
+                    masters.join(", "),
+                    dir,
+                ]
+            };
+            let rows: Vec<Vec<String>> = clusters.iter().cloned().map(row).collect();
+            context
+                .output
+                .table(&["NAME", "USED", "MASTERS", "DIRECTORY"], &rows)
+        });
     Ok(0)
 }
 
@@ -193,31 +247,43 @@ fn choose(context: &Context, word: &str) -> CommandResult {
     let name = if word == DEV || known.find(word).is_some() {
         word.to_owned()
     } else if dir.join("cluster.toml").exists() {
-        let real = dir.canonicalize().map_err(|error| Failure::io(dir, &error))?;
-        known.add(&real.file_name().unwrap_or_default().to_string_lossy(), dir).map_err(failed)?
+        let real = dir
+            .canonicalize()
+            .map_err(|error| Failure::io(dir, &error))?;
+        known
+            .add(&real.file_name().unwrap_or_default().to_string_lossy(), dir)
+            .map_err(failed)?
     } else {
         let message = format!("'{word}' is neither the name of a cluster nor a cluster directory");
         return Err(Failure::new(ErrorCode::NotFound, message).hint("See: zg cluster list"));
     };
     known.choose(&name).map_err(failed)?;
     warn_of_variable(context);
-    context.output.value("cluster", name.clone().into(), || format!("zg now uses the cluster {name}\n"));
+    context.output.value("cluster", name.clone().into(), || {
+        format!("zg now uses the cluster {name}\n")
+    });
     Ok(0)
 }
 
 /// Makes commands use the cluster in `dir`, or says how to.
 pub fn use_new_cluster(context: &Context, name: &str, dir: &Path) {
-    match known_clusters().ok().map(|known| known.add(name, dir).and_then(|name| known.choose(&name))) {
+    match known_clusters()
+        .ok()
+        .map(|known| known.add(name, dir).and_then(|name| known.choose(&name)))
+    {
         Some(Ok(())) => warn_of_variable(context),
-        Some(Err(_)) | None => {
-            context.output.note(&format!("to use it: export ZG_CLUSTER={}", super::output::quoted(dir)))
-        }
+        Some(Err(_)) | None => context.output.note(&format!(
+            "to use it: export ZG_CLUSTER={}",
+            super::output::quoted(dir)
+        )),
     }
 }
 
 /// Says so if a choice has no effect in this shell.
 pub fn warn_of_variable(context: &Context) {
     if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|dir| !dir.is_empty()) {
-        context.output.note(&format!("{CLUSTER_VARIABLE} is set, and overrides this choice: unset {CLUSTER_VARIABLE}"));
+        context.output.note(&format!(
+            "{CLUSTER_VARIABLE} is set, and overrides this choice: unset {CLUSTER_VARIABLE}"
+        ));
     }
 }

@@ -103,8 +103,15 @@ impl DevCommand {
         // This must happen before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take(true)?;
         check_libzmq()?;
-        let sharing = Some(Pretence { cpus: self.cpus, memory: self.mem });
-        let workers = WorkerChoices { sharing, mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
+        let sharing = Some(Pretence {
+            cpus: self.cpus,
+            memory: self.mem,
+        });
+        let workers = WorkerChoices {
+            sharing,
+            mounts_inputs: !self.no_fuse,
+            reads_storage_dirs: !self.no_borrow,
+        };
         let counts = [
             (Role::Master, masters),
             (Role::LoadBalancer, load_balancers),
@@ -116,19 +123,28 @@ impl DevCommand {
         if self.metrics {
             layout.serve_metrics()?;
         }
-        context.output.note(&format!("cluster directory: {}", layout.dir.display()));
+        context
+            .output
+            .note(&format!("cluster directory: {}", layout.dir.display()));
         if self.dir.is_none() {
             context.output.note("it is deleted with all results when zg dev stops; to keep a cluster, add --dir DIR");
         }
-        let mut processes = Processes::new("zg dev", layout.nodes.iter().map(|node| node.supervised()));
-        let result = run(&layout, &mut processes, &signals, &self.users, self.dir.is_none());
+        let mut processes =
+            Processes::new("zg dev", layout.nodes.iter().map(|node| node.supervised()));
+        let result = run(
+            &layout,
+            &mut processes,
+            &signals,
+            &self.users,
+            self.dir.is_none(),
+        );
         processes.stop(&signals);
         let forgotten = cluster::forget_running(&cluster::notes_dir(), std::process::id());
         let removed = layout.remove_if_temporary();
         result?;
-        forgotten
-            .and(removed)
-            .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot clean up: {error}")))?;
+        forgotten.and(removed).map_err(|error| {
+            Failure::new(ErrorCode::LocalFile, format!("cannot clean up: {error}"))
+        })?;
         Ok(0)
     }
 }
@@ -143,7 +159,11 @@ fn parse_masters(text: &str) -> Result<u16, String> {
 
 /// Fails if libzmq has no CURVE encryption. CURVE is missing if `zg` was built without the repository's cargo settings.
 fn check_libzmq() -> Result<(), Failure> {
-    let certificate = Certificate { public: ClientKey::default(), secret: None, metadata: BTreeMap::new() };
+    let certificate = Certificate {
+        public: ClientKey::default(),
+        secret: None,
+        metadata: BTreeMap::new(),
+    };
     let config = EndpointConfig::new(NodeId::NIL, BootNonce::NONE, certificate);
     let opened = Endpoint::open(config).map(drop);
     opened.map_err(|error| {
@@ -166,9 +186,17 @@ fn run(
     connection.timeout = PROBE_TIMEOUT;
     let begun = connection.clock().now();
     // A gateway is a client, not a node of the cluster.
-    let members = || layout.nodes.iter().filter(|node| node.role != Role::Gateway);
+    let members = || {
+        layout
+            .nodes
+            .iter()
+            .filter(|node| node.role != Role::Gateway)
+    };
     let expected = |processes: &Processes| -> Vec<NodeId> {
-        members().filter(|node| !processes.is_removed(&node.name)).map(|node| node.node).collect()
+        members()
+            .filter(|node| !processes.is_removed(&node.name))
+            .map(|node| node.node)
+            .collect()
     };
     while !(runs_own_build(&mut connection)? && can_run(&mut connection, &expected(processes))?) {
         if signals.wait(Some(PROBE_INTERVAL)) {
@@ -176,13 +204,22 @@ fn run(
         }
         processes.restart_ended(true)?;
         if connection.clock().now().since(begun) > READY_TIMEOUT {
-            let message = format!("the cluster is not ready after {} s", READY_TIMEOUT.as_secs());
-            return Err(Failure::new(ErrorCode::TimedOut, message).exit(1).hint(processes.last_lines()));
+            let message = format!(
+                "the cluster is not ready after {} s",
+                READY_TIMEOUT.as_secs()
+            );
+            return Err(Failure::new(ErrorCode::TimedOut, message)
+                .exit(1)
+                .hint(processes.last_lines()));
         }
     }
     // The note lets other commands find this cluster by default. Without it, --cluster and ZG_CLUSTER still work.
-    if let Err(error) = cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir) {
-        eprint(&format!("warning: zg without --cluster will not find this cluster: {error}\n"));
+    if let Err(error) =
+        cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir)
+    {
+        eprint(&format!(
+            "warning: zg without --cluster will not find this cluster: {error}\n"
+        ));
     }
     print(&format!("ready: ZG_CLUSTER={}", layout.dir.display()));
     if let Some(login) = KnownClusters::of_user().and_then(|known| known.chosen()) {
@@ -195,7 +232,10 @@ fn run(
         Ok(None) => {}
         Ok(Some(page)) => print(&format!("web page: {page}")),
         Err(failure) => {
-            eprint(&format!("warning: cannot create an access token for the web page: {}\n", failure.message));
+            eprint(&format!(
+                "warning: cannot create an access token for the web page: {}\n",
+                failure.message
+            ));
         }
     }
     for user in users {
@@ -207,10 +247,17 @@ fn run(
     let mut warned_at = None;
     let clock = node::Clock::new();
     loop {
-        let pause = processes.next_start().map_or(DISK_CHECK_INTERVAL, |start| start.min(DISK_CHECK_INTERVAL));
+        let pause = processes
+            .next_start()
+            .map_or(DISK_CHECK_INTERVAL, |start| start.min(DISK_CHECK_INTERVAL));
         if signals.wait(Some(pause)) {
             let is_confirmed = warned_at.is_some_and(|at| clock.now().since(at) < CONFIRM_TIMEOUT);
-            let Some(loss) = (!is_confirmed).then(|| loss(layout, is_temporary)).flatten() else { return Ok(()) };
+            let Some(loss) = (!is_confirmed)
+                .then(|| loss(layout, is_temporary))
+                .flatten()
+            else {
+                return Ok(());
+            };
             eprint(&format!("\nwarning: {loss}\n"));
             // Only a person can answer.
             if !signals.was_interrupt.get() || !std::io::stderr().is_terminal() {
@@ -233,10 +280,15 @@ fn run(
 
 /// Switches the masters of a cluster from another build to this one, as soon as all have it. Returns false until then.
 fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
-    let (Ok(status), Ok(nodes)) = (connection.status(), connection.nodes()) else { return Ok(false) };
+    let (Ok(status), Ok(nodes)) = (connection.status(), connection.nodes()) else {
+        return Ok(false);
+    };
     let own = master::shell::programs::own_build();
     let is_ready = |next: &NextBuild| next.build == *own && next.lacking.is_empty();
-    if NextBuild::of(&nodes, status.build.as_ref()).iter().any(is_ready) {
+    if NextBuild::of(&nodes, status.build.as_ref())
+        .iter()
+        .any(is_ready)
+    {
         eprint(&format!("switching the cluster to build {own}\n"));
         upgrade::switch(connection, own)
             .map_err(|failure| failure.hint("Use the zg that ran it before, or a new --dir"))?;
@@ -250,12 +302,22 @@ fn loss(layout: &Layout, is_temporary: bool) -> Option<String> {
     connection.timeout = LOSS_TIMEOUT;
     connection.query_timeout = LOSS_TIMEOUT;
     let Ok(jobs) = connection.jobs_of(is_temporary, true) else {
-        return is_temporary.then(|| "stopping deletes this cluster, with any results that it has".to_owned());
+        return is_temporary
+            .then(|| "stopping deletes this cluster, with any results that it has".to_owned());
     };
     let jobs = jobs.iter().filter(|job| job.num_jobs.is_none());
     let (ended, live): (Vec<_>, Vec<_>) = jobs.partition(|job| job.state.is_terminal());
-    let count = |jobs: &[_]| if jobs.len() == 1 { "1 job".to_owned() } else { format!("{} jobs", jobs.len()) };
-    let (results, running) = (format!("the results of {}", count(&ended)), format!("{} in progress", count(&live)));
+    let count = |jobs: &[_]| {
+        if jobs.len() == 1 {
+            "1 job".to_owned()
+        } else {
+            format!("{} jobs", jobs.len())
+        }
+    };
+    let (results, running) = (
+        format!("the results of {}", count(&ended)),
+        format!("{} in progress", count(&live)),
+    );
     let lost = match (ended.len(), live.len()) {
         (0, 0) => return None,
         _ if !is_temporary => {
@@ -269,11 +331,17 @@ fn loss(layout: &Layout, is_temporary: bool) -> Option<String> {
         (0, _) => running,
         _ => format!("{results}, and {running}"),
     };
-    Some(format!("stopping deletes {lost}. To keep results: zg job get JOB"))
+    Some(format!(
+        "stopping deletes {lost}. To keep results: zg job get JOB"
+    ))
 }
 
 /// Returns the cluster directory of an account, and creates it on first use.
-fn add_user(connection: &mut Connection, layout: &Layout, user: AccountId) -> Result<PathBuf, Failure> {
+fn add_user(
+    connection: &mut Connection,
+    layout: &Layout,
+    user: AccountId,
+) -> Result<PathBuf, Failure> {
     let dir = layout.dir.join("users").join(user.to_string());
     if Cluster::load(&dir).is_err() {
         connection.timeout = READY_TIMEOUT;
@@ -286,13 +354,16 @@ fn add_user(connection: &mut Connection, layout: &Layout, user: AccountId) -> Re
 
 /// The address of the web page, with an access token. `None` without a gateway.
 fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<String>, Failure> {
-    let Some(gateway) = layout.nodes.iter().find(|node| node.role == Role::Gateway) else { return Ok(None) };
+    let Some(gateway) = layout.nodes.iter().find(|node| node.role == Role::Gateway) else {
+        return Ok(None);
+    };
     let path = layout.dir.join("token");
     let token = match std::fs::read_to_string(&path) {
         Ok(token) => token,
         Err(_) => {
             connection.timeout = READY_TIMEOUT;
-            let token = connection.create_token(AccountId::Operators, Scope::Admin, None, "zg dev")?;
+            let token =
+                connection.create_token(AccountId::Operators, Scope::Admin, None, "zg dev")?;
             layout::write(&path, &token, 0o600)?;
             token
         }
@@ -303,14 +374,22 @@ fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<S
 
 /// True if these nodes are up and the primary load balancer has received the log.
 pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {
-    let (nodes, status) = match connection.nodes().and_then(|nodes| Ok((nodes, connection.status()?))) {
+    let (nodes, status) = match connection
+        .nodes()
+        .and_then(|nodes| Ok((nodes, connection.status()?)))
+    {
         Ok(answers) => answers,
         // A master that is still starting either does not answer or refuses the request.
         Err(ClientError::NoMaster { .. } | ClientError::Refused { .. }) => return Ok(false),
         Err(error) => return Err(error.into()),
     };
-    let is_up =
-        |id: &NodeId| nodes.iter().any(|node| node.node == *id && node.state != NodeState::Lost && !node.is_learner);
-    let has_primary = nodes.iter().any(|node| node.role == Role::LoadBalancer && node.is_primary);
+    let is_up = |id: &NodeId| {
+        nodes
+            .iter()
+            .any(|node| node.node == *id && node.state != NodeState::Lost && !node.is_learner)
+    };
+    let has_primary = nodes
+        .iter()
+        .any(|node| node.role == Role::LoadBalancer && node.is_primary);
     Ok(has_primary && status.primary_index > 0 && expected.iter().all(is_up))
 }

@@ -25,18 +25,41 @@ pub fn execute(context: &Context) -> CommandResult {
     }
     findings.extend(machine::findings());
     findings.sort_by_key(|finding| finding.severity);
-    let to_json = |it: &Finding| json!({ "severity": it.severity.word(), "what": it.what, "next": it.next });
-    let problems = findings.iter().filter(|finding| finding.severity == Severity::Problem).count();
-    context.output.value("findings", findings.iter().map(to_json).collect(), || {
-        let count = if problems == 0 { "no".into() } else { problems.to_string() };
-        text(&findings) + &format!("examined {examined}: {count} problem{}\n", if problems == 1 { "" } else { "s" })
-    });
+    let to_json =
+        |it: &Finding| json!({ "severity": it.severity.word(), "what": it.what, "next": it.next });
+    let problems = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Problem)
+        .count();
+    context
+        .output
+        .value("findings", findings.iter().map(to_json).collect(), || {
+            let count = if problems == 0 {
+                "no".into()
+            } else {
+                problems.to_string()
+            };
+            text(&findings)
+                + &format!(
+                    "examined {examined}: {count} problem{}\n",
+                    if problems == 1 { "" } else { "s" }
+                )
+        });
     Ok(u8::from(problems > 0))
 }
 
 fn text(findings: &[Finding]) -> String {
-    let lines = |Finding { severity, what, next }: &Finding| {
-        format!("{}: {}\n  next: {}\n", severity.word(), printable(what.as_bytes()), printable(next.as_bytes()))
+    let lines = |Finding {
+                     severity,
+                     what,
+                     next,
+                 }: &Finding| {
+        format!(
+            "{}: {}\n  next: {}\n",
+            severity.word(),
+            printable(what.as_bytes()),
+            printable(next.as_bytes())
+        )
     };
     findings.iter().map(lines).collect()
 }
@@ -48,5 +71,8 @@ pub fn explain(failure: Failure, cluster: &Cluster) -> Failure {
     if findings.is_empty() {
         return failure;
     }
-    failure.hint(format!("zg doctor finds:\n  {}", text(&findings).trim_end().replace('\n', "\n  ")))
+    failure.hint(format!(
+        "zg doctor finds:\n  {}",
+        text(&findings).trim_end().replace('\n', "\n  ")
+    ))
 }

@@ -24,12 +24,21 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { exit: code.exit_code(), code: code.word().into(), message: message.into(), hint: String::new() }
+        Self {
+            exit: code.exit_code(),
+            code: code.word().into(),
+            message: message.into(),
+            hint: String::new(),
+        }
     }
 
     /// A failure with one of the ledger's codes.
     pub fn of_ledger(code: &'static str, message: impl Into<String>) -> Self {
-        Rejection { code: code.into(), message: message.into() }.into()
+        Rejection {
+            code: code.into(),
+            message: message.into(),
+        }
+        .into()
     }
 
     /// The command line is wrong.
@@ -45,7 +54,9 @@ impl Failure {
     /// A local file named on the command line cannot be read.
     pub fn unreadable(path: &Path, error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::NotFound => Self::local_file(path, format!("no file {}", path.display())).exit(3),
+            io::ErrorKind::NotFound => {
+                Self::local_file(path, format!("no file {}", path.display())).exit(3)
+            }
             _ => Self::local_file(path, format!("cannot read {}: {error}", path.display())),
         }
     }
@@ -61,7 +72,11 @@ impl Failure {
     }
 
     fn local_file(path: &Path, message: String) -> Self {
-        let existing = path.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(Path::new("."));
+        let existing = path
+            .ancestors()
+            .skip(1)
+            .find(|folder| folder.is_dir())
+            .unwrap_or(Path::new("."));
         Self::new(ErrorCode::LocalFile, message).hint(format!("See: ls -la {}", existing.display()))
     }
 
@@ -92,10 +107,17 @@ impl Failure {
             }
             eprint(&format!("{}\n", json!({ "error": error })));
         } else {
-            let next = if self.hint.is_empty() { String::new() } else { format!(". {}", self.hint) };
+            let next = if self.hint.is_empty() {
+                String::new()
+            } else {
+                format!(". {}", self.hint)
+            };
             let text = format!("error: {}{next}", self.message.trim_end_matches('.'));
             // Newlines in file names are replaced. Our own line breaks are followed by two spaces, and are kept.
-            let lines: Vec<String> = text.split("\n  ").map(|line| printable(line.as_bytes())).collect();
+            let lines: Vec<String> = text
+                .split("\n  ")
+                .map(|line| printable(line.as_bytes()))
+                .collect();
             eprint(&format!("{}\n", lines.join("\n  ")));
         }
         ExitCode::from(self.exit)
@@ -126,9 +148,10 @@ impl From<ClientError> for Failure {
             ClientError::NoCluster => {
                 "Start one with zg dev --phase 1 --workers 2, accept an invitation with zg login, or set ZG_CLUSTER"
             }
-            ClientError::Cluster { path, .. } if path.exists() => {
-                &*format!("See: ls -la {}; or choose another with --cluster or ZG_CLUSTER", path.display())
-            }
+            ClientError::Cluster { path, .. } if path.exists() => &*format!(
+                "See: ls -la {}; or choose another with --cluster or ZG_CLUSTER",
+                path.display()
+            ),
             ClientError::Cluster { .. } => {
                 "Start a cluster with zg dev --phase 1 --workers 2, or set ZG_CLUSTER to an existing one"
             }
@@ -136,29 +159,38 @@ impl From<ClientError> for Failure {
                 let (is_of_dev, dir) = (dir.join("master1").exists(), dir.display());
                 &*match is_of_dev {
                     true => {
-                        format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}")
+                        format!(
+                            "Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}"
+                        )
                     }
                     false => "Is the cluster running? See: zg doctor".into(),
                 }
             }
             ClientError::NoStorage { .. } => "See: zg node list",
-            ClientError::Request(_) | ClientError::Field { .. } | ClientError::UnknownField { .. } => {
-                "See: zg submit --help"
-            }
+            ClientError::Request(_)
+            | ClientError::Field { .. }
+            | ClientError::UnknownField { .. } => "See: zg submit --help",
             ClientError::OutOfRange { address } => &*format!("See: zg file stat {}", address.file),
             ClientError::NotFound(_) => "See: zg job list --all",
             ClientError::Refused { code, .. } => hint_of_refusal(*code),
             ClientError::Ledger(rejection) => return rejection.clone().into(),
             ClientError::NotStorable { path, .. } => &*format!("See: ls -la {}", path.display()),
-            ClientError::KeyUnknown { .. } => "Log in as that account, or leave out --as to sign as yourself",
-            ClientError::KeyOpen { path } => {
-                &*format!("If the key has not been compromised, run: chmod 600 {}", path.display())
+            ClientError::KeyUnknown { .. } => {
+                "Log in as that account, or leave out --as to sign as yourself"
             }
+            ClientError::KeyOpen { path } => &*format!(
+                "If the key has not been compromised, run: chmod 600 {}",
+                path.display()
+            ),
             ClientError::TimedOut { .. } => "",
             ClientError::Interrupted => "",
             ClientError::Local { .. } | ClientError::Protocol(_) => "",
         };
-        Self::new(error.code().expect("it is not of the ledger"), error.to_string()).hint(hint)
+        Self::new(
+            error.code().expect("it is not of the ledger"),
+            error.to_string(),
+        )
+        .hint(hint)
     }
 }
 
@@ -174,19 +206,30 @@ impl From<ReadError> for Failure {
 impl From<Rejection> for Failure {
     fn from(Rejection { code, message }: Rejection) -> Self {
         let (exit, hint) = of_rejection(&code);
-        Self { exit, code, message, hint: hint.to_owned() }
+        Self {
+            exit,
+            code,
+            message,
+            hint: hint.to_owned(),
+        }
     }
 }
 
 /// The exit code and hint for an error code of the ledger.
 fn of_rejection(code: &str) -> (u8, &'static str) {
     match code {
-        "account_unknown" => (3, "See: zg ledger account list; or create it: zg ledger account new NAME"),
+        "account_unknown" => (
+            3,
+            "See: zg ledger account list; or create it: zg ledger account new NAME",
+        ),
         "customer_unknown" | "signer_unknown" => (3, "See: zg ledger account list"),
         "token_unknown" => (3, "Create it: zg ledger account create-token"),
         "grant_unknown" => (3, "See: zg ledger account grants"),
         "protocol_unknown" => (3, "See: zg ledger protocol list"),
-        "not_registered" => (3, "See: zg ledger contract workers; zg ledger contract dispatchers"),
+        "not_registered" => (
+            3,
+            "See: zg ledger contract workers; zg ledger contract dispatchers",
+        ),
         "job_unknown" => (3, "See: zg ledger contract jobs; zg job list"),
         "shard_unknown" | "segment_unknown" => (3, "See: zg ledger contract shards"),
         "worker_unknown" => (3, "See: zg ledger market workers"),
@@ -201,11 +244,23 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
             "The account's key file in the cluster directory may differ from its registered key. See: zg ledger account info",
         ),
         "not_authorized" | "funder_mismatch" => (1, "Sign as an authorized account: --as ACCOUNT"),
-        "grant_missing" => (1, "Allow the spending: zg ledger account grant SPENDER --as PAYER"),
+        "grant_missing" => (
+            1,
+            "Allow the spending: zg ledger account grant SPENDER --as PAYER",
+        ),
         "balance_insufficient" | "balance_row_missing" => (1, "See: zg ledger account balances"),
-        "fund_exhausted" | "nothing_to_pay" => (1, "See: zg ledger protocol list; zg ledger contract workers"),
-        "not_connected" => (1, "An operator can connect it: zg ledger contract connect clusterreg"),
-        "nonce_replayed" => (1, "Another command of this account was applied first. Check its effect, then try again"),
+        "fund_exhausted" | "nothing_to_pay" => (
+            1,
+            "See: zg ledger protocol list; zg ledger contract workers",
+        ),
+        "not_connected" => (
+            1,
+            "An operator can connect it: zg ledger contract connect clusterreg",
+        ),
+        "nonce_replayed" => (
+            1,
+            "Another command of this account was applied first. Check its effect, then try again",
+        ),
         _ => (1, ""),
     }
 }
@@ -216,8 +271,12 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
         ErrorCode::UnknownJob | ErrorCode::JobIsGraph => "See: zg job list --all",
         ErrorCode::FileUnknown => "See: zg file ls",
         ErrorCode::UnknownNode | ErrorCode::Excluded | ErrorCode::Impossible => "See: zg node list",
-        ErrorCode::InvalidRequest | ErrorCode::TooLarge => "Add --help to the command to see its usage",
-        ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => "Try again later. See: zg status",
+        ErrorCode::InvalidRequest | ErrorCode::TooLarge => {
+            "Add --help to the command to see its usage"
+        }
+        ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => {
+            "Try again later. See: zg status"
+        }
         ErrorCode::DiskFull => "Free disk space on that node and try again. See: zg node list",
         _ => "",
     }
@@ -230,10 +289,18 @@ mod tests {
     #[test]
     fn failures_have_a_hint() {
         let hint_of = |error: ClientError| Failure::from(error).hint;
-        let full = ClientError::Refused { code: ErrorCode::DiskFull, detail: "full".into() };
+        let full = ClientError::Refused {
+            code: ErrorCode::DiskFull,
+            detail: "full".into(),
+        };
         assert!(hint_of(full).contains("zg node list"));
         let existing = tempfile::tempdir().unwrap();
-        let broken = |path: std::path::PathBuf| hint_of(ClientError::Cluster { path, why: "why".into() });
+        let broken = |path: std::path::PathBuf| {
+            hint_of(ClientError::Cluster {
+                path,
+                why: "why".into(),
+            })
+        };
         assert!(broken(existing.path().to_owned()).contains("ls -la"));
         assert!(broken(existing.path().join("none")).contains("zg dev"));
     }
@@ -241,11 +308,20 @@ mod tests {
     #[test]
     fn exit_codes_are_those_of_the_specification() {
         let exit_of = |error: ClientError| Failure::from(error).exit;
-        let refused = |code| ClientError::Refused { code, detail: "why".into() };
+        let refused = |code| ClientError::Refused {
+            code,
+            detail: "why".into(),
+        };
         assert_eq!(exit_of(ClientError::NoCluster), 1);
         assert_eq!(exit_of(ClientError::Request("x".into())), 2);
         assert_eq!(exit_of(refused(ErrorCode::Impossible)), 2);
         assert_eq!(exit_of(refused(ErrorCode::UnknownJob)), 3);
-        assert_eq!(exit_of(ClientError::TimedOut { what: "x".into(), waited: wire::Duration::ZERO }), 124);
+        assert_eq!(
+            exit_of(ClientError::TimedOut {
+                what: "x".into(),
+                waited: wire::Duration::ZERO
+            }),
+            124
+        );
     }
 }

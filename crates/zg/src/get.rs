@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::quantity::size_text;
-use client::{ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of};
+use client::{
+    ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of,
+};
 use content::DirectoryHandle;
 use serde_json::json;
 use wire::record::JobRecord;
@@ -63,12 +65,21 @@ impl LocalResults {
         let failed = |error| ClientError::local(self.path.display(), error);
         let is_new = !self.path.exists();
         let root = match self.is_chosen {
-            true => std::fs::create_dir_all(&self.path).and_then(|()| DirectoryHandle::open(&self.path)),
-            false => DirectoryHandle::open(Path::new("."))
-                .and_then(|here| here.entry(self.path.as_os_str().as_bytes())?.create_directory()),
+            true => {
+                std::fs::create_dir_all(&self.path).and_then(|()| DirectoryHandle::open(&self.path))
+            }
+            false => DirectoryHandle::open(Path::new(".")).and_then(|here| {
+                here.entry(self.path.as_os_str().as_bytes())?
+                    .create_directory()
+            }),
         };
-        let (root, real) = (root.map_err(failed)?, self.path.canonicalize().map_err(failed)?);
-        let known = self.known.get_or_insert_with(|| Destination::open(&real, self.is_forced));
+        let (root, real) = (
+            root.map_err(failed)?,
+            self.path.canonicalize().map_err(failed)?,
+        );
+        let known = self
+            .known
+            .get_or_insert_with(|| Destination::open(&real, self.is_forced));
         if is_first && (!is_new || job.reused.is_some()) {
             known.expect(connection, job);
         }
@@ -80,8 +91,13 @@ impl LocalResults {
         }
         // The directories of chunks and of a graph's jobs are ours too.
         let is_ours = |result: &&ResultEntry| result.path != result.entry.name && !is_new;
-        let tops = page.iter().filter(is_ours).filter_map(|result| result.path.split(|byte| *byte == b'/').next());
-        let mut new: Vec<PathBuf> = tops.map(|name| real.join(OsStr::from_bytes(name))).collect();
+        let tops = page
+            .iter()
+            .filter(is_ours)
+            .filter_map(|result| result.path.split(|byte| *byte == b'/').next());
+        let mut new: Vec<PathBuf> = tops
+            .map(|name| real.join(OsStr::from_bytes(name)))
+            .collect();
         new.dedup();
         new.retain(|path| !path.exists());
         new.extend(is_new.then_some(real));
@@ -114,7 +130,9 @@ pub fn get(
     directory: Option<PathBuf>,
     options: GetOptions,
 ) -> CommandResult {
-    directory.iter().try_for_each(|path| refuse_url(path, TO_WRITE))?;
+    directory
+        .iter()
+        .try_for_each(|path| refuse_url(path, TO_WRITE))?;
     let found = selection.find(connection)?;
     let is_own = found.owner == connection.own_account()?;
     let mut local = LocalResults {
@@ -143,24 +161,40 @@ pub fn get(
             let is_first = count == 0;
             count += page.len();
             for result in &mut page {
-                result.path = below.iter().chain([&result.path]).map(Vec::as_slice).collect::<Vec<_>>().join(&b'/');
+                result.path = below
+                    .iter()
+                    .chain([&result.path])
+                    .map(Vec::as_slice)
+                    .collect::<Vec<_>>()
+                    .join(&b'/');
             }
             if options.merge {
                 merged.add(page)?;
             } else if !page.is_empty() {
                 local.write(connection, &job, page, is_first)?;
             }
-            progress.iter_mut().for_each(|progress| progress(local.fetched.bytes, None));
+            progress
+                .iter_mut()
+                .for_each(|progress| progress(local.fetched.bytes, None));
         }
         if count == 0 && below.is_none() {
-            return results::report(output, &job, &pages, count, selection.results.pattern.is_some());
+            return results::report(
+                output,
+                &job,
+                &pages,
+                count,
+                selection.results.pattern.is_some(),
+            );
         }
         total += count;
         local.fetched.failed.append(&mut pages.damaged);
         if count > 0 {
             results::note_unfinished(output, &job, &pages);
         } else if pages.unfinished > 0 {
-            output.note(&format!("zg: skipped job {}, which has not finished", job.number));
+            output.note(&format!(
+                "zg: skipped job {}, which has not finished",
+                job.number
+            ));
         }
     }
     if !merged.0.is_empty() {
@@ -174,8 +208,16 @@ pub fn get(
     }
     let path = local.path.to_string_lossy();
     let value = json!({ "path": path, "files": fetched.files, "length": fetched.bytes, "failed": fetched.failed });
-    let files = if fetched.files == 1 { "1 file" } else { &format!("{} files", fetched.files) };
-    let text = format!("{} ({files}, {})", quoted(&local.path), size_text(fetched.bytes));
+    let files = if fetched.files == 1 {
+        "1 file"
+    } else {
+        &format!("{} files", fetched.files)
+    };
+    let text = format!(
+        "{} ({files}, {})",
+        quoted(&local.path),
+        size_text(fetched.bytes)
+    );
     match options.is_after_output && !output.is_json() {
         true => output.note(&format!("zg: results: {text}")),
         false => output.value("results", value, || text),
@@ -192,7 +234,16 @@ pub fn get_all(
     options: GetOptions,
 ) -> CommandResult {
     let results = number.to_string().parse().expect("a number selects a job");
-    get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()), options)
+    get(
+        connection,
+        output,
+        &Selection {
+            results,
+            attempt: None,
+        },
+        Some(directory.to_owned()),
+        options,
+    )
 }
 
 /// The results of all chunks, by their names within their chunks.
@@ -202,7 +253,8 @@ struct MergedResults(BTreeMap<Vec<u8>, ResultEntry>);
 impl MergedResults {
     fn add(&mut self, page: Vec<ResultEntry>) -> Result<(), Failure> {
         for result in page {
-            let content = |it: &ResultEntry| (it.entry.kind, it.entry.hash, it.entry.target.clone());
+            let content =
+                |it: &ResultEntry| (it.entry.kind, it.entry.hash, it.entry.target.clone());
             match self.0.entry(result.entry.name.clone()) {
                 Entry::Vacant(vacant) => drop(vacant.insert(result)),
                 Entry::Occupied(known) if content(known.get()) == content(&result) => {}
@@ -215,18 +267,30 @@ impl MergedResults {
     /// Returns the results with their names as their paths.
     fn finish(self) -> Result<Vec<ResultEntry>, Failure> {
         for (name, result) in &self.0 {
-            let above = (0..name.len()).filter(|at| name[*at] == b'/').filter_map(|at| self.0.get(&name[..at]));
-            if let Some(file) = above.into_iter().find(|above| above.entry.kind != EntryKind::Directory) {
+            let above = (0..name.len())
+                .filter(|at| name[*at] == b'/')
+                .filter_map(|at| self.0.get(&name[..at]));
+            if let Some(file) = above
+                .into_iter()
+                .find(|above| above.entry.kind != EntryKind::Directory)
+            {
                 return Err(conflict(file, result));
             }
         }
-        Ok(self.0.into_iter().map(|(path, result)| ResultEntry { path, ..result }).collect())
+        Ok(self
+            .0
+            .into_iter()
+            .map(|(path, result)| ResultEntry { path, ..result })
+            .collect())
     }
 }
 
 fn conflict(one: &ResultEntry, other: &ResultEntry) -> Failure {
-    let message =
-        format!("cannot merge: {} and {} differ; nothing was written", printable(&one.path), printable(&other.path));
+    let message = format!(
+        "cannot merge: {} and {} differ; nothing was written",
+        printable(&one.path),
+        printable(&other.path)
+    );
     Failure::new(ErrorCode::ExistsDifferent, message)
         .exit(1)
         .hint("Get the results without --merge, or name them after a column")

@@ -20,8 +20,12 @@ pub fn prepare(
 ) -> Result<PreparedJobs, Failure> {
     let file = path.display().to_string();
     let object = read(path)?;
-    let mut request = GraphRequest::from_json(object).map_err(|error| Failure::from(error).at(&file))?;
-    let mut key = given.idempotency_key.take().or(request.shared.idempotency_key.take());
+    let mut request =
+        GraphRequest::from_json(object).map_err(|error| Failure::from(error).at(&file))?;
+    let mut key = given
+        .idempotency_key
+        .take()
+        .or(request.shared.idempotency_key.take());
     let name = given.name.take();
     // Every option may name a job of the graph, so the jobs are completed before they are ordered.
     for job in &mut request.job {
@@ -32,11 +36,22 @@ pub fn prepare(
         key = key.or(job.idempotency_key.take());
     }
     let graph = connection.new_job_id(key.as_deref())?;
-    let stem = request.has_list.then(|| path.file_stem().unwrap_or_default().into());
-    let name = name.or(request.shared.name.take()).or(stem).unwrap_or_default().0;
+    let stem = request
+        .has_list
+        .then(|| path.file_stem().unwrap_or_default().into());
+    let name = name
+        .or(request.shared.name.take())
+        .or(stem)
+        .unwrap_or_default()
+        .0;
     let mut builder = DraftBuilder::new(connection, Defaults::Project, output);
-    for GraphJob { place, request } in request.ordered(graph).map_err(|error| Failure::from(error).at(&file))? {
-        builder.add(request).map_err(|failure| failure.at(&format!("{file}: {place}")))?;
+    for GraphJob { place, request } in request
+        .ordered(graph)
+        .map_err(|error| Failure::from(error).at(&file))?
+    {
+        builder
+            .add(request)
+            .map_err(|failure| failure.at(&format!("{file}: {place}")))?;
     }
     builder.prepared.graph.graph = graph;
     builder.prepared.graph.name = name;
@@ -51,11 +66,18 @@ fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     };
     match parsed {
         Ok(Value::Object(values)) => Ok(values),
-        Ok(_) => Err(Failure::usage(format!("{}: the top level is not a table", path.display()))),
+        Ok(_) => Err(Failure::usage(format!(
+            "{}: the top level is not a table",
+            path.display()
+        ))),
         Err(error) => {
             // Drop the excerpt of the file that the parser prints below the error's position.
             let lines: Vec<&str> = error.lines().filter(|line| !line.contains('|')).collect();
-            Err(Failure::usage(format!("{}: {}", path.display(), lines.join(": "))))
+            Err(Failure::usage(format!(
+                "{}: {}",
+                path.display(),
+                lines.join(": ")
+            )))
         }
     }
 }

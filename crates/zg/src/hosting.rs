@@ -88,18 +88,32 @@ pub struct NewService {
 
 fn parse_seconds(text: &str) -> Result<u64, String> {
     let seconds = parse_duration_ms(text).map_err(|error| error.to_string())? / 1_000;
-    if seconds == 0 { Err("it must be at least 1s".into()) } else { Ok(seconds) }
+    if seconds == 0 {
+        Err("it must be at least 1s".into())
+    } else {
+        Ok(seconds)
+    }
 }
 
 /// Parses a volume to its size in GiB and its path.
 fn parse_volume(text: &str) -> Result<(u64, String), String> {
-    let (size, path) =
-        text.split_once(':').filter(|(_, path)| path.starts_with('/')).ok_or("use a form such as 10GiB:/data")?;
-    Ok((parse_size(size).map_err(|error| error.to_string())?.div_ceil(GIB).max(1), path.into()))
+    let (size, path) = text
+        .split_once(':')
+        .filter(|(_, path)| path.starts_with('/'))
+        .ok_or("use a form such as 10GiB:/data")?;
+    Ok((
+        parse_size(size)
+            .map_err(|error| error.to_string())?
+            .div_ceil(GIB)
+            .max(1),
+        path.into(),
+    ))
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
-    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or_else(|| "use NAME=VALUE".into())
+    text.split_once('=')
+        .map(|(name, value)| (name.into(), value.into()))
+        .ok_or_else(|| "use NAME=VALUE".into())
 }
 
 impl ServiceCommand {
@@ -109,19 +123,30 @@ impl ServiceCommand {
             Self::Run(service) => return service.run(connection, output),
             Self::List => return list(connection, output),
             Self::Extend { service, time } => {
-                perform(connection, Kind::ExtendReservation, json!({ "reservation_id": service, "seconds": time }))?;
+                perform(
+                    connection,
+                    Kind::ExtendReservation,
+                    json!({ "reservation_id": service, "seconds": time }),
+                )?;
                 service
             }
             Self::Stop { service } => stop(connection, service.into()).map(|()| service)?,
         };
         let service = summary(&connection.view(&format!("reservations/{id}"))?.body);
-        output.value("service", service.clone(), || json_text::table(output, COLUMNS, std::slice::from_ref(&service)));
+        output.value("service", service.clone(), || {
+            json_text::table(output, COLUMNS, std::slice::from_ref(&service))
+        });
         Ok(0)
     }
 }
 
 fn stop(connection: &mut Connection, id: u64) -> Result<(), Failure> {
-    perform(connection, Kind::SignDelete, json!({ "reservation_id": id })).map(drop)
+    perform(
+        connection,
+        Kind::SignDelete,
+        json!({ "reservation_id": id }),
+    )
+    .map(drop)
 }
 
 impl NewService {
@@ -129,13 +154,23 @@ impl NewService {
         let offer = self.choose_offer(connection, output)?;
         let image = self.stored_image(connection)?;
         let order = self.order(&image, &offer["node_id"], connection.clock().wall());
-        let id = perform(connection, Kind::RegisterReservation, json!({ "order": order }))?["id"].as_u64().unwrap_or(0);
+        let id = perform(
+            connection,
+            Kind::RegisterReservation,
+            json!({ "order": order }),
+        )?["id"]
+            .as_u64()
+            .unwrap_or(0);
         let path = format!("reservations/{id}");
         let price = plain(&connection.view(&path)?.body["price"]);
         let (node, seller) = (plain(&offer["node"]), plain(&offer["account"]));
-        output.note(&format!("service {id} is on {node} of {seller}, for {price}. To end it: zg service stop {id}"));
+        output.note(&format!(
+            "service {id} is on {node} of {seller}, for {price}. To end it: zg service stop {id}"
+        ));
         if offer["sign_orders"] == true {
-            output.note(&format!("waiting for {seller} to run: zg ledger reservation sign-farmer {id}"));
+            output.note(&format!(
+                "waiting for {seller} to run: zg ledger reservation sign-farmer {id}"
+            ));
         }
         let deadline = connection.clock().now() + START_TIME_MAX;
         loop {
@@ -148,16 +183,27 @@ impl NewService {
             if state == "failing" || state == "ended" {
                 // Nobody should pay for a service that has never worked. It may have ended already.
                 let _ = stop(connection, id);
-                let message = format!("service {id} did not start, and is ended: {}", plain(&service["message"]));
+                let message = format!(
+                    "service {id} did not start, and is ended: {}",
+                    plain(&service["message"])
+                );
                 return Err(Failure::new(ErrorCode::InvalidRequest, message).exit(1));
             }
             if deadline <= connection.clock().now() {
-                let why =
-                    if state == "running" { format!("nothing answers at {address}") } else { format!("it is {state}") };
-                let hint = format!("It goes on. Check --port, see zg service list, or end it: zg service stop {id}");
-                return Err(Failure::new(ErrorCode::InvalidRequest, format!("service {id} is not ready: {why}"))
-                    .hint(hint)
-                    .exit(1));
+                let why = if state == "running" {
+                    format!("nothing answers at {address}")
+                } else {
+                    format!("it is {state}")
+                };
+                let hint = format!(
+                    "It goes on. Check --port, see zg service list, or end it: zg service stop {id}"
+                );
+                return Err(Failure::new(
+                    ErrorCode::InvalidRequest,
+                    format!("service {id} is not ready: {why}"),
+                )
+                .hint(hint)
+                .exit(1));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -167,12 +213,21 @@ impl NewService {
     /// the customer names may belong to somebody else, because it gets the image and the secrets.
     fn choose_offer(&self, connection: &mut Connection, output: &Output) -> Result<Value, Failure> {
         let account = connection.own_account()?;
-        let (own, cluster) = (name_in_ledger(account).to_string(), ledger::OPERATOR_ACCOUNT);
+        let (own, cluster) = (
+            name_in_ledger(account).to_string(),
+            ledger::OPERATOR_ACCOUNT,
+        );
         let mut workers = connection.nodes()?;
         workers.retain(|node| {
-            node.role == Role::Worker && node.offer.runs_containers && super::node::state_word(node) == "up"
+            node.role == Role::Worker
+                && node.offer.runs_containers
+                && super::node::state_word(node) == "up"
         });
-        let is_usable = |offer: &Value| workers.iter().any(|node| offer["node_uuid"] == node.node.to_string());
+        let is_usable = |offer: &Value| {
+            workers
+                .iter()
+                .any(|node| offer["node_uuid"] == node.node.to_string())
+        };
         let is_wanted = |offer: &Value| match &self.node {
             Some(word) => offer["node"] == **word || offer["node_id"] == **word,
             None => offer["account"] == own || offer["account"] == cluster,
@@ -181,13 +236,18 @@ impl NewService {
         let mut offers = connection.view_all(&wanted)?;
         offers.retain(|offer| is_wanted(offer) && is_usable(offer));
         if self.node.is_some() && offers.len() > 1 {
-            return Err(
-                Failure::usage("several nodes have this name").hint("Use the node_id in: zg ledger market workers")
-            );
+            return Err(Failure::usage("several nodes have this name")
+                .hint("Use the node_id in: zg ledger market workers"));
         }
-        let price =
-            |offer: &&Value| plain(&offer["cpu_price"]).parse::<Rate>().map_or(i64::MAX, |rate| rate.hourly().amount);
-        let found = offers.iter().filter(|offer| self.node.is_some() || self.has_room(offer)).min_by_key(price);
+        let price = |offer: &&Value| {
+            plain(&offer["cpu_price"])
+                .parse::<Rate>()
+                .map_or(i64::MAX, |rate| rate.hourly().amount)
+        };
+        let found = offers
+            .iter()
+            .filter(|offer| self.node.is_some() || self.has_room(offer))
+            .min_by_key(price);
         if let Some(offer) = found {
             return Ok(offer.clone());
         }
@@ -198,19 +258,35 @@ impl NewService {
                 && self.node.as_ref().is_none_or(|word| node.name == *word)
                 && u64::from(node.cpus_milli / 1_000) >= self.cpus
                 && node.memory >= self.mem
-                && offered.iter().all(|offer| offer["node_uuid"] != node.node.to_string())
+                && offered
+                    .iter()
+                    .all(|offer| offer["node_uuid"] != node.node.to_string())
         });
         let Some(node) = unoffered else {
             let message = "no node that is offered to you is up, runs containers and has room for this service";
-            let hint =
-                "See zg ledger market workers, and name a node with --node. Its owner offers it with: zg node offer";
+            let hint = "See zg ledger market workers, and name a node with --node. Its owner offers it with: zg node offer";
             return Err(Failure::new(ErrorCode::Impossible, message).hint(hint));
         };
         let uuid = node.node.to_string();
-        perform(connection, Kind::OfferNode, json!({ "node": uuid, "to": [own], "disk": self.disk() }))?;
-        output.note(&format!("{} is now offered to {own} only, for free", node.name));
-        let offer = connection.view_all(&wanted)?.into_iter().find(|offer| offer["node_uuid"] == uuid);
-        offer.ok_or_else(|| Failure::new(ErrorCode::NodeUnknown, format!("the offer of {} was withdrawn", node.name)))
+        perform(
+            connection,
+            Kind::OfferNode,
+            json!({ "node": uuid, "to": [own], "disk": self.disk() }),
+        )?;
+        output.note(&format!(
+            "{} is now offered to {own} only, for free",
+            node.name
+        ));
+        let offer = connection
+            .view_all(&wanted)?
+            .into_iter()
+            .find(|offer| offer["node_uuid"] == uuid);
+        offer.ok_or_else(|| {
+            Failure::new(
+                ErrorCode::NodeUnknown,
+                format!("the offer of {} was withdrawn", node.name),
+            )
+        })
     }
 
     /// GiB.
@@ -220,8 +296,11 @@ impl NewService {
 
     fn has_room(&self, offer: &Value) -> bool {
         let number = |value: &Value| value.as_u64().unwrap_or(0);
-        let needs =
-            [("cpus", "cpu", self.cpus), ("memory", "memory", self.mem.div_ceil(MIB)), ("disk", "disk", self.disk())];
+        let needs = [
+            ("cpus", "cpu", self.cpus),
+            ("memory", "memory", self.mem.div_ceil(MIB)),
+            ("disk", "disk", self.disk()),
+        ];
         let fits = |(total, reserved, need): &(&str, &str, u64)| {
             number(&offer["reserved"][reserved]) + need <= number(&offer[total])
         };
@@ -240,8 +319,14 @@ impl NewService {
     fn order(&self, image: &str, node: &Value, now: WallTime) -> Value {
         let mut environment: BTreeMap<String, String> = self.env.iter().cloned().collect();
         environment.extend(self.port.map(|port| ("PORT".to_owned(), port.to_string())));
-        let mounts = self.volume.iter().map(|(_, path)| json!({ "volume_id": "-2", "mountpoint": path }));
-        let volumes = self.volume.iter().map(|(size, _)| json!({ "workload_id": 2, "node_id": node, "size": size }));
+        let mounts = self
+            .volume
+            .iter()
+            .map(|(_, path)| json!({ "volume_id": "-2", "mountpoint": path }));
+        let volumes = self
+            .volume
+            .iter()
+            .map(|(size, _)| json!({ "workload_id": 2, "node_id": node, "size": size }));
         let container = json!({
             "workload_id": 1,
             "node_id": node,
@@ -266,26 +351,46 @@ impl NewService {
 
 /// True if a program listens behind this address. The worker accepts every connection, and closes it if none does.
 fn answers(address: &str) -> bool {
-    let Ok(mut stream) = TcpStream::connect(address) else { return false };
-    let read = stream.set_read_timeout(Some(POLL_INTERVAL)).and_then(|()| stream.read(&mut [0]));
-    read.map_or_else(|error| error.kind() == std::io::ErrorKind::WouldBlock, |length| length > 0)
+    let Ok(mut stream) = TcpStream::connect(address) else {
+        return false;
+    };
+    let read = stream
+        .set_read_timeout(Some(POLL_INTERVAL))
+        .and_then(|()| stream.read(&mut [0]));
+    read.map_or_else(
+        |error| error.kind() == std::io::ErrorKind::WouldBlock,
+        |length| length > 0,
+    )
 }
 
-const COLUMNS: &[&str] = &[">id", "state", "address", "ends", ">price", ">paid", "message"];
+const COLUMNS: &[&str] = &[
+    ">id", "state", "address", "ends", ">price", ">paid", "message",
+];
 
 /// What a customer wants to know of a reservation.
 fn summary(reservation: &Value) -> Value {
     let mut results = reservation["results"].as_array().into_iter().flatten();
-    let result = results.find(|result| result["category"] == "CONTAINER").unwrap_or(&Value::Null);
-    let data: Value = serde_json::from_str(result["data_json"].as_str().unwrap_or_default()).unwrap_or_default();
-    let state = match (reservation["next_action"].as_str(), result["state"].as_str()) {
+    let result = results
+        .find(|result| result["category"] == "CONTAINER")
+        .unwrap_or(&Value::Null);
+    let data: Value =
+        serde_json::from_str(result["data_json"].as_str().unwrap_or_default()).unwrap_or_default();
+    let state = match (
+        reservation["next_action"].as_str(),
+        result["state"].as_str(),
+    ) {
         (Some("DEPLOY"), Some("OK")) if data["endpoint"].is_string() => "running",
         (Some("DEPLOY"), Some("ERROR")) => "failing",
         (Some("DEPLOY"), None) => "starting",
         (Some("CREATE" | "SIGN" | "PAY"), _) => "unsigned",
         _ => "ended",
     };
-    let end = WallTime(reservation["end"].as_u64().unwrap_or(0).saturating_mul(1_000_000));
+    let end = WallTime(
+        reservation["end"]
+            .as_u64()
+            .unwrap_or(0)
+            .saturating_mul(1_000_000),
+    );
     json!({
         "id": reservation["id"],
         "state": state,
@@ -302,8 +407,13 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
     let own = name_in_ledger(connection.own_account()?);
     let tid = connection.view(&format!("accounts/{own}"))?.body["tid"].clone();
     let reservations = connection.view_all("reservations?state=create,sign,pay,deploy")?;
-    let rows: Vec<Value> =
-        reservations.iter().filter(|reservation| reservation["customer_tid"] == tid).map(summary).collect();
-    output.value("services", rows.clone().into(), || json_text::table(output, COLUMNS, &rows));
+    let rows: Vec<Value> = reservations
+        .iter()
+        .filter(|reservation| reservation["customer_tid"] == tid)
+        .map(summary)
+        .collect();
+    output.value("services", rows.clone().into(), || {
+        json_text::table(output, COLUMNS, &rows)
+    });
     Ok(0)
 }

@@ -7,12 +7,16 @@ use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
 use client::reason::WaitReason;
 use client::request::{Begin, MemoryLimit};
-use client::{ChunkSelector, Connection, GraphDraft, JobSelector, Rerun, Selector, array_text, reason, shape};
+use client::{
+    ChunkSelector, Connection, GraphDraft, JobSelector, Rerun, Selector, array_text, reason, shape,
+};
 use serde_json::{Value, json};
 use wire::Cause;
 use wire::change::JobStep;
 use wire::record::JobRecord;
-use wire::{Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, UserNameError, WallTime};
+use wire::{
+    Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, UserNameError, WallTime,
+};
 
 use super::attend::Attendance;
 use super::chunk;
@@ -199,14 +203,32 @@ impl JobCommand {
     /// The word that selects the job, if the verb changes one.
     fn word_to_change(&mut self) -> Option<&mut String> {
         match self {
-            Self::Cancel { job: Selector::Jobs(JobSelector::One(word)) }
-            | Self::Cancel { job: Selector::Chunks(ChunkSelector { job: word, .. }) }
-            | Self::Requeue { chunks: ChunkSelector { job: word, .. } }
-            | Self::Hold { job: JobSelector::One(word) }
-            | Self::Release { job: JobSelector::One(word) }
-            | Self::Set { job: JobSelector::One(word), .. }
-            | Self::Share { job: JobSelector::One(word), .. }
-            | Self::Forget { job: JobSelector::One(word) } => Some(word),
+            Self::Cancel {
+                job: Selector::Jobs(JobSelector::One(word)),
+            }
+            | Self::Cancel {
+                job: Selector::Chunks(ChunkSelector { job: word, .. }),
+            }
+            | Self::Requeue {
+                chunks: ChunkSelector { job: word, .. },
+            }
+            | Self::Hold {
+                job: JobSelector::One(word),
+            }
+            | Self::Release {
+                job: JobSelector::One(word),
+            }
+            | Self::Set {
+                job: JobSelector::One(word),
+                ..
+            }
+            | Self::Share {
+                job: JobSelector::One(word),
+                ..
+            }
+            | Self::Forget {
+                job: JobSelector::One(word),
+            } => Some(word),
             _ => None,
         }
     }
@@ -218,50 +240,92 @@ impl JobCommand {
         }
         let output = &context.output;
         match self {
-            Self::List { all, filter, all_users } => list(&mut connection, output, all, &filter, all_users),
+            Self::List {
+                all,
+                filter,
+                all_users,
+            } => list(&mut connection, output, all, &filter, all_users),
             Self::Info { job } => info(&mut connection, output, &job),
-            Self::Wait { job, timeout, ignore_failures } => {
-                wait(&mut connection, output, &job, timeout, ignore_failures)
-            }
+            Self::Wait {
+                job,
+                timeout,
+                ignore_failures,
+            } => wait(&mut connection, output, &job, timeout, ignore_failures),
             Self::Cancel { job } => cancel(&mut connection, output, &job),
-            Self::Resubmit { chunks, with_dependents, attendance } => {
+            Self::Resubmit {
+                chunks,
+                with_dependents,
+                attendance,
+            } => {
                 attendance.check(false)?;
                 let graph = again(&mut connection, output, &chunks, with_dependents)?;
                 attendance.submit(&mut connection, output, graph)
             }
             Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
             Self::Hold { job } => change(&mut connection, output, &job, &[JobStep::Hold], "held"),
-            Self::Release { job } => change(&mut connection, output, &job, &[JobStep::Release], "released"),
-            Self::Set { job, priority, urgent, running_max, begin, time_limit, mem } => {
+            Self::Release { job } => change(
+                &mut connection,
+                output,
+                &job,
+                &[JobStep::Release],
+                "released",
+            ),
+            Self::Set {
+                job,
+                priority,
+                urgent,
+                running_max,
+                begin,
+                time_limit,
+                mem,
+            } => {
                 let now = connection.clock().wall();
                 let mut changes = Vec::new();
                 changes.extend(priority.map(JobStep::SetPriority));
                 changes.extend(urgent.map(JobStep::SetUrgent));
-                changes.extend(running_max.map(|max| JobStep::SetRunningMax((max > 0).then_some(max))));
+                changes.extend(
+                    running_max.map(|max| JobStep::SetRunningMax((max > 0).then_some(max))),
+                );
                 if let Some(begin) = begin {
                     let at = begin.without_local_time()?.time(now)?;
                     changes.push(JobStep::BeginAt((at > now).then_some(at)));
                 }
-                changes.extend(time_limit.map(|limit_ms| JobStep::SetTimeLimit((limit_ms > 0).then_some(limit_ms))));
+                changes.extend(
+                    time_limit
+                        .map(|limit_ms| JobStep::SetTimeLimit((limit_ms > 0).then_some(limit_ms))),
+                );
                 changes.extend(mem.map(|memory| JobStep::SetMemory(memory.bytes())));
                 if changes.is_empty() {
-                    return Err(Failure::usage("nothing to change")
-                        .hint("Use --priority, --urgent, --running-max, --begin, --time-limit or --mem"));
+                    return Err(Failure::usage("nothing to change").hint(
+                        "Use --priority, --urgent, --running-max, --begin, --time-limit or --mem",
+                    ));
                 }
                 change(&mut connection, output, &job, &changes, "changed")
             }
             Self::Timeline { chunks } => timeline::print(&mut connection, &chunks),
             Self::Explain { job } => explain(&mut connection, output, &job),
-            Self::Share { job, accounts, stop } => share(&mut connection, output, &job, &accounts, !stop),
+            Self::Share {
+                job,
+                accounts,
+                stop,
+            } => share(&mut connection, output, &job, &accounts, !stop),
             Self::Forget { job } => forget(&mut connection, output, &job),
             Self::Ls { selection } => results::list(&mut connection, output, &selection),
             Self::Cat { selection } => results::print(&mut connection, output, &selection),
-            Self::Get { selection, directory, options } => {
-                get::get(&mut connection, output, &selection, directory, options)
-            }
+            Self::Get {
+                selection,
+                directory,
+                options,
+            } => get::get(&mut connection, output, &selection, directory, options),
             Self::Table { chunks } => table::print(&mut connection, output, &chunks),
-            Self::Shell { chunk, attempt, command } => shell::open(&mut connection, output, &chunk, attempt, &command),
-            Self::Logs { chunks, options } => logs::print(&mut connection, output, &chunks, options),
+            Self::Shell {
+                chunk,
+                attempt,
+                command,
+            } => shell::open(&mut connection, output, &chunk, attempt, &command),
+            Self::Logs { chunks, options } => {
+                logs::print(&mut connection, output, &chunks, options)
+            }
         }
     }
 }
@@ -275,8 +339,15 @@ fn change(
     verb: &str,
 ) -> CommandResult {
     let mut jobs = connection.select_parts(selector, matches!(selector, JobSelector::One(_)))?;
-    if let Some(ended) = jobs.first().filter(|_| jobs.iter().all(|job| job.state.is_terminal())) {
-        return Err(Failure::new(ErrorCode::InvalidRequest, format!("job {} has already ended", ended.number)).exit(1));
+    if let Some(ended) = jobs
+        .first()
+        .filter(|_| jobs.iter().all(|job| job.state.is_terminal()))
+    {
+        return Err(Failure::new(
+            ErrorCode::InvalidRequest,
+            format!("job {} has already ended", ended.number),
+        )
+        .exit(1));
     }
     jobs.retain(|job| !job.state.is_terminal());
     for job in &mut jobs {
@@ -285,8 +356,15 @@ fn change(
         }
         *job = connection.job_by_id(job.job)?;
     }
-    let (key, value) = one_or_all(selector, jobs.iter().map(shape::job).map(Value::from).collect());
-    output.value(key, value, || jobs.iter().map(|job| format!("job {} {verb}\n", job.number)).collect());
+    let (key, value) = one_or_all(
+        selector,
+        jobs.iter().map(shape::job).map(Value::from).collect(),
+    );
+    output.value(key, value, || {
+        jobs.iter()
+            .map(|job| format!("job {} {verb}\n", job.number))
+            .collect()
+    });
     Ok(0)
 }
 
@@ -295,7 +373,8 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
     for job in connection.select_parts(selector, matches!(selector, JobSelector::One(_)))? {
         let (reason, failures) = (connection.wait_reason(&job)?, connection.failures(&job)?);
         let reuse = Reuse::of(connection, &job)?;
-        let mut value: serde_json::Value = shape::explanation(&job, reason.as_ref(), &failures).into();
+        let mut value: serde_json::Value =
+            shape::explanation(&job, reason.as_ref(), &failures).into();
         if let Some(reuse) = &reuse {
             value["reuse"] = reuse.json();
         }
@@ -304,30 +383,47 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
             value["difference"] = difference.as_str().into();
         }
         values.push(value);
-        let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {}", printable(reason.text.as_bytes())));
+        let why = reason.as_ref().map_or_else(String::new, |reason| {
+            format!(": {}", printable(reason.text.as_bytes()))
+        });
         let verb = if job.state.is_terminal() { "" } else { "is " };
         let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
         for line in reason.iter().flat_map(WaitReason::details) {
             text += &format!("  {}\n", printable(line.as_bytes()));
         }
         text.extend(reuse.map(|reuse| reuse.text() + "\n"));
-        let table = if failures.is_empty() { None } else { connection.table_of(&job).ok() }.unwrap_or_default();
+        let table = if failures.is_empty() {
+            None
+        } else {
+            connection.table_of(&job).ok()
+        }
+        .unwrap_or_default();
         for group in failures {
             let (chunk, line) = group.example;
             let chunk = progress::chunk_name(&table, chunk);
-            let line = if line.is_empty() { String::new() } else { format!(": {}", printable(line.as_bytes())) };
-            text += &format!("{} failed with {}, e.g. chunk {chunk}{line}\n", group.count, group.cause);
+            let line = if line.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", printable(line.as_bytes()))
+            };
+            text += &format!(
+                "{} failed with {}, e.g. chunk {chunk}{line}\n",
+                group.count, group.cause
+            );
             if group.cause == Cause::WorkerEnded.word() {
                 text += &format!("  {}\n", progress::WORKER_ENDED);
             } else if let Some(worker) = group.only_worker.map(|name| printable(name.as_bytes())) {
-                text +=
-                    &format!("  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n");
+                text += &format!(
+                    "  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n"
+                );
             }
         }
         text.extend(difference.map(|difference| difference + "\n"));
         if job.state.is_terminal() && job.counts.failed > 0 {
             let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
-            text += &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
+            text += &format!(
+                "to rerun the failed chunks and the jobs that depend on them: {command}\n"
+            );
             text += "to rerun them after you have changed a file: the same command with --resume\n";
         }
         texts.push(text);
@@ -338,7 +434,11 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
 }
 
 fn parse_reader(text: &str) -> Result<Audience, UserNameError> {
-    if text == "all" { Ok(Audience::Everybody) } else { text.parse().map(Audience::Account) }
+    if text == "all" {
+        Ok(Audience::Everybody)
+    } else {
+        text.parse().map(Audience::Account)
+    }
 }
 
 fn share(
@@ -361,8 +461,14 @@ fn share(
             Audience::Account(account) => account.to_string(),
         };
         let names: Vec<String> = accounts.iter().map(name).collect();
-        let verb = if is_shared { "can read" } else { "can no longer read" };
-        jobs.iter().map(|job| format!("{} {verb} job {}\n", names.join(", "), job.number)).collect()
+        let verb = if is_shared {
+            "can read"
+        } else {
+            "can no longer read"
+        };
+        jobs.iter()
+            .map(|job| format!("{} {verb} job {}\n", names.join(", "), job.number))
+            .collect()
     });
     Ok(0)
 }
@@ -382,7 +488,11 @@ fn list(
         output.note("no job is waiting or running. See: zg job list --all");
     }
     // Building the JSON of many jobs takes longer than all the rest.
-    let value = if output.is_json() { jobs.iter().map(shape::job).collect() } else { Value::Null };
+    let value = if output.is_json() {
+        jobs.iter().map(shape::job).collect()
+    } else {
+        Value::Null
+    };
     output.value("jobs", value, || {
         let now = connection.clock().wall();
         // One line for each graph. `zg job info` shows its jobs.
@@ -393,7 +503,9 @@ fn list(
         let mut headers = LIST_HEADERS.to_vec();
         if all_users {
             headers.insert(1, "OWNER");
-            rows.iter_mut().zip(&jobs).for_each(|(row, job)| row.insert(1, shape::owner(job).unwrap_or_default()));
+            rows.iter_mut()
+                .zip(&jobs)
+                .for_each(|(row, job)| row.insert(1, shape::owner(job).unwrap_or_default()));
         }
         output.fitted_table(&headers, &rows, LIST_EXPENDABLE)
     });
@@ -401,16 +513,36 @@ fn list(
 }
 
 /// The columns of `list_row`.
-pub const LIST_HEADERS: &[&str] =
-    &[">JOB", "NAME", "STATE", ">CHUNKS", ">RUNNING", ">ENDED", ">FAILED", "SUBMITTED", ">TIME", "COMMAND"];
+pub const LIST_HEADERS: &[&str] = &[
+    ">JOB",
+    "NAME",
+    "STATE",
+    ">CHUNKS",
+    ">RUNNING",
+    ">ENDED",
+    ">FAILED",
+    "SUBMITTED",
+    ">TIME",
+    "COMMAND",
+];
 
 /// The columns that a narrow terminal lacks, the least important first.
-pub const LIST_EXPENDABLE: &[&str] = &["SUBMITTED", "RUNNING", "ENDED", "TIME", "FAILED", "NAME", "CHUNKS"];
+pub const LIST_EXPENDABLE: &[&str] = &[
+    "SUBMITTED",
+    "RUNNING",
+    "ENDED",
+    "TIME",
+    "FAILED",
+    "NAME",
+    "CHUNKS",
+];
 
 pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
     let counts = &job.counts;
     let end = job.finished_at.unwrap_or(now);
-    let run_time = job.started_at.map(|start| age_text(end.0.saturating_sub(start.0) / 1_000));
+    let run_time = job
+        .started_at
+        .map(|start| age_text(end.0.saturating_sub(start.0) / 1_000));
     let number = |number: u64| number.to_string();
     vec![
         number(job.number),
@@ -435,15 +567,24 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
         let options = spec.iter().flatten().filter(|(_, value)| *value != "");
         // `info_text` has already printed these options.
         let is_new = |name: &str| {
-            !matches!(name, "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent")
+            !matches!(
+                name,
+                "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent"
+            )
         };
         for (name, value) in options.filter(|(name, _)| is_new(name)) {
-            let value = value.as_str().map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
             text += &format!("{name:<11} {value}\n");
         }
         if job.num_jobs.is_some() {
             let now = connection.clock().wall();
-            let rows: Vec<Vec<String>> = connection.jobs_in(job)?.iter().map(|job| list_row(job, now)).collect();
+            let rows: Vec<Vec<String>> = connection
+                .jobs_in(job)?
+                .iter()
+                .map(|job| list_row(job, now))
+                .collect();
             text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
         }
         texts.push(text);
@@ -469,13 +610,23 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
     let is_graph = job.num_jobs.is_some();
     let number = |number: u64| number.to_string();
     let after: Vec<String> = job.after.iter().map(ToString::to_string).collect();
-    let tags: Vec<String> = job.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let tags: Vec<String> = job
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     let reason = reason::logged_reason(job).map(|reason| reason.text);
     let lines = [
-        (if is_graph { "graph" } else { "job" }, Some(number(job.number))),
+        (
+            if is_graph { "graph" } else { "job" },
+            Some(number(job.number)),
+        ),
         ("id", Some(job.job.to_string())),
         ("name", Some(printable(&job.name))),
-        ("tags", (!tags.is_empty()).then(|| printable(tags.join(", ").as_bytes()))),
+        (
+            "tags",
+            (!tags.is_empty()).then(|| printable(tags.join(", ").as_bytes())),
+        ),
         ("state", Some(output.state(job.state.word(), 0))),
         ("reason", reason),
         ("after", (!after.is_empty()).then(|| after.join(", "))),
@@ -483,7 +634,10 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("array", (!is_graph).then(|| array_text(&job.array))),
         ("cpus", (!is_graph).then(|| cpus_text(job.cpus_milli))),
         ("memory", job.control.memory.map(size_text)),
-        ("priority", (job.control.priority != 0).then(|| job.control.priority.to_string())),
+        (
+            "priority",
+            (job.control.priority != 0).then(|| job.control.priority.to_string()),
+        ),
         ("urgent", job.control.is_urgent.then(|| "true".into())),
         ("chunks", Some(number(counts.total()))),
         ("  waiting", Some(number(counts.waiting))),
@@ -493,15 +647,32 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("  canceled", Some(number(counts.canceled))),
         ("  aborted", Some(number(counts.aborted))),
         ("submitted", Some(local_time(job.submitted_at))),
-        ("started", Some(local_time(job.started_at.unwrap_or_default()))),
-        ("finished", Some(local_time(job.finished_at.unwrap_or_default()))),
+        (
+            "started",
+            Some(local_time(job.started_at.unwrap_or_default())),
+        ),
+        (
+            "finished",
+            Some(local_time(job.finished_at.unwrap_or_default())),
+        ),
         ("project", job.project.map(|project| project.to_string())),
         ("usage", client::usage::summary(&job.used)),
-        ("cost", (job.used.cost_nanos > 0).then(|| client::usage::cost_text(job.used.cost_nanos))),
+        (
+            "cost",
+            (job.used.cost_nanos > 0).then(|| client::usage::cost_text(job.used.cost_nanos)),
+        ),
         ("reused", job.reused.map(|count| format!("{count} chunks"))),
-        ("lost files", (job.files_lost != 0).then(|| format!("{}. See: zg file fsck", job.files_lost))),
+        (
+            "lost files",
+            (job.files_lost != 0).then(|| format!("{}. See: zg file fsck", job.files_lost)),
+        ),
     ];
-    fields(&lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect::<Vec<_>>())
+    fields(
+        &lines
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn wait(
@@ -511,7 +682,8 @@ fn wait(
     timeout_ms: Option<u64>,
     ignore_failures: bool,
 ) -> CommandResult {
-    let deadline = timeout_ms.map(|timeout| connection.clock().now() + Duration::from_millis(timeout));
+    let deadline =
+        timeout_ms.map(|timeout| connection.clock().now() + Duration::from_millis(timeout));
     let jobs = connection.select_jobs(selector, false)?;
     let mut ended = Vec::new();
     for job in jobs {
@@ -520,7 +692,10 @@ fn wait(
         ended.push(record);
     }
     if output.is_json() {
-        let (key, value) = one_or_all(selector, ended.iter().map(shape::job).map(Value::from).collect());
+        let (key, value) = one_or_all(
+            selector,
+            ended.iter().map(shape::job).map(Value::from).collect(),
+        );
         output.value(key, value, String::new);
     }
     wait::report_ended(output, &ended, ignore_failures)
@@ -532,7 +707,13 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
         Selector::Jobs(jobs) => {
             let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
             // Cancel the newest job first. Otherwise, canceling a job could start a later job that waits for it to end.
-            ranges.extend(connection.select_parts(jobs, false)?.into_iter().rev().map(all));
+            ranges.extend(
+                connection
+                    .select_parts(jobs, false)?
+                    .into_iter()
+                    .rev()
+                    .map(all),
+            );
             jobs.clone()
         }
         Selector::Chunks(chunks) => {
@@ -540,17 +721,27 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
             let selected = match (&chunks.chunks, chunks.state) {
                 // Do not fetch the chunk records: there may be many.
                 (Some(numbers), None) if numbers.count() > 1 => job.array.positions(numbers),
-                _ => chunk::select(connection, &job, chunks)?.iter().map(|it| ChunkRange::one(it.chunk)).collect(),
+                _ => chunk::select(connection, &job, chunks)?
+                    .iter()
+                    .map(|it| ChunkRange::one(it.chunk))
+                    .collect(),
             };
             if selected.is_empty() {
-                let message = format!("job {} has no such chunks; its array is {}", job.number, array_text(&job.array));
+                let message = format!(
+                    "job {} has no such chunks; its array is {}",
+                    job.number,
+                    array_text(&job.array)
+                );
                 return Err(Failure::new(ErrorCode::NotFound, message));
             }
             ranges.extend(selected.ranges().map(|range| (job.clone(), range)));
             JobSelector::One(chunks.job.clone())
         }
     };
-    let each: Vec<(JobId, ChunkRange)> = ranges.iter().map(|(job, range)| (job.job, *range)).collect();
+    let each: Vec<(JobId, ChunkRange)> = ranges
+        .iter()
+        .map(|(job, range)| (job.job, *range))
+        .collect();
     let mut canceled: Vec<(JobRecord, u64)> = Vec::new();
     for ((job, _), count) in ranges.into_iter().zip(connection.cancel_each(&each)?) {
         match canceled.last_mut() {
@@ -562,7 +753,10 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
     if canceled.is_empty() {
         output.note("no job is waiting or running: nothing to cancel");
     }
-    let values = canceled.iter().map(|(job, count)| canceled_json(job, *count)).collect();
+    let values = canceled
+        .iter()
+        .map(|(job, count)| canceled_json(job, *count))
+        .collect();
     let (key, value) = one_or_all(&named, values);
     output.value(key, value, || {
         let line = |(job, count): &(JobRecord, u64)| match count {
@@ -585,7 +779,11 @@ fn again(
 ) -> Result<GraphDraft, Failure> {
     let job = connection.job(&selector.job)?;
     let is_whole = selector.chunks.is_none() && selector.state.is_none();
-    let chunks = if is_whole { Vec::new() } else { chunk::select(connection, &job, selector)? };
+    let chunks = if is_whole {
+        Vec::new()
+    } else {
+        chunk::select(connection, &job, selector)?
+    };
     let chunks: Vec<u32> = chunks.iter().map(|chunk| chunk.chunk).collect();
     let rerun = match selector.state {
         _ if is_whole => Rerun::All,
@@ -599,9 +797,9 @@ fn again(
             "zg: this runs the files of job {number} again; for your changes, repeat its command with --resume"
         ));
         match connection.can_resume(&job, &graph.jobs[0])? {
-            Err(why) if graph.resumed.is_empty() => {
-                output.note(&format!("zg: the new job lacks the other results of job {number}: {why}"))
-            }
+            Err(why) if graph.resumed.is_empty() => output.note(&format!(
+                "zg: the new job lacks the other results of job {number}: {why}"
+            )),
             _ if others > chunks.len() as u64 => {
                 output.note("zg: its other unfinished chunks do not run, and count as canceled")
             }
@@ -620,14 +818,23 @@ fn forget(connection: &mut Connection, output: &Output, selector: &JobSelector) 
     if let Some(live) = jobs.iter().find(|job| !job.state.is_terminal()) {
         let message = format!("job {} has not ended; no job was forgotten", live.number);
         let hint = format!("Cancel it first: zg job cancel {}", live.number);
-        return Err(Failure::new(ErrorCode::InvalidRequest, message).exit(1).hint(hint));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message)
+            .exit(1)
+            .hint(hint));
     }
     for job in &jobs {
         connection.forget_job(job.job)?;
     }
-    let values = jobs.iter().map(|job| json!({ "id": job.job.to_string(), "number": job.number })).collect();
+    let values = jobs
+        .iter()
+        .map(|job| json!({ "id": job.job.to_string(), "number": job.number }))
+        .collect();
     let (key, value) = one_or_all(selector, values);
-    output.value(key, value, || jobs.iter().map(|job| format!("job {} forgotten\n", job.number)).collect());
+    output.value(key, value, || {
+        jobs.iter()
+            .map(|job| format!("job {} forgotten\n", job.number))
+            .collect()
+    });
     Ok(0)
 }
 
@@ -636,6 +843,12 @@ fn canceled_json(job: &JobRecord, count: u64) -> Value {
 }
 
 fn parse_state(word: &str) -> Result<JobState, String> {
-    let words = || JobState::ALL.iter().map(|state| state.word()).collect::<Vec<_>>().join(", ");
+    let words = || {
+        JobState::ALL
+            .iter()
+            .map(|state| state.word())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     JobState::from_word(word).ok_or_else(|| format!("expected one of {}", words()))
 }

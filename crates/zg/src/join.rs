@@ -36,18 +36,22 @@ pub struct JoinCommand {
 impl JoinCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let file = InvitationFile::load(self.invitation.as_deref())?;
-        let is_worker = matches!(&file, InvitationFile::Single(invitation) if invitation.role == Role::Worker);
+        let is_worker =
+            matches!(&file, InvitationFile::Single(invitation) if invitation.role == Role::Worker);
         if let Some(option) = self.worker.to_arguments().first().filter(|_| !is_worker) {
             let option = option.split('=').next().unwrap_or_default();
-            return Err(
-                Failure::usage(format!("{option} is for workers, but this invitation is not")).hint("Leave it out")
-            );
+            return Err(Failure::usage(format!(
+                "{option} is for workers, but this invitation is not"
+            ))
+            .hint("Leave it out"));
         }
         match file {
-            InvitationFile::Server(invitations) => server::join(context, &invitations, &self.place, self.service),
-            InvitationFile::Single(Invitation { role: Role::Client, .. }) => {
-                Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE"))
+            InvitationFile::Server(invitations) => {
+                server::join(context, &invitations, &self.place, self.service)
             }
+            InvitationFile::Single(Invitation {
+                role: Role::Client, ..
+            }) => Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE")),
             InvitationFile::Single(invitation) if self.service => self.install(invitation),
             InvitationFile::Single(invitation) => Err(self.become_role(invitation)),
         }
@@ -57,10 +61,17 @@ impl JoinCommand {
         let (role, dir) = (invitation.role, self.place.dir_of(invitation.role).0);
         let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
         let service = SystemdUnit::prepare(role.word(), &dir)?;
-        let place = PlaceArguments { dir: Some(dir), ..self.place.clone() };
+        let place = PlaceArguments {
+            dir: Some(dir),
+            ..self.place.clone()
+        };
         let settings = place.settle(role, || Ok(InvitationFile::Single(invitation)))?;
         service.install(
-            &[vec![role.word().into(), settings.display().to_string()], self.worker.to_arguments()].concat(),
+            &[
+                vec![role.word().into(), settings.display().to_string()],
+                self.worker.to_arguments(),
+            ]
+            .concat(),
         )?;
         Ok(0)
     }
@@ -69,17 +80,24 @@ impl JoinCommand {
     fn become_role(&self, invitation: Invitation) -> Failure {
         let PlaceArguments { dir, address, name } = &self.place;
         let mut command = Command::new(node::program::installed_path());
-        command.arg0(format!("zg-{}", invitation.role)).args(self.worker.to_arguments());
+        command
+            .arg0(format!("zg-{}", invitation.role))
+            .args(self.worker.to_arguments());
         let given = [
             ("--dir", dir.as_deref()),
             ("--address", address.as_ref().map(Path::new)),
             ("--name", name.as_ref().map(Path::new)),
         ];
-        for (option, value) in given.into_iter().filter_map(|(option, value)| Some((option, value?))) {
+        for (option, value) in given
+            .into_iter()
+            .filter_map(|(option, value)| Some((option, value?)))
+        {
             command.arg(option).arg(value);
         }
         // The file may have been a pipe, which cannot be read again.
-        let error = command.env(JOIN_VARIABLE, InvitationFile::Single(invitation).to_text()).exec();
+        let error = command
+            .env(JOIN_VARIABLE, InvitationFile::Single(invitation).to_text())
+            .exec();
         Failure::new(ErrorCode::System, format!("cannot start zg: {error}"))
     }
 }

@@ -7,7 +7,9 @@ use super::output::{Output, local_time, printable};
 
 /// Formats a string without its quotes, and any other value as JSON.
 pub fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Formats a value on one line.
@@ -26,11 +28,15 @@ pub fn lines(value: &Value) -> String {
 }
 
 fn indented(value: &Value, margin: &str) -> String {
-    let Value::Object(members) = value else { return format!("{margin}{}\n", line(value)) };
+    let Value::Object(members) = value else {
+        return format!("{margin}{}\n", line(value));
+    };
     let width = members.keys().map(String::len).max().unwrap_or(0);
     let inner = format!("{margin}  ");
     let member = |(name, value): (&String, &Value)| match value {
-        Value::Object(parts) if !parts.is_empty() => format!("{margin}{name}\n{}", indented(value, &inner)),
+        Value::Object(parts) if !parts.is_empty() => {
+            format!("{margin}{name}\n{}", indented(value, &inner))
+        }
         Value::Array(items) if items.iter().any(Value::is_object) => {
             let items: Vec<String> = items.iter().map(|item| indented(item, &inner)).collect();
             format!("{margin}{name}\n{}", items.join("\n"))
@@ -50,7 +56,9 @@ pub fn table(output: &Output, columns: &[&str], rows: &[Value]) -> String {
         // A list of strings has one column.
         let value = value.unwrap_or(if row.is_string() { row } else { &Value::Null });
         match value.as_u64() {
-            Some(seconds) if column.ends_with("epoch") => local_time(WallTime(seconds.saturating_mul(1_000_000))),
+            Some(seconds) if column.ends_with("epoch") => {
+                local_time(WallTime(seconds.saturating_mul(1_000_000)))
+            }
             _ => line(value),
         }
     };
@@ -62,7 +70,14 @@ pub fn table(output: &Output, columns: &[&str], rows: &[Value]) -> String {
 fn header(column: &str) -> String {
     let (arrow, name) = column.split_at(usize::from(column.starts_with('>')));
     let name = name.rsplit('/').next().unwrap_or(name);
-    format!("{arrow}{}", if name == "epoch" { "TIME".into() } else { name.replace('_', " ").to_uppercase() })
+    format!(
+        "{arrow}{}",
+        if name == "epoch" {
+            "TIME".into()
+        } else {
+            name.replace('_', " ").to_uppercase()
+        }
+    )
 }
 
 #[cfg(test)]
@@ -74,7 +89,8 @@ mod tests {
     #[test]
     fn inner_objects_are_indented() {
         let value = json!({"name":"A","tags":["x","y"],"none":null,"parts":{"n":1},"rows":[{"a":1,"bc":2},{"a":3}]});
-        let text = "name   A\ntags   x, y\nnone   -\nparts\n  n  1\nrows\n  a   1\n  bc  2\n\n  a  3\n";
+        let text =
+            "name   A\ntags   x, y\nnone   -\nparts\n  n  1\nrows\n  a   1\n  bc  2\n\n  a  3\n";
         assert_eq!(lines(&value), text);
     }
 
@@ -86,6 +102,9 @@ mod tests {
             table(&output, &["max_length", ">reputation/score"], &rows),
             "MAX LENGTH  SCORE\n5               1\n-               -\n"
         );
-        assert_eq!(table(&output, &["code"], &[json!("clusterreg")]), "CODE\nclusterreg\n");
+        assert_eq!(
+            table(&output, &["code"], &[json!("clusterreg")]),
+            "CODE\nclusterreg\n"
+        );
     }
 }

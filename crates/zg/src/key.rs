@@ -53,56 +53,98 @@ impl KeyCommand {
                 let mut connection = context.connect()?;
                 match connection.own_account()? {
                     AccountId::Operators => {
-                        Err(Failure::usage("operators have no account").hint("Use: zg invite operator"))
+                        Err(Failure::usage("operators have no account")
+                            .hint("Use: zg invite operator"))
                     }
                     own => user::add(&mut connection, output, own, Duration::from_millis(valid)),
                 }
             }
             Self::List => list(&mut context.connect()?, output),
-            Self::Revoke { key, joined } => revoke(&mut context.connect()?, output, "key", key, joined),
+            Self::Revoke { key, joined } => {
+                revoke(&mut context.connect()?, output, "key", key, joined)
+            }
             Self::Recover { dir } => super::restore::recover_operator(context, dir),
         }
     }
 }
 
 /// Revokes a key or a token, and reports what joined through it.
-pub fn revoke(connection: &mut Connection, output: &Output, what: &str, key: ClientKey, joined: bool) -> CommandResult {
+pub fn revoke(
+    connection: &mut Connection,
+    output: &Output,
+    what: &str,
+    key: ClientKey,
+    joined: bool,
+) -> CommandResult {
     // Ask first: the key may be the caller's own.
     let (accounts, nodes) = (connection.accounts()?, connection.nodes()?);
     let changed = connection.revoke_key(key, joined)?;
     let mut others = Vec::new();
     for account in &accounts {
-        for other in account.keys.iter().filter(|it| it.kind == KeyKind::Connection && it.origins.contains(&key)) {
-            let node = nodes.iter().find(|node| node.public_key == other.key).map(|node| node.name.clone());
-            others.push((account.account, other, node, joined && other.role != Role::Master));
+        for other in account
+            .keys
+            .iter()
+            .filter(|it| it.kind == KeyKind::Connection && it.origins.contains(&key))
+        {
+            let node = nodes
+                .iter()
+                .find(|node| node.public_key == other.key)
+                .map(|node| node.name.clone());
+            others.push((
+                account.account,
+                other,
+                node,
+                joined && other.role != Role::Master,
+            ));
         }
     }
-    let to_json = |(account, other, node, is_revoked): &(AccountId, &KeyRecord, Option<String>, bool)| {
+    let to_json = |(account, other, node, is_revoked): &(
+        AccountId,
+        &KeyRecord,
+        Option<String>,
+        bool,
+    )| {
         let account = account.name();
         let (key, role) = (wire::z85(&other.key.0), other.role.word());
         json!({ "key": key, "account": account, "role": role, "node": node, "revoked": is_revoked })
     };
-    let fields = json!({ "revoked": changed, "joined": others.iter().map(to_json).collect::<Vec<_>>() });
+    let fields =
+        json!({ "revoked": changed, "joined": others.iter().map(to_json).collect::<Vec<_>>() });
     output.object(fields, || {
         let mut text = format!("the {what} is revoked\n");
         if others.is_empty() {
             return text;
         }
-        let row = |(account, other, node, is_revoked): &(AccountId, &KeyRecord, Option<String>, bool)| {
-            let node = printable(node.as_deref().unwrap_or_default().as_bytes());
-            let state = if *is_revoked { "revoked" } else { "valid" }.to_owned();
-            vec![wire::z85(&other.key.0), owner_name(*account), other.role.to_string(), node, state]
-        };
+        let row =
+            |(account, other, node, is_revoked): &(AccountId, &KeyRecord, Option<String>, bool)| {
+                let node = printable(node.as_deref().unwrap_or_default().as_bytes());
+                let state = if *is_revoked { "revoked" } else { "valid" }.to_owned();
+                vec![
+                    wire::z85(&other.key.0),
+                    owner_name(*account),
+                    other.role.to_string(),
+                    node,
+                    state,
+                ]
+            };
         text += "these joined through it:\n";
-        text +=
-            &output.table(&["KEY", "ACCOUNT", "ROLE", "NODE", "STATE"], &others.iter().map(row).collect::<Vec<_>>());
-        if others.iter().any(|(_, other, _, is_revoked)| !is_revoked && other.role != Role::Master) {
+        text += &output.table(
+            &["KEY", "ACCOUNT", "ROLE", "NODE", "STATE"],
+            &others.iter().map(row).collect::<Vec<_>>(),
+        );
+        if others
+            .iter()
+            .any(|(_, other, _, is_revoked)| !is_revoked && other.role != Role::Master)
+        {
             text += match what {
                 "key" => "To revoke them too, repeat the command with --joined\n",
                 _ => "To revoke one: zg key revoke --joined KEY\n",
             };
         }
-        if others.iter().any(|(_, other, ..)| other.role == Role::Master) {
+        if others
+            .iter()
+            .any(|(_, other, ..)| other.role == Role::Master)
+        {
             text += "To remove a master: zg node remove-master NAME\n";
         }
         text
@@ -113,7 +155,10 @@ pub fn revoke(connection: &mut Connection, output: &Output, what: &str, key: Cli
 fn list(connection: &mut Connection, output: &Output) -> CommandResult {
     let mut keys = Vec::new();
     for account in connection.accounts()? {
-        let of_account = account.keys.into_iter().filter(|key| key.kind == KeyKind::Connection);
+        let of_account = account
+            .keys
+            .into_iter()
+            .filter(|key| key.kind == KeyKind::Connection);
         keys.extend(of_account.map(|key| (account.account, key)));
     }
     let to_json = |(account, key): &(AccountId, KeyRecord)| -> Value {
@@ -126,9 +171,17 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
     };
     output.value("keys", keys.iter().map(to_json).collect(), || {
         let row = |(account, key): &(AccountId, KeyRecord)| {
-            vec![wire::z85(&key.key.0), owner_name(*account), key.role.to_string(), local_time(key.added_at)]
+            vec![
+                wire::z85(&key.key.0),
+                owner_name(*account),
+                key.role.to_string(),
+                local_time(key.added_at),
+            ]
         };
-        output.table(&["KEY", "ACCOUNT", "ROLE", "CREATED"], &keys.iter().map(row).collect::<Vec<_>>())
+        output.table(
+            &["KEY", "ACCOUNT", "ROLE", "CREATED"],
+            &keys.iter().map(row).collect::<Vec<_>>(),
+        )
     });
     Ok(0)
 }

@@ -24,8 +24,15 @@ pub struct LineLabel {
 impl LineLabel {
     /// `table` is `None` if lines get no labels.
     pub fn new(table: Option<&LoadedTable>, chunk: u64) -> Self {
-        let name = table.map(|table| table.name(chunk).map_or(chunk.to_string(), |name| printable(&name)));
-        Self { text: name.map_or(Vec::new(), |name| format!("{name}: ").into_bytes()), ..Self::default() }
+        let name = table.map(|table| {
+            table
+                .name(chunk)
+                .map_or(chunk.to_string(), |name| printable(&name))
+        });
+        Self {
+            text: name.map_or(Vec::new(), |name| format!("{name}: ").into_bytes()),
+            ..Self::default()
+        }
     }
 
     /// Returns a writer that labels lines and passes them on to `to`.
@@ -50,7 +57,11 @@ pub struct LabelWriter<'a> {
 
 impl Write for LabelWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let LineLabel { text, held, is_inside_line } = &mut *self.label;
+        let LineLabel {
+            text,
+            held,
+            is_inside_line,
+        } = &mut *self.label;
         if text.is_empty() {
             return self.to.write(bytes);
         }
@@ -61,8 +72,15 @@ impl Write for LabelWriter<'_> {
             held.extend_from_slice(line);
             *is_inside_line = !line.ends_with(b"\n");
         }
-        let complete = held.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let ready = if held.len() - complete > LINE_SIZE_MAX { held.len() } else { complete };
+        let complete = held
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
+        let ready = if held.len() - complete > LINE_SIZE_MAX {
+            held.len()
+        } else {
+            complete
+        };
         self.to.write_all(&held[..ready])?;
         held.drain(..ready);
         Ok(bytes.len())
@@ -95,20 +113,32 @@ mod tests {
     #[test]
     fn each_line_has_a_label_however_it_arrives() {
         let mut label = LineLabel::new(Some(&LoadedTable::default()), 12);
-        assert_eq!(written(&mut label, &["a\nb", "c", "\n\n"]), ["12: a\n", "", "12: bc\n12: \n", ""]);
+        assert_eq!(
+            written(&mut label, &["a\nb", "c", "\n\n"]),
+            ["12: a\n", "", "12: bc\n12: \n", ""]
+        );
         assert_eq!(written(&mut label, &["no end"]), ["", "12: no end\n"]);
         assert_eq!(written(&mut label, &[""]), ["", ""]);
     }
 
     #[test]
     fn without_a_label_nothing_changes() {
-        assert_eq!(written(&mut LineLabel::new(None, 12), &["a\nb", "c"]), ["a\nb", "c", ""]);
+        assert_eq!(
+            written(&mut LineLabel::new(None, 12), &["a\nb", "c"]),
+            ["a\nb", "c", ""]
+        );
     }
 
     #[test]
     fn the_beginning_of_a_very_long_line_is_not_held_back() {
         let long = "x".repeat(LINE_SIZE_MAX);
-        let written = written(&mut LineLabel::new(Some(&LoadedTable::default()), 1), &[&long, "y\nz"]);
-        assert_eq!(written, [format!("1: {long}"), "y\n".into(), "1: z\n".into()]);
+        let written = written(
+            &mut LineLabel::new(Some(&LoadedTable::default()), 1),
+            &[&long, "y\nz"],
+        );
+        assert_eq!(
+            written,
+            [format!("1: {long}"), "y\n".into(), "1: z\n".into()]
+        );
     }
 }

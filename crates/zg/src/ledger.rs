@@ -63,7 +63,10 @@ impl CommandPlace for BelowNode {
 
 impl CommandGroup {
     fn command(&self) -> Command {
-        let command = Command::new(self.name).about(self.about).subcommand_required(true).arg_required_else_help(true);
+        let command = Command::new(self.name)
+            .about(self.about)
+            .subcommand_required(true)
+            .arg_required_else_help(true);
         command.subcommands(self.commands.iter().map(CommandSpec::command))
     }
 }
@@ -71,7 +74,9 @@ impl CommandGroup {
 impl CommandSpec {
     fn command(&self) -> Command {
         let command = Command::new(self.name).about(self.about).args(self.args());
-        let action = Kind::ALL.iter().find(|(kind, _)| matches!(self.operation, Operation::Act(own) if own == *kind));
+        let action = Kind::ALL
+            .iter()
+            .find(|(kind, _)| matches!(self.operation, Operation::Act(own) if own == *kind));
         // The action's name in the specification is an alias.
         let command = match action.filter(|(_, name)| *name != self.name) {
             Some((_, name)) => command.visible_alias(*name),
@@ -88,7 +93,10 @@ impl CommandSpec {
 impl<P: CommandPlace> Subcommand for LedgerSubcommand<P> {
     fn augment_subcommands(command: Command) -> Command {
         command.subcommands(
-            P::GROUPS.iter().map(CommandGroup::command).chain(P::COMMANDS.iter().map(CommandSpec::command)),
+            P::GROUPS
+                .iter()
+                .map(CommandGroup::command)
+                .chain(P::COMMANDS.iter().map(CommandSpec::command)),
         )
     }
 
@@ -97,21 +105,28 @@ impl<P: CommandPlace> Subcommand for LedgerSubcommand<P> {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        P::GROUPS.iter().any(|group| group.name == name) || P::COMMANDS.iter().any(|spec| spec.name == name)
+        P::GROUPS.iter().any(|group| group.name == name)
+            || P::COMMANDS.iter().any(|spec| spec.name == name)
     }
 }
 
 impl<P: CommandPlace> FromArgMatches for LedgerSubcommand<P> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let (commands, matches) = match matches.subcommand() {
-            Some((name, inner)) if let Some(group) = P::GROUPS.iter().find(|group| group.name == name) => {
+            Some((name, inner))
+                if let Some(group) = P::GROUPS.iter().find(|group| group.name == name) =>
+            {
                 (group.commands, inner)
             }
             _ => (P::COMMANDS, matches),
         };
         let found = matches.subcommand().and_then(|(name, matches)| {
             let spec = commands.iter().find(|known| known.name == name)?;
-            Some(Self { spec, matches: matches.clone(), place: PhantomData })
+            Some(Self {
+                spec,
+                matches: matches.clone(),
+                place: PhantomData,
+            })
         });
         found.ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))
     }
@@ -145,9 +160,20 @@ impl<P> LedgerSubcommand<P> {
             let cluster = Cluster::load(&Cluster::find(context.cluster.as_deref()).ok()?).ok()?;
             own_account(&cluster).map(|name| name.to_string())
         };
-        let option = self.spec.has_signer().then(|| self.matches.get_one::<String>("as").cloned()).flatten();
-        let variable = || std::env::var(ACCOUNT_VARIABLE).ok().filter(|name| !name.is_empty());
-        option.or_else(variable).or_else(own).unwrap_or_else(|| OPERATOR.to_owned())
+        let option = self
+            .spec
+            .has_signer()
+            .then(|| self.matches.get_one::<String>("as").cloned())
+            .flatten();
+        let variable = || {
+            std::env::var(ACCOUNT_VARIABLE)
+                .ok()
+                .filter(|name| !name.is_empty())
+        };
+        option
+            .or_else(variable)
+            .or_else(own)
+            .unwrap_or_else(|| OPERATOR.to_owned())
     }
 }
 
@@ -163,7 +189,9 @@ pub fn own_account(cluster: &Cluster) -> Option<Name> {
 fn parse_name(text: &str) -> Result<Name, Failure> {
     match text.parse() {
         Ok(account) => Ok(Name::of(account)),
-        Err(_) => text.parse().map_err(|rejection| Failure::from(rejection).exit(2)),
+        Err(_) => text
+            .parse()
+            .map_err(|rejection| Failure::from(rejection).exit(2)),
     }
 }
 
@@ -179,21 +207,37 @@ fn open_account(context: &Context, arguments: Map<String, Value>) -> CommandResu
 
 /// Creates a key, and registers an account for it or adds it to the account of this login. The key is kept on disk, so a
 /// lost answer does not matter: repeating the call finds the same account.
-fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, Value>) -> Result<Value, Failure> {
+fn register(
+    connection: &mut Connection,
+    name: Name,
+    mut arguments: Map<String, Value>,
+) -> Result<Value, Failure> {
     let dir = connection.cluster().dir.clone();
     let path = key::path_of(&dir, name);
     let had_key = path.exists();
     let secret = key::make(&dir, name)?;
     let pubkey = hex(&action::public_key(&secret));
-    arguments.extend([("account".into(), name.to_string().into()), ("pubkey".into(), pubkey.as_str().into())]);
+    arguments.extend([
+        ("account".into(), name.to_string().into()),
+        ("pubkey".into(), pubkey.as_str().into()),
+    ]);
     let (account, kind) = (SigningAccount { name, secret }, Kind::RegisterAccount);
-    let reply = connection.sign(name, &account.secret, kind, &signing_account::encode(kind, &arguments)?, 0)?;
+    let reply = connection.sign(
+        name,
+        &account.secret,
+        kind,
+        &signing_account::encode(kind, &arguments)?,
+        0,
+    )?;
     let tid = match reply.outcome {
         Ok(returned) => action::result(kind, &returned)?["tid"].clone(),
         Err(rejection) => match account.info(connection) {
             Ok(info) if account.own_key(connection)?.is_some() => info["tid"].clone(),
             Ok(_) if rejection.code == "pubkey_exists" => {
-                let hint = format!("Delete {}; the next command makes a new key", path.display());
+                let hint = format!(
+                    "Delete {}; the next command makes a new key",
+                    path.display()
+                );
                 return Err(Failure::from(rejection).hint(hint));
             }
             Ok(_) => {
@@ -202,10 +246,14 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
                     let _ = std::fs::remove_file(&path);
                 }
                 let message = format!("account '{name}' already exists with a different key");
-                return Err(Failure::of_ledger("account_exists", message).hint("Choose another name"));
+                return Err(
+                    Failure::of_ledger("account_exists", message).hint("Choose another name")
+                );
             }
             Err(_) if rejection.code == "registration_closed" => {
-                let hint = format!("An operator can register it: zg ledger account register {name} {pubkey}");
+                let hint = format!(
+                    "An operator can register it: zg ledger account register {name} {pubkey}"
+                );
                 return Err(Failure::from(rejection).hint(hint));
             }
             Err(_) => return Err(rejection.into()),
@@ -224,10 +272,18 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     let mut connection = context.connect()?;
     let account = SigningAccount::open(&mut connection, name)?;
     let reply = account.act(&mut connection, kind, arguments)?;
-    let Reply { is_replayed, height, epoch, seq, outcome } = reply;
+    let Reply {
+        is_replayed,
+        height,
+        epoch,
+        seq,
+        outcome,
+    } = reply;
     let result = action::result(kind, &outcome?)?;
     // If no worker fits a purchase, the ledger accepts the command but creates no agreement, and returns a reason.
-    let is_refused = result["reason"].as_str().is_some_and(|reason| !reason.is_empty());
+    let is_refused = result["reason"]
+        .as_str()
+        .is_some_and(|reason| !reason.is_empty());
     let value = json!({
         "ok": true, "height": height, "epoch": epoch, "seq": seq, "replayed": is_replayed, "result": result,
     });
@@ -241,25 +297,36 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
         // `zg ledger market meet` sends them again.
         let _ = meet::endpoint_requests(&mut connection, &account, &agreement)
             .and_then(|requests| meet::send(&mut connection, &requests));
-        context.output.note(&format!("to get the workers' endpoints: zg ledger market meet {agreement} --as {name}"));
+        context.output.note(&format!(
+            "to get the workers' endpoints: zg ledger market meet {agreement} --as {name}"
+        ));
     }
     Ok(is_refused.into())
 }
 
 /// Signs an action as the account of this login, and returns its result. `arguments` is an object.
-pub fn perform(connection: &mut Connection, kind: Kind, arguments: Value) -> Result<Value, Failure> {
+pub fn perform(
+    connection: &mut Connection,
+    kind: Kind,
+    arguments: Value,
+) -> Result<Value, Failure> {
     let name = name_in_ledger(connection.own_account()?);
-    let Value::Object(arguments) = arguments else { unreachable!("arguments have names") };
+    let Value::Object(arguments) = arguments else {
+        unreachable!("arguments have names")
+    };
     let reply = SigningAccount::open(connection, name)?.act(connection, kind, arguments)?;
     Ok(action::result(kind, &reply.outcome?)?)
 }
 
 /// Returns the account that bought an agreement. Fails if its key is not on this machine.
 pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<SigningAccount, Failure> {
-    let found = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body;
+    let found = connection
+        .view(&format!("market/agreements/{}", escaped(agreement)))?
+        .body;
     if found["state"] == "SETTLED" {
         let message = format!("agreement {agreement} has ended");
-        return Err(Failure::of_ledger("state_invalid", message).hint("To buy time again: zg ledger market buy"));
+        return Err(Failure::of_ledger("state_invalid", message)
+            .hint("To buy time again: zg ledger market buy"));
     }
     let name = parse_name(&plain(&found["client"]))?;
     SigningAccount::open(connection, name)
@@ -272,17 +339,31 @@ pub fn attach(
     agreement: &str,
     submitted: Submitted,
 ) -> Result<(), Failure> {
-    let arguments = [("agreement", agreement.to_owned()), ("job", submitted.job.to_string())];
-    let arguments = arguments.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-    let attached = client.act(connection, Kind::AttachJob, arguments).and_then(|reply| Ok(reply.outcome?));
+    let arguments = [
+        ("agreement", agreement.to_owned()),
+        ("job", submitted.job.to_string()),
+    ];
+    let arguments = arguments
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value.into()))
+        .collect();
+    let attached = client
+        .act(connection, Kind::AttachJob, arguments)
+        .and_then(|reply| Ok(reply.outcome?));
     attached.map(drop).map_err(|failure| {
         let number = submitted.number;
-        failure.hint(format!("Job {number} is held. To run it without the agreement: zg job release {number}"))
+        failure.hint(format!(
+            "Job {number} is held. To run it without the agreement: zg job release {number}"
+        ))
     })
 }
 
 /// Waits until a job that runs on an agreement has ended. Fails if the agreement ends first.
-pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<JobRecord, Failure> {
+pub fn wait_served(
+    connection: &mut Connection,
+    agreement: &str,
+    submitted: Submitted,
+) -> Result<JobRecord, Failure> {
     loop {
         let soon = connection.clock().now() + SERVED_INTERVAL;
         match connection.wait_job(submitted.job, Some(soon), |_, _| {}) {
@@ -293,8 +374,15 @@ pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Subm
 }
 
 /// Fails if the agreement has ended before its job.
-pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<(), Failure> {
-    let has_ended = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body["state"] == "SETTLED";
+pub fn check_served(
+    connection: &mut Connection,
+    agreement: &str,
+    submitted: Submitted,
+) -> Result<(), Failure> {
+    let has_ended = connection
+        .view(&format!("market/agreements/{}", escaped(agreement)))?
+        .body["state"]
+        == "SETTLED";
     // The last results may have ended both the job and the agreement.
     if !has_ended || connection.job_by_id(submitted.job)?.state.is_terminal() {
         return Ok(());
@@ -310,33 +398,65 @@ pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Sub
 
 fn show(context: &Context, path: &str, arguments: &Map<String, Value>) -> CommandResult {
     let value = context.connect()?.view(&fill(path, arguments))?.body;
-    let what = path.split("/{").next().and_then(|path| path.rsplit('/').next()).unwrap_or(path);
-    let what = if path.contains('{') { what.trim_end_matches('s') } else { what };
-    context.output.value(what, value.clone(), || json_text::lines(&value));
+    let what = path
+        .split("/{")
+        .next()
+        .and_then(|path| path.rsplit('/').next())
+        .unwrap_or(path);
+    let what = if path.contains('{') {
+        what.trim_end_matches('s')
+    } else {
+        what
+    };
+    context
+        .output
+        .value(what, value.clone(), || json_text::lines(&value));
     Ok(0)
 }
 
-fn list(context: &Context, path: &str, columns: &str, arguments: &Map<String, Value>) -> CommandResult {
-    let rows = context.connect()?.view_all(&with_filters(path, arguments))?;
+fn list(
+    context: &Context,
+    path: &str,
+    columns: &str,
+    arguments: &Map<String, Value>,
+) -> CommandResult {
+    let rows = context
+        .connect()?
+        .view_all(&with_filters(path, arguments))?;
     let what = path.rsplit('/').next().unwrap_or(path);
     let columns: Vec<&str> = columns.split_whitespace().collect();
-    context.output.value(what, rows.clone().into(), || json_text::table(&context.output, &columns, &rows));
+    context.output.value(what, rows.clone().into(), || {
+        json_text::table(&context.output, &columns, &rows)
+    });
     Ok(0)
 }
 
 fn quote(context: &Context, client: Name, arguments: &Map<String, Value>) -> CommandResult {
     let mut arguments = arguments.clone();
     arguments.insert("client".into(), client.to_string().into());
-    let value = context.connect()?.view(&with_filters("market/quote", &arguments))?.body;
-    context.output.value("quote", value.clone(), || json_text::lines(&value));
+    let value = context
+        .connect()?
+        .view(&with_filters("market/quote", &arguments))?
+        .body;
+    context
+        .output
+        .value("quote", value.clone(), || json_text::lines(&value));
     Ok(0)
 }
 
 /// Fills in a path, and adds the other arguments as its parameters.
 fn with_filters(path: &str, arguments: &Map<String, Value>) -> String {
-    let filters = arguments.iter().filter(|(name, _)| !path.contains(&format!("{{{name}}}")));
-    let filters: Vec<String> = filters.map(|(name, value)| format!("{name}={}", escaped(&plain(value)))).collect();
-    let query = if filters.is_empty() { String::new() } else { format!("?{}", filters.join("&")) };
+    let filters = arguments
+        .iter()
+        .filter(|(name, _)| !path.contains(&format!("{{{name}}}")));
+    let filters: Vec<String> = filters
+        .map(|(name, value)| format!("{name}={}", escaped(&plain(value))))
+        .collect();
+    let query = if filters.is_empty() {
+        String::new()
+    } else {
+        format!("?{}", filters.join("&"))
+    };
     format!("{}{query}", fill(path, arguments))
 }
 
@@ -344,7 +464,9 @@ fn with_filters(path: &str, arguments: &Map<String, Value>) -> String {
 fn fill(path: &str, arguments: &Map<String, Value>) -> String {
     arguments
         .iter()
-        .fold(path.to_owned(), |path, (name, value)| path.replace(&format!("{{{name}}}"), &escaped(&plain(value))))
+        .fold(path.to_owned(), |path, (name, value)| {
+            path.replace(&format!("{{{name}}}"), &escaped(&plain(value)))
+        })
 }
 
 #[cfg(test)]
@@ -371,15 +493,24 @@ mod tests {
 
     /// The arguments of a line that alice signs.
     fn arguments_of(line: &str) -> Value {
-        let LedgerSubcommand { spec, matches, .. } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        let LedgerSubcommand { spec, matches, .. } =
+            parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         spec.values(&matches, "alice").into()
     }
 
     #[test]
     fn every_action_has_a_command() {
-        let commands = || GROUPS.iter().chain([&TASK]).flat_map(|group| group.commands).chain(&OF_NODES);
+        let commands = || {
+            GROUPS
+                .iter()
+                .chain([&TASK])
+                .flat_map(|group| group.commands)
+                .chain(&OF_NODES)
+        };
         for (kind, name) in Kind::ALL {
-            let count = commands().filter(|spec| matches!(spec.operation, Operation::Act(own) if own == kind)).count();
+            let count = commands()
+                .filter(|spec| matches!(spec.operation, Operation::Act(own) if own == kind))
+                .count();
             // `PayProtocol` has no command, because only the jobs contract calls it.
             assert_eq!(count > 0, kind != Kind::PayProtocol, "{name}");
         }
@@ -392,18 +523,33 @@ mod tests {
                 "account transfer bob '12.3456 ZIG' --memo 'thanks ✓'",
                 json!({"contract":"zgtoken","from":"alice","to":"bob","quantity":"12.3456 ZIG","memo":"thanks ✓"}),
             ),
-            ("account grant clusterreg", json!({"account":"alice","code":"clusterreg"})),
-            ("account roles bob worker storage", json!({"account":"bob","roles":["worker","storage"]})),
+            (
+                "account grant clusterreg",
+                json!({"account":"alice","code":"clusterreg"}),
+            ),
+            (
+                "account roles bob worker storage",
+                json!({"account":"bob","roles":["worker","storage"]}),
+            ),
             ("account roles bob", json!({"account":"bob"})),
             ("account info", json!({"account":"alice"})),
-            ("account token ZIG", json!({"contract":"zgtoken","symbol":"ZIG"})),
+            (
+                "account token ZIG",
+                json!({"contract":"zgtoken","symbol":"ZIG"}),
+            ),
             (
                 "protocol add 'Pi ⅔' '500.0000 ZIG' --datadir hdfs:///pi --dispatcher-pay '0.1 ZIG/cpu-hour' --pay '0.5 ZIG/cpu-hour'",
                 json!({"title":"Pi ⅔","owner":"alice","researcher":"alice","datadir":"hdfs:///pi","fundaccount":"alice","fund":"500.0000 ZIG","tokencontract":"zgtoken","dispatcher_pay":"0.1 ZIG/cpu-hour","pay":"0.5 ZIG/cpu-hour"}),
             ),
             ("protocol list --owner bob", json!({"owner":"bob"})),
-            ("contract start workloadmanager", json!({"name":"workloadmanager"})),
-            ("contract newjob alice bob 250", json!({"researcher":"alice","worker":"bob","time":"250"})),
+            (
+                "contract start workloadmanager",
+                json!({"name":"workloadmanager"}),
+            ),
+            (
+                "contract newjob alice bob 250",
+                json!({"researcher":"alice","worker":"bob","time":"250"}),
+            ),
             (
                 "contract payout bob worker --researcher dora",
                 json!({"owner":"alice","funder":"alice","researcher":"dora","contributor":"bob","type":"worker"}),
@@ -412,7 +558,10 @@ mod tests {
                 "market buy 40 400 --redundancy 2 --workers bob,dora",
                 json!({"redundancy":"2","length":"40","value":"400","workers":["bob","dora"]}),
             ),
-            ("market workers --idle --max-price 3", json!({"max_price":"3","idle":true})),
+            (
+                "market workers --idle --max-price 3",
+                json!({"max_price":"3","idle":true}),
+            ),
             ("market meet", json!({})),
             (
                 "market meet 0xe7 --endpoint tcp://10.0.0.5:7021",
@@ -434,18 +583,27 @@ mod tests {
             "account",
             "market buy",
         ] {
-            assert_eq!(parse(line).err().map(|error| error.exit_code()), Some(2), "{line}");
+            assert_eq!(
+                parse(line).err().map(|error| error.exit_code()),
+                Some(2),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn arguments_are_encoded_as_vectors_c2_and_c5_of_the_specification() {
         let line = "protocol add 'Pi ⅔' '500.0000 ZIG' --datadir hdfs:///pi --dispatcher-pay '0.1 ZIG/cpu-hour' --pay '0.5 ZIG/cpu-hour'";
-        let packed = |kind, line| hex(&action::encode(kind, arguments_of(line).as_object().unwrap()).unwrap());
+        let packed = |kind, line| {
+            hex(&action::encode(kind, arguments_of(line).as_object().unwrap()).unwrap())
+        };
         let protocol = "06000000506920e285940000000000855c340000000000855c340a000000686466733a2f2f2f70690000000000855c34404b4c0000000000045a494700000000000000602a4833fb0100000000000000015a4947000000000500000000000000015a494700000000";
         assert_eq!(packed(Kind::AddProtocol, line), protocol);
         let purchase = "0200000028000000000000009001000000000000000000000000000000";
-        assert_eq!(packed(Kind::BuyContract, "market buy 40 400 --redundancy 2"), purchase);
+        assert_eq!(
+            packed(Kind::BuyContract, "market buy 40 400 --redundancy 2"),
+            purchase
+        );
     }
 
     #[test]
@@ -453,7 +611,12 @@ mod tests {
         for group in &GROUPS {
             for spec in group.commands {
                 for arg in spec.args() {
-                    assert!(arg.get_help().is_some_and(|help| !help.to_string().is_empty()), "{} {arg}", spec.name);
+                    assert!(
+                        arg.get_help()
+                            .is_some_and(|help| !help.to_string().is_empty()),
+                        "{} {arg}",
+                        spec.name
+                    );
                 }
             }
         }
@@ -462,7 +625,13 @@ mod tests {
     #[test]
     fn arguments_in_paths_are_escaped() {
         let arguments = json!({"owner":"bob","researcher":"a/b?c"});
-        assert_eq!(fill("protocols/{owner}/{researcher}", arguments.as_object().unwrap()), "protocols/bob/a%2Fb%3Fc");
+        assert_eq!(
+            fill(
+                "protocols/{owner}/{researcher}",
+                arguments.as_object().unwrap()
+            ),
+            "protocols/bob/a%2Fb%3Fc"
+        );
         assert_eq!(escaped("é &"), "%C3%A9%20%26");
     }
 }

@@ -59,37 +59,69 @@ fn parser(kind: LimitKind) -> impl Fn(&str) -> Result<LimitChoice, String> + Clo
         let amount = match (text, kind) {
             ("default", _) => return Ok(None),
             ("none", _) => return Ok(Some(LimitSetting { amount: None })),
-            (_, LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight) => {
-                parse_thousandths(text).ok_or_else(|| format!("'{text}' is not a number such as 8 or 0.5"))
+            (_, LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight) => parse_thousandths(text)
+                .ok_or_else(|| format!("'{text}' is not a number such as 8 or 0.5")),
+            (_, LimitKind::Stored | LimitKind::State) => {
+                parse_size(text).map_err(|error| error.to_string())
             }
-            (_, LimitKind::Stored | LimitKind::State) => parse_size(text).map_err(|error| error.to_string()),
-            (_, LimitKind::Jobs) => text.parse().map_err(|_| format!("'{text}' is not a whole number")),
+            (_, LimitKind::Jobs) => text
+                .parse()
+                .map_err(|_| format!("'{text}' is not a whole number")),
             (_, LimitKind::Time) => parse_duration_ms(text).map_err(|error| error.to_string()),
         };
         let amount = amount.map_err(|why| format!("{why}. Other values: none, default"))?;
-        Ok(Some(LimitSetting { amount: Some(amount) }))
+        Ok(Some(LimitSetting {
+            amount: Some(amount),
+        }))
     }
 }
 
 impl LimitCommand {
     pub fn execute(self, connection: &mut Connection, output: &Output) -> CommandResult {
-        let Self { owner: account, cpus, gpus, weight, stored, jobs, time, state } = self;
-        let choices = LimitKind::ALL.iter().copied().zip([cpus, gpus, weight, stored, jobs, time, state]);
-        let changes: Vec<QuotaChange> =
-            choices.filter_map(|(kind, choice)| Some(QuotaChange::Limit { account, kind, setting: choice? })).collect();
+        let Self {
+            owner: account,
+            cpus,
+            gpus,
+            weight,
+            stored,
+            jobs,
+            time,
+            state,
+        } = self;
+        let choices = LimitKind::ALL
+            .iter()
+            .copied()
+            .zip([cpus, gpus, weight, stored, jobs, time, state]);
+        let changes: Vec<QuotaChange> = choices
+            .filter_map(|(kind, choice)| {
+                Some(QuotaChange::Limit {
+                    account,
+                    kind,
+                    setting: choice?,
+                })
+            })
+            .collect();
         if !changes.is_empty() {
             connection.set_quotas(changes)?;
         }
         let uses = match account {
             Some(account) => {
-                let found = connection.accounts()?.into_iter().find(|record| record.account == account);
+                let found = connection
+                    .accounts()?
+                    .into_iter()
+                    .find(|record| record.account == account);
                 let unknown = || Failure::new(ErrorCode::NotFound, format!("no account {account}"));
-                found.ok_or_else(|| unknown().hint("See: zg user list"))?.uses
+                found
+                    .ok_or_else(|| unknown().hint("See: zg user list"))?
+                    .uses
             }
             None => {
                 let limits = connection.status()?.default_limits;
-                let use_of =
-                    |kind: &LimitKind| AccountUse { kind: *kind, used: None, limit: limits.get(kind).copied() };
+                let use_of = |kind: &LimitKind| AccountUse {
+                    kind: *kind,
+                    used: None,
+                    limit: limits.get(kind).copied(),
+                };
                 LimitKind::ALL.iter().map(use_of).collect()
             }
         };
@@ -102,10 +134,15 @@ impl LimitCommand {
 pub fn uses_json(uses: &[AccountUse]) -> Value {
     let entry = |AccountUse { kind, used, limit }: &AccountUse| {
         let number = |amount: u64| match kind {
-            LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight | LimitKind::Time => json!(shape::whole(amount)),
+            LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight | LimitKind::Time => {
+                json!(shape::whole(amount))
+            }
             LimitKind::Stored | LimitKind::Jobs | LimitKind::State => json!(amount),
         };
-        (kind.word(), json!({ "used": used.map(number), "limit": limit.map(number) }))
+        (
+            kind.word(),
+            json!({ "used": used.map(number), "limit": limit.map(number) }),
+        )
     };
     uses.iter().map(entry).collect()
 }
@@ -113,33 +150,65 @@ pub fn uses_json(uses: &[AccountUse]) -> Value {
 pub fn uses_text(output: &Output, uses: &[AccountUse]) -> String {
     let row = |AccountUse { kind, used, limit }: &AccountUse| {
         let is_size = matches!(kind, LimitKind::Stored | LimitKind::State);
-        let text = |amount: u64| if is_size { size_text(amount) } else { kind.text(amount) };
-        let unset = if *kind == LimitKind::Weight { "1" } else { "none" };
-        vec![kind.word().to_owned(), used.map_or("-".into(), text), limit.map_or(unset.into(), text)]
+        let text = |amount: u64| {
+            if is_size {
+                size_text(amount)
+            } else {
+                kind.text(amount)
+            }
+        };
+        let unset = if *kind == LimitKind::Weight {
+            "1"
+        } else {
+            "none"
+        };
+        vec![
+            kind.word().to_owned(),
+            used.map_or("-".into(), text),
+            limit.map_or(unset.into(), text),
+        ]
     };
-    output.table(&["WHAT", ">USED", ">LIMIT"], &uses.iter().map(row).collect::<Vec<_>>())
+    output.table(
+        &["WHAT", ">USED", ">LIMIT"],
+        &uses.iter().map(row).collect::<Vec<_>>(),
+    )
 }
 
 /// Parses `NAME=N` or `NAME=none`.
 pub fn parse_pool(text: &str) -> Result<QuotaChange, String> {
     if let Some(name) = text.strip_suffix("=none") {
-        return Ok(QuotaChange::Pool { name: name.into(), amount: None });
+        return Ok(QuotaChange::Pool {
+            name: name.into(),
+            amount: None,
+        });
     }
     if !text.contains('=') {
-        return Err(format!("expected {text}=N to set the size, or {text}=none to remove the pool"));
+        return Err(format!(
+            "expected {text}=N to set the size, or {text}=none to remove the pool"
+        ));
     }
-    text.parse().map(|PoolAmount { name, amount }| QuotaChange::Pool { name, amount: Some(amount) })
+    text.parse()
+        .map(|PoolAmount { name, amount }| QuotaChange::Pool {
+            name,
+            amount: Some(amount),
+        })
 }
 
 /// Changes the pools of the cluster, and lists them.
-pub fn pools(connection: &mut Connection, output: &Output, changes: Vec<QuotaChange>) -> CommandResult {
+pub fn pools(
+    connection: &mut Connection,
+    output: &Output,
+    changes: Vec<QuotaChange>,
+) -> CommandResult {
     if !changes.is_empty() {
         connection.set_quotas(changes)?;
     }
     let status = connection.status()?;
     output.value("pools", json!(shape::status(&status, &[]).pools), || {
-        let rows =
-            status.pools.iter().map(|(name, (size, held))| vec![name.clone(), size.to_string(), held.to_string()]);
+        let rows = status
+            .pools
+            .iter()
+            .map(|(name, (size, held))| vec![name.clone(), size.to_string(), held.to_string()]);
         output.table(&["POOL", ">SIZE", ">HELD"], &rows.collect::<Vec<_>>())
     });
     Ok(0)

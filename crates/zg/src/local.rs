@@ -21,34 +21,53 @@ pub fn is_stdin(path: impl AsRef<Path>) -> bool {
 /// `here` are escaped by doubling.
 pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
     let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
-    Path::new(OsStr::from_bytes(&here)).join(path).into_os_string().into_vec()
+    Path::new(OsStr::from_bytes(&here))
+        .join(path)
+        .into_os_string()
+        .into_vec()
 }
 
 /// Returns a relative path without its `.` components. `None` if it is absolute, contains `..`, or nothing is left.
 pub fn inner_path(path: &Path) -> Option<PathBuf> {
-    let names = path.components().filter(|component| *component != Component::CurDir);
-    let inner: Option<PathBuf> = names.map(|name| matches!(name, Component::Normal(_)).then_some(name)).collect();
+    let names = path
+        .components()
+        .filter(|component| *component != Component::CurDir);
+    let inner: Option<PathBuf> = names
+        .map(|name| matches!(name, Component::Normal(_)).then_some(name))
+        .collect();
     inner.filter(|path| !path.as_os_str().is_empty())
 }
 
 /// The text of a small file, or of standard input if `path` is `-`.
 pub fn text(path: &Path) -> Result<String, Failure> {
     refuse_url(path, TO_READ)?;
-    let text = if is_stdin(path) { io::read_to_string(io::stdin().lock()) } else { std::fs::read_to_string(path) };
+    let text = if is_stdin(path) {
+        io::read_to_string(io::stdin().lock())
+    } else {
+        std::fs::read_to_string(path)
+    };
     text.map_err(|error| Failure::unreadable(path, &error))
 }
 
 /// Parses the path of a local file or directory, or the address of a stored file.
 pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
-    if let Some(address) = word.to_str().and_then(|text| text.parse::<FileAddress>().ok()) {
+    if let Some(address) = word
+        .to_str()
+        .and_then(|text| text.parse::<FileAddress>().ok())
+    {
         return Ok(InputSource::Stored(address));
     }
     let path = Path::new(word);
     refuse_url(path, TO_READ)?;
     match path.metadata() {
-        Ok(metadata) if metadata.is_file() || metadata.is_dir() => Ok(InputSource::Local(path.to_owned())),
+        Ok(metadata) if metadata.is_file() || metadata.is_dir() => {
+            Ok(InputSource::Local(path.to_owned()))
+        }
         Ok(_) => {
-            let message = format!("{} is neither a regular file nor a directory", path.display());
+            let message = format!(
+                "{} is neither a regular file nor a directory",
+                path.display()
+            );
             Err(Failure::usage(message).hint(format!("See: ls -la {}", path.display())))
         }
         Err(error) => Err(Failure::unreadable(path, &error)),
@@ -68,23 +87,46 @@ pub struct LocalInput {
 /// has no DST.
 pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
     let bytes = word.as_bytes();
-    let (name, to) = match bytes.iter().rposition(|byte| *byte == b':').filter(|_| !Path::new(word).exists()) {
-        Some(at) => (OsStr::from_bytes(&bytes[..at]), Some(Path::new(OsStr::from_bytes(&bytes[at + 1..])))),
+    let (name, to) = match bytes
+        .iter()
+        .rposition(|byte| *byte == b':')
+        .filter(|_| !Path::new(word).exists())
+    {
+        Some(at) => (
+            OsStr::from_bytes(&bytes[..at]),
+            Some(Path::new(OsStr::from_bytes(&bytes[at + 1..]))),
+        ),
         None => (word, None),
     };
     let is_unplaced = to.is_none();
     let Some(files) = pattern::expand(name)? else {
         source(name)?;
-        let (path, real) = (PathBuf::from(name), Path::new(name).canonicalize().unwrap_or_default());
+        let (path, real) = (
+            PathBuf::from(name),
+            Path::new(name).canonicalize().unwrap_or_default(),
+        );
         // `..` gets the name of that directory.
-        let to = to.map_or_else(|| path.file_name().or(real.file_name()).unwrap_or(word).into(), Path::to_owned);
-        return Ok(vec![LocalInput { path, to, is_unplaced }]);
+        let to = to.map_or_else(
+            || path.file_name().or(real.file_name()).unwrap_or(word).into(),
+            Path::to_owned,
+        );
+        return Ok(vec![LocalInput {
+            path,
+            to,
+            is_unplaced,
+        }]);
     };
     let mut inputs = Vec::new();
     for path in files {
         source(path.as_os_str())?;
-        let to = to.unwrap_or(Path::new("")).join(path.file_name().unwrap_or_default());
-        inputs.push(LocalInput { path, to: inner_path(&to).unwrap_or(to), is_unplaced });
+        let to = to
+            .unwrap_or(Path::new(""))
+            .join(path.file_name().unwrap_or_default());
+        inputs.push(LocalInput {
+            path,
+            to: inner_path(&to).unwrap_or(to),
+            is_unplaced,
+        });
     }
     Ok(inputs)
 }
@@ -102,7 +144,10 @@ mod tests {
         std::fs::write(&colon, "").unwrap();
         let names_of = |word: &OsStr| -> Vec<Vec<u8>> {
             let inputs = inputs(word).unwrap_or_else(|error| panic!("{error:?}"));
-            inputs.into_iter().map(|input| input.to.into_os_string().into_vec()).collect()
+            inputs
+                .into_iter()
+                .map(|input| input.to.into_os_string().into_vec())
+                .collect()
         };
         let name_of = |word: &OsStr| names_of(word).concat();
         assert_eq!(name_of(plain.as_os_str()), b"a b");
@@ -116,7 +161,10 @@ mod tests {
         assert_eq!(name_of(sub.join("../sub/.").as_os_str()), b"sub");
         let pattern = dir.path().join("[ac]*");
         assert_eq!(names_of(pattern.as_os_str()), [b"a b", b"c:d"]);
-        assert_eq!(names_of(OsStr::new(&format!("{}:x/", pattern.display()))), [b"x/a b", b"x/c:d"]);
+        assert_eq!(
+            names_of(OsStr::new(&format!("{}:x/", pattern.display()))),
+            [b"x/a b", b"x/c:d"]
+        );
     }
 
     #[test]
@@ -128,7 +176,9 @@ mod tests {
 
     #[test]
     fn an_inner_path_stays_in_its_directory() {
-        let inner = |path: &str| inner_path(Path::new(path)).map(|path| path.into_os_string().into_string().unwrap());
+        let inner = |path: &str| {
+            inner_path(Path::new(path)).map(|path| path.into_os_string().into_string().unwrap())
+        };
         assert_eq!(inner("./a//b/./c/").as_deref(), Some("a/b/c"));
         for path in ["", ".", "./", "/a", "..", "../a", "a/../b"] {
             assert_eq!(inner(path), None, "{path}");
@@ -138,8 +188,17 @@ mod tests {
     #[test]
     fn a_missing_input_is_named() {
         let error = inputs(OsStr::new("/nowhere/x:y")).err().unwrap();
-        assert!(format!("{error:?}").contains("no file /nowhere/x"), "{error:?}");
-        assert!(format!("{error:?}").contains("See: ls -la /\""), "{error:?}");
-        assert!(source(OsStr::new("/dev/null")).is_err(), "neither a file nor a directory");
+        assert!(
+            format!("{error:?}").contains("no file /nowhere/x"),
+            "{error:?}"
+        );
+        assert!(
+            format!("{error:?}").contains("See: ls -la /\""),
+            "{error:?}"
+        );
+        assert!(
+            source(OsStr::new("/dev/null")).is_err(),
+            "neither a file nor a directory"
+        );
     }
 }

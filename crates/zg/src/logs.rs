@@ -41,10 +41,21 @@ struct PrintedStream {
 
 impl LogOptions {
     fn streams(self, table: Option<&LoadedTable>, number: u64) -> Vec<PrintedStream> {
-        let printed = |stream, to| PrintedStream { stream, to, label: LineLabel::new(table, number) };
-        let first =
-            printed(if self.stderr { OutputStream::Error } else { OutputStream::Output }, Box::new(io::stdout()));
-        let second = (!self.stdout && !self.stderr).then(|| printed(OutputStream::Error, Box::new(io::stderr())));
+        let printed = |stream, to| PrintedStream {
+            stream,
+            to,
+            label: LineLabel::new(table, number),
+        };
+        let first = printed(
+            if self.stderr {
+                OutputStream::Error
+            } else {
+                OutputStream::Output
+            },
+            Box::new(io::stdout()),
+        );
+        let second = (!self.stdout && !self.stderr)
+            .then(|| printed(OutputStream::Error, Box::new(io::stderr())));
         [first].into_iter().chain(second).collect()
     }
 }
@@ -56,11 +67,18 @@ pub fn print(
     options: LogOptions,
 ) -> CommandResult {
     let is_whole = selector.chunks.is_none() && selector.state.is_none();
-    let found = if is_whole { connection.job_or_graph(&selector.job)? } else { connection.job(&selector.job)? };
+    let found = if is_whole {
+        connection.job_or_graph(&selector.job)?
+    } else {
+        connection.job(&selector.job)?
+    };
     let mut exit = 0;
     for job in connection.jobs_in(&found)? {
         let chunks = chunk::select(connection, &job, selector)?;
-        let table = options.label.then(|| connection.table_of(&job)).transpose()?;
+        let table = options
+            .label
+            .then(|| connection.table_of(&job))
+            .transpose()?;
         if options.follow {
             wait::survive_restarts(connection, output, job.number);
         }
@@ -68,10 +86,20 @@ pub fn print(
             let mut streams = options.streams(table.as_ref(), job.array.number(chunk.chunk));
             // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So
             // if only one chunk is selected, try to read its output even if it is listed as waiting.
-            if chunk.state.is_terminal() || options.attempt.is_some_and(|attempt| attempt < chunk.attempt) {
+            if chunk.state.is_terminal()
+                || options
+                    .attempt
+                    .is_some_and(|attempt| attempt < chunk.attempt)
+            {
                 print_stored(connection, &job, chunk, options.attempt, &mut streams)?;
             } else if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running {
-                exit = exit.max(print_running(connection, &job, chunk, options.follow, &mut streams)?);
+                exit = exit.max(print_running(
+                    connection,
+                    &job,
+                    chunk,
+                    options.follow,
+                    &mut streams,
+                )?);
             }
             for PrintedStream { to, label, .. } in &mut streams {
                 label.finish(to).map_err(ReadError::Output)?;
@@ -92,11 +120,12 @@ fn print_stored(
     if let (None, Some(attempt)) = (&run, attempt) {
         let number = job.array.number(chunk.chunk);
         let message = format!("attempt {attempt} of chunk {number} left no output");
-        return Err(
-            Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk info {}.{number}", job.number))
-        );
+        return Err(Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk info {}.{number}", job.number)));
     }
-    let bundle = run.and_then(|run| run.result).and_then(|result| result.bundle);
+    let bundle = run
+        .and_then(|run| run.result)
+        .and_then(|result| result.bundle);
     for PrintedStream { stream, to, label } in streams {
         if let Some(address) = bundle.and_then(|bundle| bundle.stream(*stream)) {
             connection.read_to(address, &mut label.writer(to))?;
@@ -115,8 +144,10 @@ fn print_running(
     streams: &mut [PrintedStream],
 ) -> CommandResult {
     let number = job.array.number(chunk.chunk);
-    let mut open: Vec<_> =
-        streams.iter_mut().map(|it| (OutputCursor::new(job.job, chunk.chunk, it.stream, 0), it)).collect();
+    let mut open: Vec<_> = streams
+        .iter_mut()
+        .map(|it| (OutputCursor::new(job.job, chunk.chunk, it.stream, 0), it))
+        .collect();
     let mut after = None;
     while !open.is_empty() {
         for (mut cursor, printed) in std::mem::take(&mut open) {
@@ -128,13 +159,18 @@ fn print_running(
             };
             match outcome {
                 ReadOutcome::Changed { rerun } => {
-                    printed.label.finish(&mut printed.to).map_err(ReadError::Output)?;
+                    printed
+                        .label
+                        .finish(&mut printed.to)
+                        .map_err(ReadError::Output)?;
                     wait::restart_output(&mut cursor, number, rerun);
                 }
                 ReadOutcome::Ended(_) => continue,
                 _ if follow => {}
                 ReadOutcome::NoAnswer => {
-                    eprint(&format!("zg: chunk {number} is running, but its worker does not respond\n"));
+                    eprint(&format!(
+                        "zg: chunk {number} is running, but its worker does not respond\n"
+                    ));
                     return Ok(1);
                 }
                 ReadOutcome::Partial | ReadOutcome::UpToDate => continue,

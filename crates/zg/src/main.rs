@@ -74,7 +74,12 @@ use output::Output;
 
 /// Run arrays of programs on many machines
 #[derive(Parser)]
-#[command(name = "zg", version, propagate_version = false, arg_required_else_help = true)]
+#[command(
+    name = "zg",
+    version,
+    propagate_version = false,
+    arg_required_else_help = true
+)]
 struct Cli {
     #[command(flatten)]
     global: GlobalFlags,
@@ -205,20 +210,32 @@ fn main() -> ExitCode {
     if let Some(code) = slurm::main() {
         return code;
     }
-    let wants_json = std::env::args_os().skip(1).take_while(|word| word != "--").any(|word| word == "--json");
+    let wants_json = std::env::args_os()
+        .skip(1)
+        .take_while(|word| word != "--")
+        .any(|word| word == "--json");
     let cli = match parse() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && wants_json => {
             // Keep only the first paragraph; the rest is usage advice.
             let text = error.render().to_string();
             let message = text.split("\n\n").next().unwrap_or_default();
-            return Failure::usage(message.trim_start_matches("error: ")).hint("See: zg --help").print(true);
+            return Failure::usage(message.trim_start_matches("error: "))
+                .hint("See: zg --help")
+                .print(true);
         }
         // This includes help and version, which clap prints.
         Err(error) => error.exit(),
     };
-    let output = Output::new(cli.global.json, cli.global.quiet, cli.global.color == "never");
-    let context = Context { cluster: cli.global.cluster, output };
+    let output = Output::new(
+        cli.global.json,
+        cli.global.quiet,
+        cli.global.color == "never",
+    );
+    let context = Context {
+        cluster: cli.global.cluster,
+        output,
+    };
     let result = match cli.command {
         TopLevelCommand::Submit(command) => command.execute(&context),
         TopLevelCommand::Run(command) => command.execute(&context),
@@ -278,11 +295,17 @@ fn command_tree() -> clap::Command {
 }
 
 fn parse() -> Result<Cli, clap::Error> {
-    let color = if std::env::var_os("NO_COLOR").is_some() { ColorChoice::Never } else { ColorChoice::Auto };
+    let color = if std::env::var_os("NO_COLOR").is_some() {
+        ColorChoice::Never
+    } else {
+        ColorChoice::Auto
+    };
     let mut command = command_tree().color(color);
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     if let Some(role) = matches.subcommand_name().and_then(wire::Role::from_word) {
-        let message = format!("`{role}` must be the first argument of zg; it takes none of the global options");
+        let message = format!(
+            "`{role}` must be the first argument of zg; it takes none of the global options"
+        );
         return Err(command.error(clap::error::ErrorKind::ArgumentConflict, message));
     }
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
@@ -309,10 +332,15 @@ mod tests {
 
     #[test]
     fn flags_after_the_command_belong_to_it() {
-        for words in [&["zg", "submit", "--", "ls", "--json"][..], &["zg", "submit", "ls", "--json"]] {
+        for words in [
+            &["zg", "submit", "--", "ls", "--json"][..],
+            &["zg", "submit", "ls", "--json"],
+        ] {
             let cli = Cli::try_parse_from(words).unwrap();
             assert!(!cli.global.json);
-            let TopLevelCommand::Submit(submit) = cli.command else { panic!("not a submit") };
+            let TopLevelCommand::Submit(submit) = cli.command else {
+                panic!("not a submit")
+            };
             assert_eq!(submit.job.command, ["ls".into(), "--json".into()]);
         }
     }

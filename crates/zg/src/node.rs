@@ -82,7 +82,9 @@ impl NodeCommand {
             Self::Info { node } => info(context, &node),
             Self::Drain { node, wait } => drain(context, &node, wait),
             Self::Undrain { node } => undrain(context, &node),
-            Self::Restart { node, wait, all: _ } => super::upgrade::restart(context, node.as_deref(), wait),
+            Self::Restart { node, wait, all: _ } => {
+                super::upgrade::restart(context, node.as_deref(), wait)
+            }
             Self::Forget { node, force } => forget(context, &node, force),
             Self::RemoveMaster { node } => remove_master(context, &node),
         }
@@ -106,9 +108,21 @@ fn list(context: &Context) -> CommandResult {
                 state_word(node).to_owned(),
                 duty.to_owned(),
                 node.pid.to_string(),
-                if node.cpus_milli == 0 { "-".into() } else { cpus_text(node.cpus_milli) },
-                if node.memory == 0 { "-".into() } else { size_text(node.memory) },
-                if node.offer.gpus == 0 { "-".into() } else { node.offer.gpus.to_string() },
+                if node.cpus_milli == 0 {
+                    "-".into()
+                } else {
+                    cpus_text(node.cpus_milli)
+                },
+                if node.memory == 0 {
+                    "-".into()
+                } else {
+                    size_text(node.memory)
+                },
+                if node.offer.gpus == 0 {
+                    "-".into()
+                } else {
+                    node.offer.gpus.to_string()
+                },
                 served(node),
                 printable(node.version.as_bytes()),
                 printable(node.endpoint.as_bytes()),
@@ -117,7 +131,8 @@ fn list(context: &Context) -> CommandResult {
         };
         let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
         let headers = [
-            "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION", "ENDPOINT", "ID",
+            "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES",
+            "VERSION", "ENDPOINT", "ID",
         ];
         output.table(&headers, &rows)
     });
@@ -140,32 +155,80 @@ fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
         let used = used.map_or(String::new(), |used| format!(", {} used", text(used)));
         format!("{}, {} held{used}", text(total), text(held))
     };
-    let pool = |(name, size): (&String, &u64)| format!("{name}={size} ({} held)", held.named.get(name).unwrap_or(&0));
-    let labels: Vec<String> = offer.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    let cpus = amounts(thousandths_text, node.cpus_milli.into(), held.cpus_milli, load.map(|load| load.cpus_milli));
-    let gpus = || amounts(thousandths_text, u64::from(offer.gpus) * WHOLE, held.gpus_milli, None);
+    let pool = |(name, size): (&String, &u64)| {
+        format!(
+            "{name}={size} ({} held)",
+            held.named.get(name).unwrap_or(&0)
+        )
+    };
+    let labels: Vec<String> = offer
+        .labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    let cpus = amounts(
+        thousandths_text,
+        node.cpus_milli.into(),
+        held.cpus_milli,
+        load.map(|load| load.cpus_milli),
+    );
+    let gpus = || {
+        amounts(
+            thousandths_text,
+            u64::from(offer.gpus) * WHOLE,
+            held.gpus_milli,
+            None,
+        )
+    };
     let mut rows = vec![
         ("cpus", cpus),
-        ("memory", amounts(size_text, node.memory, held.memory, load.map(|load| load.memory))),
-        ("gpus", if offer.gpus > 0 { gpus() } else { String::new() }),
-        ("resources", offer.pools.iter().map(pool).collect::<Vec<_>>().join(", ")),
+        (
+            "memory",
+            amounts(
+                size_text,
+                node.memory,
+                held.memory,
+                load.map(|load| load.memory),
+            ),
+        ),
+        (
+            "gpus",
+            if offer.gpus > 0 {
+                gpus()
+            } else {
+                String::new()
+            },
+        ),
+        (
+            "resources",
+            offer.pools.iter().map(pool).collect::<Vec<_>>().join(", "),
+        ),
         ("labels", labels.join(", ")),
         ("ends", offer.ends_at.map(local_time).unwrap_or_default()),
     ];
     rows.retain(|(_, text)| !text.is_empty());
-    rows.extend(shape::not_enforced(node).into_iter().map(|text| ("not enforced", text.to_owned())));
+    rows.extend(
+        shape::not_enforced(node)
+            .into_iter()
+            .map(|text| ("not enforced", text.to_owned())),
+    );
     rows
 }
 
 /// The accounts whose jobs a worker runs.
 fn served(node: &NodeRecord) -> String {
-    shape::served_account(node).unwrap_or_else(|| if node.role == Role::Worker { "all" } else { "" }.into())
+    shape::served_account(node)
+        .unwrap_or_else(|| if node.role == Role::Worker { "all" } else { "" }.into())
 }
 
 fn info(context: &Context, name: &str) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
-    let inputs = connection.inputs()?.into_iter().find(|inputs| inputs.node == node.node).map(|inputs| inputs.counts);
+    let inputs = connection
+        .inputs()?
+        .into_iter()
+        .find(|inputs| inputs.node == node.node)
+        .map(|inputs| inputs.counts);
     let mut value = Value::from(shape::node(&node));
     value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
     context.output.value("node", value, || {
@@ -211,7 +274,10 @@ pub fn select(connection: &mut Connection, name: &str) -> Result<NodeRecord, Fai
         .collect();
     match found.len() {
         1 => Ok(found.remove(0)),
-        0 => Err(Failure::new(ErrorCode::NodeUnknown, format!("no node '{name}'")).hint("See: zg node list")),
+        0 => Err(
+            Failure::new(ErrorCode::NodeUnknown, format!("no node '{name}'"))
+                .hint("See: zg node list"),
+        ),
         _ => {
             let message = format!("'{name}' matches {} nodes", found.len());
             Err(Failure::usage(message).hint("See: zg node list"))
@@ -222,7 +288,9 @@ pub fn select(connection: &mut Connection, name: &str) -> Result<NodeRecord, Fai
 fn drain(context: &Context, name: &str, wait: bool) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
-    connection.drain_node(node.node, true).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+    connection
+        .drain_node(node.node, true)
+        .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let mut blocker = stop_blocker(&mut connection, &node)?;
     // Work that was assigned before the drain may still be on its way to the node, so the node must be idle in several
     // consecutive polls.
@@ -251,22 +319,29 @@ const IDLE_POLLS: u32 = 5;
 /// Returns why a draining node cannot be stopped yet, or `None` if it can.
 fn stop_blocker(connection: &mut Connection, node: &NodeRecord) -> Result<Option<String>, Failure> {
     let nodes = connection.nodes()?;
-    let Some(now) = nodes.iter().find(|now| now.node == node.node) else { return Ok(None) };
+    let Some(now) = nodes.iter().find(|now| now.node == node.node) else {
+        return Ok(None);
+    };
     Ok(match now.role {
-        Role::Worker => {
-            Some(now.health.chunks_running).filter(|count| *count > 0).map(|it| format!("{it} chunks are running"))
-        }
-        Role::LoadBalancer => now.is_primary.then(|| "no other load balancer has taken over yet".into()),
+        Role::Worker => Some(now.health.chunks_running)
+            .filter(|count| *count > 0)
+            .map(|it| format!("{it} chunks are running")),
+        Role::LoadBalancer => now
+            .is_primary
+            .then(|| "no other load balancer has taken over yet".into()),
         Role::Storage => {
-            let is_staying =
-                |it: &NodeRecord| it.role == Role::Storage && it.node != node.node && it.state != NodeState::Draining;
+            let is_staying = |it: &NodeRecord| {
+                it.role == Role::Storage && it.node != node.node && it.state != NodeState::Draining
+            };
             let status = connection.status()?;
             match status.files_short {
                 _ if status.files > 0 && !nodes.iter().any(is_staying) => {
                     Some("there is no other storage node for its files".into())
                 }
                 0 => None,
-                short => Some(format!("{short} files have not been copied to another node yet")),
+                short => Some(format!(
+                    "{short} files have not been copied to another node yet"
+                )),
             }
         }
         Role::Master | Role::Gateway | Role::Client => None,
@@ -276,18 +351,26 @@ fn stop_blocker(connection: &mut Connection, node: &NodeRecord) -> Result<Option
 fn undrain(context: &Context, name: &str) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
-    connection.drain_node(node.node, false).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+    connection
+        .drain_node(node.node, false)
+        .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let value = json!({"id": node.node.to_string(), "name": node.name, "state": "up"});
-    context.output.value("node", value, || format!("{} is back in service\n", node.name));
+    context.output.value("node", value, || {
+        format!("{} is back in service\n", node.name)
+    });
     Ok(0)
 }
 
 fn forget(context: &Context, name: &str, is_forced: bool) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
-    connection.forget_node(node.node, is_forced).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+    connection
+        .forget_node(node.node, is_forced)
+        .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let value = json!({"id": node.node.to_string(), "name": node.name});
-    context.output.value("node", value, || format!("{} was removed\n", node.name));
+    context
+        .output
+        .value("node", value, || format!("{} was removed\n", node.name));
     Ok(0)
 }
 
@@ -298,11 +381,16 @@ fn remove_master(context: &Context, name: &str) -> CommandResult {
         let message = format!("'{name}' is a {}, not a master", node.role.word());
         return Err(Failure::usage(message).hint("See: zg node list"));
     }
-    connection.remove_master(node.node).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+    connection
+        .remove_master(node.node)
+        .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     connection.cluster().remove_master(node.public_key)?;
     let value = json!({"id": node.node.to_string(), "name": node.name});
     context.output.value("master", value, || {
-        format!("master {} was removed; delete its data directory, which can never be used again\n", node.name)
+        format!(
+            "master {} was removed; delete its data directory, which can never be used again\n",
+            node.name
+        )
     });
     Ok(0)
 }

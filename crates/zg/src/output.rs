@@ -20,7 +20,10 @@ pub struct Output {
 
 impl Output {
     pub fn new(json: bool, quiet: bool, no_color: bool) -> Self {
-        let color = !json && !no_color && std::env::var_os("NO_COLOR").is_none() && std::io::stdout().is_terminal();
+        let color = !json
+            && !no_color
+            && std::env::var_os("NO_COLOR").is_none()
+            && std::io::stdout().is_terminal();
         Self { json, quiet, color }
     }
 
@@ -46,9 +49,18 @@ impl Output {
             return None;
         }
         let is_terminal = std::io::stderr().is_terminal();
-        let interval = if is_terminal { BAR_INTERVAL } else { LINE_INTERVAL };
+        let interval = if is_terminal {
+            BAR_INTERVAL
+        } else {
+            LINE_INTERVAL
+        };
         let begun = clock.now();
-        let mut next = begun + if is_terminal { BAR_AFTER } else { LINE_INTERVAL };
+        let mut next = begun
+            + if is_terminal {
+                BAR_AFTER
+            } else {
+                LINE_INTERVAL
+            };
         let mut before = None;
         let mut is_shown = false;
         Some(Box::new(move |done, total| {
@@ -58,8 +70,13 @@ impl Output {
             if is_whole && std::mem::take(&mut is_shown) {
                 eprint("\r\x1b[K");
             } else if !is_whole && clock.now() >= next {
-                let text =
-                    progress_text(done, total, done.saturating_sub(before), clock.now().since(begun), is_terminal);
+                let text = progress_text(
+                    done,
+                    total,
+                    done.saturating_sub(before),
+                    clock.now().since(begun),
+                    is_terminal,
+                );
                 if is_terminal {
                     eprint(&format!("\r\x1b[K{text}"));
                 } else {
@@ -119,12 +136,21 @@ impl Output {
             "running" => "36",
             _ => return padded,
         };
-        if self.color { format!("\x1b[{code}m{padded}\x1b[0m") } else { padded }
+        if self.color {
+            format!("\x1b[{code}m{padded}\x1b[0m")
+        } else {
+            padded
+        }
     }
 
     /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until the last column has
     /// some room, and long cells are cut.
-    pub fn fitted_table(&self, headers: &[&str], rows: &[Vec<String>], expendable: &[&str]) -> String {
+    pub fn fitted_table(
+        &self,
+        headers: &[&str],
+        rows: &[Vec<String>],
+        expendable: &[&str],
+    ) -> String {
         match columns_of(std::io::stdout()) {
             Some(width) => self.table_within(width, headers.to_vec(), rows.to_vec(), expendable),
             None => self.table(headers, rows),
@@ -144,13 +170,21 @@ impl Output {
             let title = |column: usize| headers[column].trim_start_matches('>');
             let width_of = |column: usize| {
                 let cells = rows.iter().map(|row| row[column].chars().count());
-                cells.max().unwrap_or(0).min(CELL_WIDTH).max(title(column).len())
+                cells
+                    .max()
+                    .unwrap_or(0)
+                    .min(CELL_WIDTH)
+                    .max(title(column).len())
             };
             let last = headers.len() - 1;
             let room = width.saturating_sub((0..last).map(|column| width_of(column) + 2).sum());
-            let is_empty = |column: &usize| !rows.is_empty() && rows.iter().all(|row| row[*column].is_empty());
-            let mut next = || expendable.find_map(|name| (0..=last).find(|column| title(*column) == *name));
-            let Some(column) = (room < width_of(last)).then(|| (0..last).find(is_empty).or_else(&mut next)).flatten()
+            let is_empty =
+                |column: &usize| !rows.is_empty() && rows.iter().all(|row| row[*column].is_empty());
+            let mut next =
+                || expendable.find_map(|name| (0..=last).find(|column| title(*column) == *name));
+            let Some(column) = (room < width_of(last))
+                .then(|| (0..last).find(is_empty).or_else(&mut next))
+                .flatten()
             else {
                 break room;
             };
@@ -159,7 +193,11 @@ impl Output {
         };
         for row in &mut rows {
             for (column, cell) in row.iter_mut().enumerate() {
-                let width = if column + 1 == headers.len() { room.max(2) } else { CELL_WIDTH };
+                let width = if column + 1 == headers.len() {
+                    room.max(2)
+                } else {
+                    CELL_WIDTH
+                };
                 if cell.chars().count() > width {
                     *cell = cell.chars().take(width - 1).chain(['…']).collect();
                 }
@@ -170,24 +208,38 @@ impl Output {
 
     /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE` is colored.
     pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
-        let titles: Vec<&str> = headers.iter().map(|header| header.trim_start_matches('>')).collect();
+        let titles: Vec<&str> = headers
+            .iter()
+            .map(|header| header.trim_start_matches('>'))
+            .collect();
         let width = |column: usize| {
             let cells = rows.iter().map(|row| row[column].chars().count());
-            cells.chain([titles[column].chars().count()]).max().unwrap_or(0)
+            cells
+                .chain([titles[column].chars().count()])
+                .max()
+                .unwrap_or(0)
         };
         let widths: Vec<usize> = (0..headers.len()).map(width).collect();
         let mut text = String::new();
         let mut line = |cells: &[String], is_title: bool| {
             let cells = cells.iter().map(|cell| printable(cell.as_bytes()));
-            let padded = cells.enumerate().map(|(column, cell)| match headers[column] {
-                "STATE" if !is_title => self.state(&cell, widths[column]),
-                header if header.starts_with('>') => format!("{cell:>0$}", widths[column]),
-                _ => format!("{cell:<0$}", widths[column]),
-            });
+            let padded = cells
+                .enumerate()
+                .map(|(column, cell)| match headers[column] {
+                    "STATE" if !is_title => self.state(&cell, widths[column]),
+                    header if header.starts_with('>') => format!("{cell:>0$}", widths[column]),
+                    _ => format!("{cell:<0$}", widths[column]),
+                });
             text += padded.collect::<Vec<_>>().join("  ").trim_end();
             text.push('\n');
         };
-        line(&titles.iter().map(|title| (*title).to_owned()).collect::<Vec<_>>(), true);
+        line(
+            &titles
+                .iter()
+                .map(|title| (*title).to_owned())
+                .collect::<Vec<_>>(),
+            true,
+        );
         rows.iter().for_each(|row| line(row, false));
         text
     }
@@ -195,28 +247,51 @@ impl Output {
 
 /// The width of a stream, if it is a terminal that has one.
 pub fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
-    rustix::termios::tcgetwinsize(stream).ok().map(|size| size.ws_col.into()).filter(|columns| *columns > 0)
+    rustix::termios::tcgetwinsize(stream)
+        .ok()
+        .map(|size| size.ws_col.into())
+        .filter(|columns| *columns > 0)
 }
 
 /// Formats one line for each name and value.
 pub fn fields(fields: &[(&str, String)]) -> String {
     let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    fields.iter().map(|(name, value)| format!("{name:<width$}  {value}\n")).collect()
+    fields
+        .iter()
+        .map(|(name, value)| format!("{name:<width$}  {value}\n"))
+        .collect()
 }
 
 /// Formats the progress of a transfer that has moved `moved` bytes in `elapsed`.
-fn progress_text(done: u64, total: Option<u64>, moved: u64, elapsed: Duration, with_bar: bool) -> String {
+fn progress_text(
+    done: u64,
+    total: Option<u64>,
+    moved: u64,
+    elapsed: Duration,
+    with_bar: bool,
+) -> String {
     const BAR_WIDTH: u64 = 24;
     let rate = moved as f64 / elapsed.as_secs_f64().max(0.001);
     let rate_text = format!("{}/s", size_text(rate as u64));
-    let Some(total) = total.filter(|total| *total > 0) else { return format!("{}  {rate_text}", size_text(done)) };
+    let Some(total) = total.filter(|total| *total > 0) else {
+        return format!("{}  {rate_text}", size_text(done));
+    };
     let part = |of: u64| (u128::from(done.min(total)) * u128::from(of) / u128::from(total)) as u64;
     let mut text = String::new();
     if with_bar {
         let filled = part(BAR_WIDTH) as usize;
-        text = format!("[{}{}] ", "#".repeat(filled), "-".repeat(BAR_WIDTH as usize - filled));
+        text = format!(
+            "[{}{}] ",
+            "#".repeat(filled),
+            "-".repeat(BAR_WIDTH as usize - filled)
+        );
     }
-    text += &format!("{:>3} %  {} of {}  {rate_text}", part(100), size_text(done), size_text(total));
+    text += &format!(
+        "{:>3} %  {} of {}  {rate_text}",
+        part(100),
+        size_text(done),
+        size_text(total)
+    );
     if moved > 0 {
         text += &format!("  {:.0} s left", total.saturating_sub(done) as f64 / rate);
     }
@@ -229,10 +304,14 @@ static PRINT_FAILED: AtomicBool = AtomicBool::new(false);
 /// Prints a line on standard output. An error is reported, and `zg` then exits with 1.
 pub fn print(text: &str) {
     let mut stdout = std::io::stdout().lock();
-    let Err(error) = writeln!(stdout, "{text}").and_then(|()| stdout.flush()) else { return };
+    let Err(error) = writeln!(stdout, "{text}").and_then(|()| stdout.flush()) else {
+        return;
+    };
     // A closed pipe is not an error: its reader does not want more output.
     if error.kind() != ErrorKind::BrokenPipe && !PRINT_FAILED.swap(true, Ordering::Relaxed) {
-        eprint(&format!("error: cannot print: {error}. The command itself succeeded\n"));
+        eprint(&format!(
+            "error: cannot print: {error}. The command itself succeeded\n"
+        ));
     }
 }
 
@@ -244,7 +323,9 @@ pub fn has_print_failed() -> bool {
 /// Writes to standard error. Errors are ignored: they must not stop the command.
 pub fn eprint(text: &str) {
     let mut stderr = std::io::stderr().lock();
-    let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush());
+    let _ = stderr
+        .write_all(text.as_bytes())
+        .and_then(|()| stderr.flush());
 }
 
 /// Quotes a word for a shell, if necessary.
@@ -260,16 +341,26 @@ pub fn quoted(word: impl AsRef<OsStr>) -> String {
 /// Formats a time in the time zone of this machine or of `$TZ`. A zero time becomes `-`.
 pub fn local_time(time: WallTime) -> String {
     let known = DateTime::from_timestamp_micros(time.0 as i64).filter(|_| time != WallTime(0));
-    known.map_or_else(|| "-".into(), |time| time.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string())
+    known.map_or_else(
+        || "-".into(),
+        |time| {
+            time.with_timezone(&Local)
+                .format("%Y-%m-%d %H:%M:%S")
+                .to_string()
+        },
+    )
 }
 
 /// Replaces control characters in untrusted text, such as a file name: they could move the cursor or reverse the text.
 pub fn printable(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let moves = |c: char| {
-        c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        c.is_control()
+            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    text.chars().map(|c| if moves(c) { '\u{fffd}' } else { c }).collect()
+    text.chars()
+        .map(|c| if moves(c) { '\u{fffd}' } else { c })
+        .collect()
 }
 
 #[cfg(test)]
@@ -279,13 +370,28 @@ mod tests {
     #[test]
     fn tables_align_their_columns() {
         let output = Output::new(false, false, true);
-        let rows = [vec!["1".to_owned(), "häuser".into()], vec!["12".into(), "b".into()]];
-        assert_eq!(output.table(&[">ID", "NAME"], &rows), "ID  NAME\n 1  häuser\n12  b\n");
+        let rows = [
+            vec!["1".to_owned(), "häuser".into()],
+            vec!["12".into(), "b".into()],
+        ];
+        assert_eq!(
+            output.table(&[">ID", "NAME"], &rows),
+            "ID  NAME\n 1  häuser\n12  b\n"
+        );
     }
 
     #[test]
     fn a_narrow_terminal_drops_columns_before_it_cuts_the_last_one() {
-        let rows = vec![["7", "", "2026-12-26 10:00:00", "python train.py --epochs 100"].map(String::from).to_vec()];
+        let rows = vec![
+            [
+                "7",
+                "",
+                "2026-12-26 10:00:00",
+                "python train.py --epochs 100",
+            ]
+            .map(String::from)
+            .to_vec(),
+        ];
         let within = |width| {
             Output::new(false, false, true).table_within(
                 width,
@@ -302,21 +408,46 @@ mod tests {
     fn progress_shows_the_part_the_rate_and_the_time_left() {
         let elapsed = Duration::from_secs(2);
         let text = progress_text(3 << 20, Some(4 << 20), 2 << 20, elapsed, true);
-        assert_eq!(text, "[##################------]  75 %  3.0 MiB of 4.0 MiB  1.0 MiB/s  1 s left");
-        assert_eq!(progress_text(0, Some(10), 0, elapsed, false), "  0 %  0 B of 10 B  0 B/s");
-        assert_eq!(progress_text(2048, None, 2048, elapsed, true), "2.0 KiB  1.0 KiB/s");
-        assert!(progress_text(9, Some(5), 1, Duration::ZERO, true).contains("100 %"), "more bytes than expected");
+        assert_eq!(
+            text,
+            "[##################------]  75 %  3.0 MiB of 4.0 MiB  1.0 MiB/s  1 s left"
+        );
+        assert_eq!(
+            progress_text(0, Some(10), 0, elapsed, false),
+            "  0 %  0 B of 10 B  0 B/s"
+        );
+        assert_eq!(
+            progress_text(2048, None, 2048, elapsed, true),
+            "2.0 KiB  1.0 KiB/s"
+        );
+        assert!(
+            progress_text(9, Some(5), 1, Duration::ZERO, true).contains("100 %"),
+            "more bytes than expected"
+        );
     }
 
     #[test]
     fn words_have_quotes_if_a_shell_needs_them() {
         let words = ["a/b-1.txt", "häuser", "", "a b", "*.fa", "it's $X"].map(quoted);
-        assert_eq!(words, ["a/b-1.txt", "häuser", "''", "'a b'", "'*.fa'", r"'it'\''s $X'"]);
+        assert_eq!(
+            words,
+            [
+                "a/b-1.txt",
+                "häuser",
+                "''",
+                "'a b'",
+                "'*.fa'",
+                r"'it'\''s $X'"
+            ]
+        );
     }
 
     #[test]
     fn control_characters_are_replaced() {
-        assert_eq!(printable(b"a\x1b[2Jb\n\xff"), "a\u{fffd}[2Jb\u{fffd}\u{fffd}");
+        assert_eq!(
+            printable(b"a\x1b[2Jb\n\xff"),
+            "a\u{fffd}[2Jb\u{fffd}\u{fffd}"
+        );
         assert_eq!(printable("a\u{202e}b".as_bytes()), "a\u{fffd}b");
     }
 }

@@ -8,10 +8,13 @@ use std::io::{self, IsTerminal, Write};
 use clap::Args;
 use client::reason::logged_reason;
 use client::{
-    ClientError, Connection, JobDraft, LoadedTable, OUTPUT_INTERVAL, OutputCursor, ReadError, ReadOutcome, Submitted,
+    ClientError, Connection, JobDraft, LoadedTable, OUTPUT_INTERVAL, OutputCursor, ReadError,
+    ReadOutcome, Submitted,
 };
 use wire::record::ChunkRecord;
-use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, OutputStream};
+use wire::{
+    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, OutputStream,
+};
 
 use super::failure::Failure;
 use super::label::LineLabel;
@@ -108,7 +111,10 @@ impl<'a> Printer<'a> {
     }
 
     /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns false.
-    pub fn print_while(&mut self, mut goes_on: impl FnMut(&mut Connection) -> bool) -> Result<(), ReadError> {
+    pub fn print_while(
+        &mut self,
+        mut goes_on: impl FnMut(&mut Connection) -> bool,
+    ) -> Result<(), ReadError> {
         // If its dependencies have already ended, a job can end in the same log entry that accepts it.
         let mut after = self.submitted.index - 1;
         let mut checked_at = self.connection.clock().now();
@@ -116,12 +122,22 @@ impl<'a> Printer<'a> {
         let mut check_at = checked_at;
         let mut draw_at = checked_at;
         while !self.unprinted.is_empty() {
-            if let Some(bar) = self.bar.as_mut().filter(|_| self.connection.clock().now() >= draw_at) {
-                bar.update(&self.connection.job_by_id(self.submitted.job)?, self.connection.clock().now());
+            if let Some(bar) = self
+                .bar
+                .as_mut()
+                .filter(|_| self.connection.clock().now() >= draw_at)
+            {
+                bar.update(
+                    &self.connection.job_by_id(self.submitted.job)?,
+                    self.connection.clock().now(),
+                );
                 draw_at = self.connection.clock().now() + BAR_INTERVAL;
             }
-            let live_at = (self.chunk_count == 1).then(|| self.connection.clock().now() + OUTPUT_INTERVAL);
-            let change = self.connection.watch_job(self.submitted.job, after, live_at)?;
+            let live_at =
+                (self.chunk_count == 1).then(|| self.connection.clock().now() + OUTPUT_INTERVAL);
+            let change = self
+                .connection
+                .watch_job(self.submitted.job, after, live_at)?;
             after = change.index;
             self.print_ended(&change.ended)?;
             if change.is_gap {
@@ -156,18 +172,25 @@ impl<'a> Printer<'a> {
                 LineLabel::new(self.options.label.then_some(&self.table), number),
             )
         };
-        let [output, error] =
-            self.live.get_or_insert_with(|| [begin(OutputStream::Output), begin(OutputStream::Error)]);
+        let [output, error] = self
+            .live
+            .get_or_insert_with(|| [begin(OutputStream::Output), begin(OutputStream::Error)]);
         let mut print = |(cursor, label): &mut (OutputCursor, LineLabel), to: &mut dyn Write| {
             loop {
                 let outcome = match has_ended {
-                    true => self.connection.read_output(cursor, false, &mut label.writer(to))?,
-                    false => self.connection.read_new_output(cursor, &mut label.writer(to))?,
+                    true => self
+                        .connection
+                        .read_output(cursor, false, &mut label.writer(to))?,
+                    false => self
+                        .connection
+                        .read_new_output(cursor, &mut label.writer(to))?,
                 };
                 if has_ended || matches!(outcome, ReadOutcome::Changed { .. }) {
                     label.finish(to).map_err(ReadError::Output)?;
                 }
-                let ReadOutcome::Changed { rerun } = outcome else { return Ok(()) };
+                let ReadOutcome::Changed { rerun } = outcome else {
+                    return Ok(());
+                };
                 wait::restart_output(cursor, number, rerun);
             }
         };
@@ -177,7 +200,11 @@ impl<'a> Printer<'a> {
 
     /// Prints the chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
-        let ended = self.connection.job_by_id(self.submitted.job)?.counts.ended();
+        let ended = self
+            .connection
+            .job_by_id(self.submitted.job)?
+            .counts
+            .ended();
         // Compare the counts first: usually no event was missed, and listing all chunks is expensive.
         if ended + self.unprinted.len() - self.held.len() > u64::from(self.chunk_count) {
             self.print_ended(&[ChunkRange::new(0, self.chunk_count)])?;
@@ -187,13 +214,21 @@ impl<'a> Printer<'a> {
 
     /// Prints the chunks of these ranges that have ended and are not printed yet, above the bar.
     fn print_ended(&mut self, ranges: &[ChunkRange]) -> Result<(), ReadError> {
-        let bar = self.bar.as_ref().filter(|_| !ranges.is_empty()).map(|bar| bar.bar.clone());
+        let bar = self
+            .bar
+            .as_ref()
+            .filter(|_| !ranges.is_empty())
+            .map(|bar| bar.bar.clone());
         let mut print = || {
             for range in ranges {
                 self.print_range(*range)?;
             }
             let first = self.unprinted.first();
-            let ready = self.held.ranges().next().filter(|ready| Some(ready.first) == first);
+            let ready = self
+                .held
+                .ranges()
+                .next()
+                .filter(|ready| Some(ready.first) == first);
             if let Some(ready) = ready {
                 self.held.remove(ready);
                 self.print_range(ready)?;
@@ -204,7 +239,11 @@ impl<'a> Printer<'a> {
             }
             Ok(())
         };
-        if let Some(bar) = bar { bar.suspend(print) } else { print() }
+        if let Some(bar) = bar {
+            bar.suspend(print)
+        } else {
+            print()
+        }
     }
 
     fn print_range(&mut self, within: ChunkRange) -> Result<(), ReadError> {
@@ -212,8 +251,12 @@ impl<'a> Printer<'a> {
         for range in unprinted {
             let mut next = range.first;
             while u64::from(next) < range.end() {
-                let count = u32::try_from(range.end() - u64::from(next)).unwrap_or(u32::MAX).min(CHUNKS_PER_REQUEST);
-                let chunks = self.connection.chunks_from(self.submitted.job, next, count)?;
+                let count = u32::try_from(range.end() - u64::from(next))
+                    .unwrap_or(u32::MAX)
+                    .min(CHUNKS_PER_REQUEST);
+                let chunks = self
+                    .connection
+                    .chunks_from(self.submitted.job, next, count)?;
                 let Some(last) = chunks.last() else { break };
                 next = last.chunk.saturating_add(1);
                 for chunk in chunks.iter().filter(|chunk| chunk.state.is_terminal()) {
@@ -233,7 +276,9 @@ impl<'a> Printer<'a> {
             return self.print_chunk(chunk);
         }
         self.held.insert(range);
-        if chunk.state == ChunkState::Failed && !std::mem::replace(&mut self.has_shown_failure, true) {
+        if chunk.state == ChunkState::Failed
+            && !std::mem::replace(&mut self.has_shown_failure, true)
+        {
             let name = progress::chunk_name(&self.table, self.array.number(chunk.chunk));
             progress::show_failure(self.connection, self.output, &name, chunk);
         }
@@ -247,15 +292,28 @@ impl<'a> Printer<'a> {
             self.print_live(true)?;
         } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
             let mut print = |address: Option<FileAddress>, to: &mut dyn Write, is_shown: bool| {
-                let Some(address) = address else { return Ok(()) };
+                let Some(address) = address else {
+                    return Ok(());
+                };
                 let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
-                let mut to = LineEnd { to, is_at_line_start: None };
-                self.connection.read_to(address, &mut label.writer(&mut to))?;
+                let mut to = LineEnd {
+                    to,
+                    is_at_line_start: None,
+                };
+                self.connection
+                    .read_to(address, &mut label.writer(&mut to))?;
                 label.finish(&mut to).map_err(ReadError::Output)?;
-                self.is_at_line_start = to.is_at_line_start.filter(|_| is_shown).unwrap_or(self.is_at_line_start);
+                self.is_at_line_start = to
+                    .is_at_line_start
+                    .filter(|_| is_shown)
+                    .unwrap_or(self.is_at_line_start);
                 Ok::<(), ReadError>(())
             };
-            print(bundle.stdout(), &mut io::stdout().lock(), self.bar.is_some() && io::stdout().is_terminal())?;
+            print(
+                bundle.stdout(),
+                &mut io::stdout().lock(),
+                self.bar.is_some() && io::stdout().is_terminal(),
+            )?;
             print(bundle.stderr(), &mut io::stderr().lock(), true)?;
         }
         self.summary.add(chunk);
@@ -263,14 +321,23 @@ impl<'a> Printer<'a> {
         let mut reason = failure_reason(chunk);
         if self.chunk_count == 1 && chunk.state == ChunkState::Aborted {
             let job = self.connection.job_by_id(self.submitted.job)?;
-            reason = logged_reason(&job).map(|why| format!("was aborted: {}", why.text)).or(reason);
+            reason = logged_reason(&job)
+                .map(|why| format!("was aborted: {}", why.text))
+                .or(reason);
         }
         // A worker on this machine has the file, but may not let the job's user reach it.
-        let is_missing = is_not_found(chunk) || self.has_unsent_program && could_not_start(chunk, 126);
+        let is_missing =
+            is_not_found(chunk) || self.has_unsent_program && could_not_start(chunk, 126);
         let reason = reason.or_else(|| self.not_found.take_if(|_| is_missing));
         if let Some(reason) = reason.as_ref().filter(|_| !self.output.is_json()) {
-            eprint(&format!("zg: chunk {} {reason}\n", progress::chunk_name(&self.table, number)));
-        } else if chunk.state == ChunkState::Failed && self.chunk_count > 1 && !self.has_shown_failure {
+            eprint(&format!(
+                "zg: chunk {} {reason}\n",
+                progress::chunk_name(&self.table, number)
+            ));
+        } else if chunk.state == ChunkState::Failed
+            && self.chunk_count > 1
+            && !self.has_shown_failure
+        {
             self.output.note(&format!(
                 "zg: chunk {} {}",
                 progress::chunk_name(&self.table, number),
@@ -280,7 +347,8 @@ impl<'a> Printer<'a> {
         self.has_shown_failure |= chunk.state == ChunkState::Failed;
         if exit != 0 {
             let reason = reason.unwrap_or_else(|| format!("ended with exit code {exit}"));
-            self.reason.get_or_insert_with(|| format!("chunk {number} {reason}"));
+            self.reason
+                .get_or_insert_with(|| format!("chunk {number} {reason}"));
             self.unfinished += 1;
             self.exit = if self.chunk_count == 1 { exit } else { 1 };
         }
@@ -298,7 +366,10 @@ struct LineEnd<'a> {
 impl Write for LineEnd<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.to.write(bytes)?;
-        self.is_at_line_start = bytes[..count].last().map(|last| *last == b'\n').or(self.is_at_line_start);
+        self.is_at_line_start = bytes[..count]
+            .last()
+            .map(|last| *last == b'\n')
+            .or(self.is_at_line_start);
         Ok(count)
     }
 
@@ -319,13 +390,22 @@ pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[
     connection.ignore_signals();
     connection.timeout = CANCEL_TIMEOUT;
     // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to end.
-    let ranges: Vec<_> = jobs.iter().rev().map(|job| (*job, ChunkRange::new(0, u32::MAX))).collect();
-    match connection.cancel_each(&ranges).map(|counts| counts.iter().sum::<u64>()) {
-        Ok(0) => failure.hint(format!("Job {number} had already ended. See: zg job info {number}")),
+    let ranges: Vec<_> = jobs
+        .iter()
+        .rev()
+        .map(|job| (*job, ChunkRange::new(0, u32::MAX)))
+        .collect();
+    match connection
+        .cancel_each(&ranges)
+        .map(|counts| counts.iter().sum::<u64>())
+    {
+        Ok(0) => failure.hint(format!(
+            "Job {number} had already ended. See: zg job info {number}"
+        )),
         Ok(_) => failure.hint(format!("Job {number} was canceled")),
-        Err(error) => {
-            failure.hint(format!("Job {number} could not be canceled ({error}). Try: zg job cancel {number}"))
-        }
+        Err(error) => failure.hint(format!(
+            "Job {number} could not be canceled ({error}). Try: zg job cancel {number}"
+        )),
     }
 }
 
@@ -349,7 +429,9 @@ fn is_not_found(chunk: &ChunkRecord) -> bool {
 
 /// A program that itself exited with this code has a nonzero run time.
 fn could_not_start(chunk: &ChunkRecord, exit_code: u8) -> bool {
-    chunk.result.is_some_and(|result| result.exit_code == Some(exit_code) && result.duration_us == 0)
+    chunk
+        .result
+        .is_some_and(|result| result.exit_code == Some(exit_code) && result.duration_us == 0)
 }
 
 /// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could print its own error.
@@ -360,9 +442,14 @@ fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
         ChunkState::Failed => {}
     }
     let signal = chunk.result.and_then(|result| result.signal);
-    match (chunk.result.map_or(Cause::None, |result| result.cause), signal) {
+    match (
+        chunk.result.map_or(Cause::None, |result| result.cause),
+        signal,
+    ) {
         (Cause::Exit, None) => None,
-        (Cause::Exit | Cause::Signal, Some(signal)) => Some(format!("was killed by signal {signal}")),
+        (Cause::Exit | Cause::Signal, Some(signal)) => {
+            Some(format!("was killed by signal {signal}"))
+        }
         _ => Some(progress::failure_text(chunk)),
     }
 }
@@ -374,7 +461,12 @@ mod tests {
 
     use super::*;
 
-    fn ended(state: ChunkState, exit_code: Option<u8>, signal: Option<u8>, cause: Cause) -> ChunkRecord {
+    fn ended(
+        state: ChunkState,
+        exit_code: Option<u8>,
+        signal: Option<u8>,
+        cause: Cause,
+    ) -> ChunkRecord {
         let result = ChunkResult {
             started_at: Some(WallTime(1)),
             duration_us: 1,
@@ -409,18 +501,39 @@ mod tests {
         let failed = ended(ChunkState::Failed, Some(127), None, Cause::Exit);
         assert_eq!((exit_code(&failed), failure_reason(&failed)), (127, None));
         assert!(!is_not_found(&failed), "it ran for a microsecond");
-        let never_ran = failed.result.map(|result| ChunkResult { duration_us: 0, ..result });
-        assert!(is_not_found(&ChunkRecord { result: never_ran, ..failed }));
+        let never_ran = failed.result.map(|result| ChunkResult {
+            duration_us: 0,
+            ..result
+        });
+        assert!(is_not_found(&ChunkRecord {
+            result: never_ran,
+            ..failed
+        }));
         let killed = ended(ChunkState::Failed, None, Some(9), Cause::Signal);
-        assert_eq!((exit_code(&killed), failure_reason(&killed)), (137, Some("was killed by signal 9".into())));
+        assert_eq!(
+            (exit_code(&killed), failure_reason(&killed)),
+            (137, Some("was killed by signal 9".into()))
+        );
         let late = ended(ChunkState::Failed, None, Some(15), Cause::Timeout);
-        assert_eq!((exit_code(&late), failure_reason(&late)), (143, Some("failed: timeout".into())));
+        assert_eq!(
+            (exit_code(&late), failure_reason(&late)),
+            (143, Some("failed: timeout".into()))
+        );
         let missing = ended(ChunkState::Failed, Some(0), None, Cause::Policy);
         assert_eq!(
             (exit_code(&missing), failure_reason(&missing)),
-            (1, Some("failed: an output is missing, or could not be kept".into()))
+            (
+                1,
+                Some("failed: an output is missing, or could not be kept".into())
+            )
         );
-        let canceled = ChunkRecord { result: None, ..ended(ChunkState::Canceled, None, None, Cause::None) };
-        assert_eq!((exit_code(&canceled), failure_reason(&canceled)), (1, Some("was canceled".into())));
+        let canceled = ChunkRecord {
+            result: None,
+            ..ended(ChunkState::Canceled, None, None, Cause::None)
+        };
+        assert_eq!(
+            (exit_code(&canceled), failure_reason(&canceled)),
+            (1, Some("was canceled".into()))
+        );
     }
 }

@@ -33,9 +33,14 @@ pub struct JobBar {
 
 impl JobBar {
     pub fn new(target: ProgressDrawTarget) -> Self {
-        let style = ProgressStyle::with_template("{prefix} {wide_bar} {msg}").expect("the template is valid");
-        let bar = ProgressBar::with_draw_target(None, target).with_style(style.progress_chars("#-"));
-        Self { bar: bar.with_finish(ProgressFinish::AndClear), first: None }
+        let style = ProgressStyle::with_template("{prefix} {wide_bar} {msg}")
+            .expect("the template is valid");
+        let bar =
+            ProgressBar::with_draw_target(None, target).with_style(style.progress_chars("#-"));
+        Self {
+            bar: bar.with_finish(ProgressFinish::AndClear),
+            first: None,
+        }
     }
 
     /// A bar on standard error, if it is shown.
@@ -45,10 +50,17 @@ impl JobBar {
 
     pub fn update(&mut self, job: &JobRecord, now: Instant) {
         let (since, before) = *self.first.get_or_insert((now, job.counts.ended()));
-        let rate = job.counts.ended().saturating_sub(before) as f64 / now.since(since).as_secs_f64().max(0.001);
+        let rate = job.counts.ended().saturating_sub(before) as f64
+            / now.since(since).as_secs_f64().max(0.001);
         let prefix = format!("job {}", job.number);
-        let width = columns_of(io::stderr()).or(columns_of(io::stdout())).unwrap_or(80);
-        let message = status_text(&job.counts, rate, width.saturating_sub(prefix.len() + 2 + BAR_WIDTH_MIN));
+        let width = columns_of(io::stderr())
+            .or(columns_of(io::stdout()))
+            .unwrap_or(80);
+        let message = status_text(
+            &job.counts,
+            rate,
+            width.saturating_sub(prefix.len() + 2 + BAR_WIDTH_MIN),
+        );
         self.bar.set_length(job.counts.total());
         self.bar.set_position(job.counts.ended());
         self.bar.set_prefix(prefix);
@@ -60,17 +72,30 @@ impl JobBar {
 /// The counts, the rate in chunks per second and the time left, as far as they fit into `width`.
 fn status_text(counts: &ChunkCounts, rate: f64, width: usize) -> String {
     let (ended, total) = (counts.ended(), counts.total());
-    let rate_text = if rate >= 0.1 { format!("{rate:.1}/s") } else { format!("{:.1}/min", rate * 60.0) };
+    let rate_text = if rate >= 0.1 {
+        format!("{rate:.1}/s")
+    } else {
+        format!("{:.1}/min", rate * 60.0)
+    };
     let by_importance = [
         Some(format!("{ended}/{total}")),
         (counts.failed > 0).then(|| format!("{} failed", counts.failed)),
-        (rate > 0.0).then(|| format!("{} left", age_text(((total - ended) as f64 / rate * 1e3) as u64))),
+        (rate > 0.0).then(|| {
+            format!(
+                "{} left",
+                age_text(((total - ended) as f64 / rate * 1e3) as u64)
+            )
+        }),
         (rate > 0.0).then_some(rate_text),
         Some(format!("{} running", counts.running)),
     ];
     let mut text = String::new();
     for part in by_importance.into_iter().flatten() {
-        let longer = if text.is_empty() { part } else { format!("{text}, {part}") };
+        let longer = if text.is_empty() {
+            part
+        } else {
+            format!("{text}, {part}")
+        };
         if longer.len() <= width {
             text = longer;
         }
@@ -80,7 +105,9 @@ fn status_text(counts: &ChunkCounts, rate: f64, width: usize) -> String {
 
 /// A chunk for people: its number, and its row if it has one.
 pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
-    table.name(number).map_or(number.to_string(), |name| format!("{number} ({})", printable(&name)))
+    table.name(number).map_or(number.to_string(), |name| {
+        format!("{number} ({})", printable(&name))
+    })
 }
 
 /// What the cause `worker_ended` means.
@@ -102,8 +129,15 @@ pub fn show_failure(connection: &mut Connection, output: &Output, name: &str, ch
     if lines.is_empty() {
         lines = connection.last_lines(chunk, OutputStream::Output, FAILURE_LINES_MAX);
     }
-    let introduction = if lines.is_empty() { "" } else { "; its last lines:" };
-    output.note(&format!("zg: chunk {name} {}{introduction}", failure_text(chunk)));
+    let introduction = if lines.is_empty() {
+        ""
+    } else {
+        "; its last lines:"
+    };
+    output.note(&format!(
+        "zg: chunk {name} {}{introduction}",
+        failure_text(chunk)
+    ));
     for line in lines {
         output.note(&format!("  {}", line.replace('\t', "    ")));
     }
@@ -145,26 +179,48 @@ impl JobSummary {
         let Some(result) = chunk.result else { return };
         self.longest = self.longest.max(Some((result.duration_us, chunk.chunk)));
         self.memory_kib_max = self.memory_kib_max.max(result.max_rss_kib);
-        self.has_files |=
-            chunk.state == ChunkState::Finished && result.bundle.is_some_and(|bundle| bundle.has_outputs());
+        self.has_files |= chunk.state == ChunkState::Finished
+            && result.bundle.is_some_and(|bundle| bundle.has_outputs());
     }
 
     /// Prints the summary of a job that has ended. `fetched` is the directory to which its results are copied.
-    pub fn print(&self, output: &Output, job: &JobRecord, table: &LoadedTable, fetched: Option<&Path>) {
+    pub fn print(
+        &self,
+        output: &Output,
+        job: &JobRecord,
+        table: &LoadedTable,
+        fetched: Option<&Path>,
+    ) {
         let (number, counts) = (job.number, &job.counts);
-        let time = age_text(job.finished_at.unwrap_or_default().0.saturating_sub(job.submitted_at.0) / 1_000);
+        let time = age_text(
+            job.finished_at
+                .unwrap_or_default()
+                .0
+                .saturating_sub(job.submitted_at.0)
+                / 1_000,
+        );
         let chunks = if counts.total() > 1 {
-            format!(": {} of {} chunks finished", counts.finished, counts.total())
+            format!(
+                ": {} of {} chunks finished",
+                counts.finished,
+                counts.total()
+            )
         } else {
             String::new()
         };
         output.note(&format!("job {number} {} after {time}{chunks}", job.state));
         if let Some((duration_us, chunk)) = self.longest.filter(|_| counts.total() > 1) {
             let name = chunk_name(table, job.array.number(chunk));
-            output.note(&format!("  longest: chunk {name}, {:.1} s", duration_us as f64 / 1e6));
+            output.note(&format!(
+                "  longest: chunk {name}, {:.1} s",
+                duration_us as f64 / 1e6
+            ));
         }
         if self.memory_kib_max > 0 {
-            output.note(&format!("  peak memory: {}", size_text(self.memory_kib_max.saturating_mul(1024))));
+            output.note(&format!(
+                "  peak memory: {}",
+                size_text(self.memory_kib_max.saturating_mul(1024))
+            ));
         }
         match fetched {
             _ if !self.has_files => {}
@@ -190,9 +246,21 @@ mod tests {
 
     #[test]
     fn a_narrow_terminal_shows_the_most_important_figures() {
-        let counts = ChunkCounts { waiting: 290, running: 10, finished: 98, failed: 2, ..ChunkCounts::default() };
-        assert_eq!(status_text(&counts, 10.0, 180), "100/400, 2 failed, 30 s left, 10.0/s, 10 running");
+        let counts = ChunkCounts {
+            waiting: 290,
+            running: 10,
+            finished: 98,
+            failed: 2,
+            ..ChunkCounts::default()
+        };
+        assert_eq!(
+            status_text(&counts, 10.0, 180),
+            "100/400, 2 failed, 30 s left, 10.0/s, 10 running"
+        );
         assert_eq!(status_text(&counts, 10.0, 24), "100/400, 2 failed");
-        assert_eq!(status_text(&counts, 0.0, 180), "100/400, 2 failed, 10 running");
+        assert_eq!(
+            status_text(&counts, 0.0, 180),
+            "100/400, 2 failed, 10 running"
+        );
     }
 }

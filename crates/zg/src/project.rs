@@ -73,7 +73,9 @@ pub struct LocalOptions {
 impl LocalOptions {
     /// See `UnkeyedFiles::is_own_result`. `path` is absolute.
     fn is_own_result(&self, path: &Path) -> bool {
-        self.unkeyed.as_ref().is_some_and(|unkeyed| unkeyed.is_own_result(path))
+        self.unkeyed
+            .as_ref()
+            .is_some_and(|unkeyed| unkeyed.is_own_result(path))
     }
 }
 
@@ -87,14 +89,29 @@ pub struct Here {
 
 impl Here {
     pub fn find() -> Result<Self, Failure> {
-        let failed =
-            |error| Failure::new(wire::ErrorCode::LocalFile, format!("cannot find the current directory: {error}"));
+        let failed = |error| {
+            Failure::new(
+                wire::ErrorCode::LocalFile,
+                format!("cannot find the current directory: {error}"),
+            )
+        };
         let path = std::env::current_dir().map_err(failed)?;
         let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-        let is_alias = |shown: &PathBuf| !shown.starts_with(&path) && can_be_covered(shown) && id(shown) == id(&path);
+        let is_alias = |shown: &PathBuf| {
+            !shown.starts_with(&path) && can_be_covered(shown) && id(shown) == id(&path)
+        };
         let alias = std::env::var_os("PWD").map(PathBuf::from).filter(is_alias);
-        let mounts = alias.iter().map(|alias| mount(alias, MountKind::Folder)).collect();
-        Ok(Self { path, project: Project { mounts, ..Project::default() } })
+        let mounts = alias
+            .iter()
+            .map(|alias| mount(alias, MountKind::Folder))
+            .collect();
+        Ok(Self {
+            path,
+            project: Project {
+                mounts,
+                ..Project::default()
+            },
+        })
     }
 
     fn locate(&self, path: &Path) -> FilePlace {
@@ -111,12 +128,20 @@ impl Here {
 
     /// A path for people: relative if it is in the folder.
     fn shown(&self, path: &Path) -> String {
-        path.strip_prefix(&self.path).ok().filter(|inner| *inner != Path::new("")).unwrap_or(path).display().to_string()
+        path.strip_prefix(&self.path)
+            .ok()
+            .filter(|inner| *inner != Path::new(""))
+            .unwrap_or(path)
+            .display()
+            .to_string()
     }
 }
 
 fn mount(path: &Path, kind: MountKind) -> JobMount {
-    JobMount { path: path.as_os_str().as_bytes().to_vec(), kind }
+    JobMount {
+        path: path.as_os_str().as_bytes().to_vec(),
+        kind,
+    }
 }
 
 /// Plans the files of a request whose variables are settled, and adds the variables that its software needs.
@@ -130,13 +155,20 @@ pub fn plan(
     let has_folder_default = options.has_defaults && !is_shared && !request.no_input;
     let can_mount = request.image.is_none();
     let can_place = !is_shared && can_be_covered(&here.path);
-    let is_folder =
-        |input: &mut LocalInput| input.is_unplaced && input.path.canonicalize().is_ok_and(|path| path == here.path);
+    let is_folder = |input: &mut LocalInput| {
+        input.is_unplaced
+            && input
+                .path
+                .canonicalize()
+                .is_ok_and(|path| path == here.path)
+    };
     let is_asked_for = options.inputs.extract_if(.., is_folder).count() > 0;
 
     let chunks = ChunkFiles::find(request, rows, &options, here)?;
     if let Some(unkeyed) = &mut options.unkeyed {
-        rows.files.iter().for_each(|path| unkeyed.rows.insert(&here.absolute(path)));
+        rows.files
+            .iter()
+            .for_each(|path| unkeyed.rows.insert(&here.absolute(path)));
         for place in &chunks.sources {
             if let FilePlace::Inside(inner) = place {
                 unkeyed.rows.insert(&here.absolute(inner));
@@ -145,9 +177,15 @@ pub fn plan(
     }
     let mut named = NamedPaths::find(request, rows, &options, &chunks, here)?;
     let is_project = || {
-        ["Makefile", "makefile", "GNUmakefile", "pyproject.toml", client::ZG_IGNORE]
-            .iter()
-            .any(|name| Path::new(name).exists())
+        [
+            "Makefile",
+            "makefile",
+            "GNUmakefile",
+            "pyproject.toml",
+            client::ZG_IGNORE,
+        ]
+        .iter()
+        .any(|name| Path::new(name).exists())
     };
     let extent = match () {
         () if is_asked_for => Extent::Whole,
@@ -172,35 +210,54 @@ pub fn plan(
         is_placed = true;
     }
     let is_placed = is_placed && can_place;
-    if options.has_defaults && can_mount && !is_shared && (extent != Extent::Nothing || software.has_environment()) {
+    if options.has_defaults
+        && can_mount
+        && !is_shared
+        && (extent != Extent::Nothing || software.has_environment())
+    {
         software.add_python_path(request);
     }
 
     let mut folder = FolderFiles::new(here, &chunks, &named, &options);
     folder.add_all(extent, software.has_editables())?;
     software.add_editables(&mut folder, is_placed)?;
-    let mut plan =
-        ProjectPlan { lacks_folder: has_folder_default && extent == Extent::Nothing, ..ProjectPlan::default() };
+    let mut plan = ProjectPlan {
+        lacks_folder: has_folder_default && extent == Extent::Nothing,
+        ..ProjectPlan::default()
+    };
     folder.finish(&mut plan, &software);
     if is_placed {
         plan.project.folder = Some(here.path.as_os_str().as_bytes().to_vec());
-        plan.project.mounts.extend(here.project.mounts.iter().filter(|_| can_mount).cloned());
+        plan.project
+            .mounts
+            .extend(here.project.mounts.iter().filter(|_| can_mount).cloned());
     }
     plan.project.program = named.program_to_run(&software, request.image.is_some());
     software.finish(&mut plan, is_placed)?;
     if !is_shared {
-        plan.notes.extend(named.note_of_unsent(extent != Extent::Nothing, &plan.project));
+        plan.notes
+            .extend(named.note_of_unsent(extent != Extent::Nothing, &plan.project));
     }
     if options.has_defaults && can_mount {
-        plan.notes.extend(named.note_of_programs(request, &plan.project).filter(|_| !is_shared));
+        plan.notes.extend(
+            named
+                .note_of_programs(request, &plan.project)
+                .filter(|_| !is_shared),
+        );
         variables::add_defaults(request, &plan.project, named.is_program_unknown);
     }
     plan.project.object_columns.clone_from(&rows.object_columns);
     plan.row_files = options.unkeyed.map(|unkeyed| unkeyed.rows);
     if !chunks.inputs.is_empty() {
         plan.project.chunk_inputs = chunks.inputs;
-        plan.project.mounts.extend(chunks.directories.iter().map(|path| mount(path, MountKind::ChunkFiles)));
-        let title = Some("the files of single chunks".to_owned()).filter(|_| extent != Extent::Nothing);
+        plan.project.mounts.extend(
+            chunks
+                .directories
+                .iter()
+                .map(|path| mount(path, MountKind::ChunkFiles)),
+        );
+        let title =
+            Some("the files of single chunks".to_owned()).filter(|_| extent != Extent::Nothing);
         plan.trees.push(PlannedTree {
             paths: vec![CHUNK_FILES_PATH.into()],
             root: here.path.clone(),

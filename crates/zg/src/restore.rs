@@ -29,7 +29,14 @@ use super::user::{log_in, owner_name};
 use super::{backup, role};
 
 /// The settings of a master that do not depend on its machine.
-const CARRIED_OVER: [&str; 6] = ["copies", "free_bytes_min", "backup_dir", "timings", "records", "retention"];
+const CARRIED_OVER: [&str; 6] = [
+    "copies",
+    "free_bytes_min",
+    "backup_dir",
+    "timings",
+    "records",
+    "retention",
+];
 
 /// Found the cluster again, from a backup or from one surviving master
 ///
@@ -64,7 +71,9 @@ struct SavedState {
 impl SavedState {
     /// Returns the first state of the next generation, and its term. See `State::begin_generation`.
     fn revive(mut self, master: NodeId, operator: AdmittedKey, seen: UsedNumbers) -> (State, u64) {
-        let term = self.state.begin_generation(master, operator, self.used, seen, Clock::new().wall());
+        let term =
+            self.state
+                .begin_generation(master, operator, self.used, seen, Clock::new().wall());
         if self.is_of_other_build {
             self.state.change_rules();
         }
@@ -89,37 +98,59 @@ fn invalid(message: impl ToString) -> Failure {
 
 impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Self {
-        let is_running = matches!(error, RestoreError::Locked(node::IdentityError::InUse { .. }));
-        invalid(error).hint(if is_running { "Stop the master first" } else { "" })
+        let is_running = matches!(
+            error,
+            RestoreError::Locked(node::IdentityError::InUse { .. })
+        );
+        invalid(error).hint(if is_running {
+            "Stop the master first"
+        } else {
+            ""
+        })
     }
 }
 
 /// The settings of the master in the directory of a master or a server.
 fn master_in(dir: &Path) -> Option<PathBuf> {
-    let has_other_role =
-        |dir: &Path| ProcessDir(dir.to_owned()).certificate(Role::Master, "").is_err() && !dir.join("log").exists();
+    let has_other_role = |dir: &Path| {
+        ProcessDir(dir.to_owned())
+            .certificate(Role::Master, "")
+            .is_err()
+            && !dir.join("log").exists()
+    };
     let dirs = [dir.to_owned(), dir.join("master")].into_iter();
-    dirs.filter(|dir| dir.join(SETTINGS).exists() && !has_other_role(dir)).map(|dir| dir.join(SETTINGS)).next()
+    dirs.filter(|dir| dir.join(SETTINGS).exists() && !has_other_role(dir))
+        .map(|dir| dir.join(SETTINGS))
+        .next()
 }
 
 fn no_master(dir: &Path) -> Failure {
-    Failure::usage(format!("{} has no master", quoted(dir))).hint("Name the directory of a master or a server")
+    Failure::usage(format!("{} has no master", quoted(dir)))
+        .hint("Name the directory of a master or a server")
 }
 
 /// The settings and the certificate of a master.
 fn load_master(settings: &Path) -> Result<(master::Config, Certificate, NodeId), Failure> {
     let config = master::Config::load(settings).map_err(invalid)?;
     let certificate = Certificate::load(&config.certificate).map_err(invalid)?;
-    let node = config.node.or(certificate.node()).ok_or_else(|| invalid("the settings of the master name no node"))?;
+    let node = config
+        .node
+        .or(certificate.node())
+        .ok_or_else(|| invalid("the settings of the master name no node"))?;
     Ok((config, certificate, node))
 }
 
 /// The address of a master for this machine, and that for others.
 fn endpoints_of(config: &master::Config) -> [String; 2] {
-    let others = Announcer::new(config.address.as_deref(), []).endpoint(config.endpoint.as_deref(), &config.bind);
+    let others = Announcer::new(config.address.as_deref(), [])
+        .endpoint(config.endpoint.as_deref(), &config.bind);
     let is_on_all = config.bind.contains("//0.0.0.0:") || config.bind.contains("//[::]:");
     [
-        if is_on_all { Announcer::new(Some(LOOPBACK), []).endpoint(None, &config.bind) } else { config.bind.clone() },
+        if is_on_all {
+            Announcer::new(Some(LOOPBACK), []).endpoint(None, &config.bind)
+        } else {
+            config.bind.clone()
+        },
         others,
     ]
 }
@@ -128,7 +159,12 @@ fn endpoints_of(config: &master::Config) -> [String; 2] {
 fn new_operator(dir: &Path) -> Result<AdmittedKey, Failure> {
     let own = ProcessDir(dir.to_owned()).certificate(Role::Client, "")?;
     let node = own.node().expect("the certificate names a node");
-    Ok(AdmittedKey { key: own.public, node, role: Role::Client as u8, ..AdmittedKey::default() })
+    Ok(AdmittedKey {
+        key: own.public,
+        node,
+        role: Role::Client as u8,
+        ..AdmittedKey::default()
+    })
 }
 
 impl RestoreCommand {
@@ -138,20 +174,34 @@ impl RestoreCommand {
         }
         let restored = if self.source.is_dir() {
             if self.dir.is_some() {
-                return Err(Failure::usage("a directory is restored in place: leave out --dir"));
+                return Err(Failure::usage(
+                    "a directory is restored in place: leave out --dir",
+                ));
             }
-            self.in_place(&master_in(&self.source).ok_or_else(|| no_master(&self.source))?, None)?
+            self.in_place(
+                &master_in(&self.source).ok_or_else(|| no_master(&self.source))?,
+                None,
+            )?
         } else {
-            let file = File::open(&self.source).map_err(|error| Failure::unreadable(&self.source, &error))?;
+            let file = File::open(&self.source)
+                .map_err(|error| Failure::unreadable(&self.source, &error))?;
             let (backup, mut state, header) = backup::read(BufReader::new(file), &self.source)?;
             state.recovery.backed_up_at = Some(state.stamp);
             if let Some(before) = self.before.filter(|before| *before <= state.index) {
-                let message = format!("the backup includes entry {before}: it ends at entry {}", state.index);
-                return Err(Failure::usage(message).hint("Use an older backup, or the data directory of a master"));
+                let message = format!(
+                    "the backup includes entry {before}: it ends at entry {}",
+                    state.index
+                );
+                return Err(Failure::usage(message)
+                    .hint("Use an older backup, or the data directory of a master"));
             }
             let dir = self.dir.clone().unwrap_or_else(|| default_dir("server"));
             let used = UsedNumbers::of(&state, header.term);
-            let saved = SavedState { state, used, is_of_other_build: header.writer != *own_build() };
+            let saved = SavedState {
+                state,
+                used,
+                is_of_other_build: header.writer != *own_build(),
+            };
             match master_in(&dir) {
                 Some(settings) => self.in_place(&settings, Some(saved))?,
                 None => self.as_new_server(&dir, &backup, saved)?,
@@ -163,25 +213,39 @@ impl RestoreCommand {
     /// Gives an existing master the state of a backup, or its own.
     fn in_place(&self, settings: &Path, backup: Option<SavedState>) -> Result<Restored, Failure> {
         let (config, certificate, node) = load_master(settings)?;
-        let owner = fs::metadata(&config.dir).map_err(|error| Failure::io(&config.dir, &error))?.uid();
+        let owner = fs::metadata(&config.dir)
+            .map_err(|error| Failure::io(&config.dir, &error))?
+            .uid();
         if owner != rustix::process::geteuid().as_raw() {
-            let message = format!("{} belongs to user {owner}, who could not read the new files", quoted(&config.dir));
+            let message = format!(
+                "{} belongs to user {owner}, who could not read the new files",
+                quoted(&config.dir)
+            );
             return Err(Failure::usage(message).hint("Run this command as that user"));
         }
         let master = StoppedMaster::open(&config.dir)?;
         let (seen, saved) = match backup {
             // Its own data may be what is broken.
             Some(saved) => (master.read(None).map_or(saved.used, |(_, own)| own), saved),
-            None => master
-                .read(self.before)
-                .map(|(state, used)| (used, SavedState { state, used, is_of_other_build: false }))?,
+            None => master.read(self.before).map(|(state, used)| {
+                (
+                    used,
+                    SavedState {
+                        state,
+                        used,
+                        is_of_other_build: false,
+                    },
+                )
+            })?,
         };
         if !saved.state.members.contains_key(&node) {
-            let message =
-                format!("{} is of another cluster than {}, or has joined later", config.name, quoted(&self.source));
-            return Err(
-                Failure::usage(message).hint("Use another master, or restore a backup with --dir NEW_DIRECTORY")
+            let message = format!(
+                "{} is of another cluster than {}, or has joined later",
+                config.name,
+                quoted(&self.source)
             );
+            return Err(Failure::usage(message)
+                .hint("Use another master, or restore a backup with --dir NEW_DIRECTORY"));
         }
         let dir = ProcessDir(settings.parent().expect("it is a file").to_owned());
         if let Some(address) = &self.address {
@@ -191,66 +255,136 @@ impl RestoreCommand {
         let operator = dir.0.join(format!("operator-{}", now.0 / 1_000_000));
         let (state, term) = saved.revive(node, new_operator(&operator)?, seen);
         let [endpoint, _] = endpoints_of(&config);
-        let masters = masters_line(&[Server { endpoint, key: certificate.public }]);
+        let masters = masters_line(&[Server {
+            endpoint,
+            key: certificate.public,
+        }]);
         layout::write(&operator.join("cluster.toml"), &masters, 0o600)?;
-        let replaced = master.replace(node, &state, term).map_err(|error| Failure::io(&config.dir, &error))?;
-        Ok(Restored { state, settings: settings.to_owned(), operator, replaced })
+        let replaced = master
+            .replace(node, &state, term)
+            .map_err(|error| Failure::io(&config.dir, &error))?;
+        Ok(Restored {
+            state,
+            settings: settings.to_owned(),
+            operator,
+            replaced,
+        })
     }
 
     /// Creates a server whose master is that of the backup. Its other processes are new.
-    fn as_new_server(&self, dir: &Path, backup: &Backup, saved: SavedState) -> Result<Restored, Failure> {
+    fn as_new_server(
+        &self,
+        dir: &Path,
+        backup: &Backup,
+        saved: SavedState,
+    ) -> Result<Restored, Failure> {
         let dir = layout::open_kept(dir)?;
         if dir.join("cluster.toml").exists() {
-            return Err(
-                no_master(&dir).hint("Name one master with --dir, such as DIR/master1 of zg dev, or a new directory")
-            );
+            return Err(no_master(&dir).hint(
+                "Name one master with --dir, such as DIR/master1 of zg dev, or a new directory",
+            ));
         }
         let lock = layout::lock(&dir)?;
         let own = ProcessDir(dir.join("master"));
         let certificate = Certificate::from_secret(backup.secret_key.0);
         own.write_certificate(
-            &certificate.with("role", Role::Master).with("node", backup.node).with("name", &backup.name),
+            &certificate
+                .with("role", Role::Master)
+                .with("node", backup.node)
+                .with("name", &backup.name),
         )?;
         // The state is written before the settings: without it, the master would found an empty cluster.
         let seen = saved.used;
         let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
         let master = StoppedMaster::open(&own.0)?;
-        master.replace(backup.node, &state, term).map_err(|error| Failure::io(&own.0, &error))?;
+        master
+            .replace(backup.node, &state, term)
+            .map_err(|error| Failure::io(&own.0, &error))?;
         drop(lock);
-        let old_port = state.nodes.get(&backup.node).and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
+        let old_port = state
+            .nodes
+            .get(&backup.node)
+            .and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
         let place = |role: Role| {
-            let mut names =
-                (1..).map(|n| format!("{}-{role}{}", host_name(), if n == 1 { String::new() } else { n.to_string() }));
+            let mut names = (1..).map(|n| {
+                format!(
+                    "{}-{role}{}",
+                    host_name(),
+                    if n == 1 { String::new() } else { n.to_string() }
+                )
+            });
             let is_free = |name: &String| state.nodes.values().all(|node| node.name != *name);
-            let (address, port) = (self.address.clone(), old_port.filter(|_| role == Role::Master));
+            let (address, port) = (
+                self.address.clone(),
+                old_port.filter(|_| role == Role::Master),
+            );
             let name = names.find(is_free).expect("there are enough numbers");
-            Place { name, folder: role.word().into(), role, location: PlaceKind::Here { address, port } }
+            Place {
+                name,
+                folder: role.word().into(),
+                role,
+                location: PlaceKind::Here { address, port },
+            }
         };
-        let roles = SERVER_ROLES.into_iter().filter(|role| role::is_built_in(*role));
+        let roles = SERVER_ROLES
+            .into_iter()
+            .filter(|role| role::is_built_in(*role));
         Layout::init(&dir, roles.map(place).collect(), Some(backup.receipt_key))?;
-        let new = fs::read_to_string(own.settings()).map_err(|error| Failure::io(&own.settings(), &error))?;
-        own.write(SETTINGS, &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?)?;
-        Ok(Restored { state, settings: own.settings(), operator: dir, replaced: None })
+        let new = fs::read_to_string(own.settings())
+            .map_err(|error| Failure::io(&own.settings(), &error))?;
+        own.write(
+            SETTINGS,
+            &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?,
+        )?;
+        Ok(Restored {
+            state,
+            settings: own.settings(),
+            operator: dir,
+            replaced: None,
+        })
     }
 }
 
 fn report(context: &Context, restored: &Restored) -> CommandResult {
-    let Restored { state, settings, operator, replaced } = restored;
+    let Restored {
+        state,
+        settings,
+        operator,
+        replaced,
+    } = restored;
     let (config, certificate, node) = load_master(settings)?;
     let ([_, endpoint], key) = (endpoints_of(&config), wire::hex(&certificate.public.0));
     let restore = state.recovery.restores.last().expect("it was just added");
-    let accounts = state.directory.record(AccountId::Operators).into_iter().chain(state.directory.records());
+    let accounts = state
+        .directory
+        .record(AccountId::Operators)
+        .into_iter()
+        .chain(state.directory.records());
     let mut keys = Vec::new();
     for account in accounts {
         let row = |key: &wire::record::KeyRecord| {
-            let node = state.nodes.values().find(|node| node.public_key == key.key).map(|node| node.name.clone());
+            let node = state
+                .nodes
+                .values()
+                .find(|node| node.public_key == key.key)
+                .map(|node| node.name.clone());
             let held_by = node.unwrap_or_else(|| key.role.to_string());
-            vec![owner_name(account.account), key.kind.to_string(), held_by, wire::z85(&key.key.0)]
+            vec![
+                owner_name(account.account),
+                key.kind.to_string(),
+                held_by,
+                wire::z85(&key.key.0),
+            ]
         };
         keys.extend(account.keys.iter().map(row));
-        keys.extend(
-            account.keys.is_empty().then(|| vec![owner_name(account.account), "-".into(), "-".into(), "-".into()]),
-        );
+        keys.extend(account.keys.is_empty().then(|| {
+            vec![
+                owner_name(account.account),
+                "-".into(),
+                "-".into(),
+                "-".into(),
+            ]
+        }));
     }
     let to_json = |row: &Vec<String>| json!({ "account": row[0], "kind": row[1], "holder": row[2], "key": row[3] });
     let value = json!({
@@ -288,12 +422,26 @@ pub fn recover_operator(context: &Context, dir: Option<PathBuf>) -> CommandResul
     let defaults = ["server", "master"].map(default_dir);
     let dirs = dir.map_or(defaults.to_vec(), |dir| vec![dir]);
     let settings = dirs.iter().find_map(|dir| master_in(dir));
-    let settings =
-        settings.ok_or_else(|| no_master(&dirs[0]).hint("Run this as the user of a master, or use --dir"))?;
+    let settings = settings.ok_or_else(|| {
+        no_master(&dirs[0]).hint("Run this as the user of a master, or use --dir")
+    })?;
     let (config, certificate, node) = load_master(&settings)?;
     let [endpoint, _] = endpoints_of(&config);
-    let masters = vec![Server { endpoint, key: certificate.public }];
-    let mut connection = Connection::open(Cluster { dir: config.dir, masters, certificate, node })?;
-    let invitation = connection.invite(Role::Client, AccountId::Operators, 1, Duration::from_secs(600))?;
+    let masters = vec![Server {
+        endpoint,
+        key: certificate.public,
+    }];
+    let mut connection = Connection::open(Cluster {
+        dir: config.dir,
+        masters,
+        certificate,
+        node,
+    })?;
+    let invitation = connection.invite(
+        Role::Client,
+        AccountId::Operators,
+        1,
+        Duration::from_secs(600),
+    )?;
     log_in(context, &invitation, None)
 }

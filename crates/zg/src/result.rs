@@ -50,11 +50,17 @@ impl ResultCommand {
             Self::List { task } => list(context, task)?,
             Self::Info { result } => {
                 let value = context.connect()?.result(&result)?;
-                context.output.value("result", value.clone(), || json_text::lines(&value));
+                context
+                    .output
+                    .value("result", value.clone(), || json_text::lines(&value));
             }
             Self::Details { result } => details(context, &result)?,
-            Self::Cancel { result, detail } => stop(context, &result, detail.as_deref(), TaskStop::Cancel)?,
-            Self::Kill { result, detail } => stop(context, &result, detail.as_deref(), TaskStop::Kill)?,
+            Self::Cancel { result, detail } => {
+                stop(context, &result, detail.as_deref(), TaskStop::Cancel)?
+            }
+            Self::Kill { result, detail } => {
+                stop(context, &result, detail.as_deref(), TaskStop::Kill)?
+            }
         }
         Ok(0)
     }
@@ -64,16 +70,30 @@ fn list(context: &Context, task: Option<u64>) -> Result<(), Failure> {
     let mut connection = context.connect()?;
     let (mut rows, mut after) = (Vec::new(), None);
     loop {
-        let (page, next) =
-            connection.results(ResultFilter { task, job: None }, false, after.as_deref(), PAGE_LENGTH)?;
+        let (page, next) = connection.results(
+            ResultFilter { task, job: None },
+            false,
+            after.as_deref(),
+            PAGE_LENGTH,
+        )?;
         rows.extend(page);
         after = next;
         if after.is_none() {
             break;
         }
     }
-    let columns = ["result_id", "task_id", "job", "status", "times", "start", "duration"];
-    context.output.value("results", rows.clone().into(), || json_text::table(&context.output, &columns, &rows));
+    let columns = [
+        "result_id",
+        "task_id",
+        "job",
+        "status",
+        "times",
+        "start",
+        "duration",
+    ];
+    context.output.value("results", rows.clone().into(), || {
+        json_text::table(&context.output, &columns, &rows)
+    });
     Ok(())
 }
 
@@ -85,18 +105,36 @@ fn details(context: &Context, result: &str) -> Result<(), Failure> {
         rows.extend(page);
         after = next;
     }
-    let columns =
-        ["detail_id", "status", "exit_code", "attempt", "start", "duration", "worker", "output_digest", "error"];
-    context.output.value("details", rows.clone().into(), || json_text::table(&context.output, &columns, &rows));
+    let columns = [
+        "detail_id",
+        "status",
+        "exit_code",
+        "attempt",
+        "start",
+        "duration",
+        "worker",
+        "output_digest",
+        "error",
+    ];
+    context.output.value("details", rows.clone().into(), || {
+        json_text::table(&context.output, &columns, &rows)
+    });
     Ok(())
 }
 
-fn stop(context: &Context, result: &str, detail: Option<&str>, how: TaskStop) -> Result<(), Failure> {
+fn stop(
+    context: &Context,
+    result: &str,
+    detail: Option<&str>,
+    how: TaskStop,
+) -> Result<(), Failure> {
     let mut connection = context.connect()?;
     let value = match detail {
         Some(detail) => connection.stop_detail(result, detail, how)?,
         None => connection.stop_result(result, how)?,
     };
-    context.output.value("result", value.clone(), || json_text::lines(&value));
+    context
+        .output
+        .value("result", value.clone(), || json_text::lines(&value));
     Ok(())
 }

@@ -7,8 +7,8 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::request::FutureResults;
 use client::{
-    ChunkSelector, ClientError, Connection, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged,
-    array_text, directory_of, shape,
+    ChunkSelector, ClientError, Connection, ReadError, RemainsChoice, ResultEntry, ResultPages,
+    ResultSelector, Staged, array_text, directory_of, shape,
 };
 use content::PathPattern;
 use wire::limit::INPUTS_MAX;
@@ -36,8 +36,15 @@ impl Selection {
     /// The selected job. A graph can be selected only as a whole.
     pub fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
         let ChunkSelector { job, chunks, state } = &self.results.chunks;
-        let is_whole = chunks.is_none() && state.is_none() && self.attempt.is_none() && self.results.pattern.is_none();
-        if is_whole { connection.job_or_graph(job) } else { connection.job(job) }
+        let is_whole = chunks.is_none()
+            && state.is_none()
+            && self.attempt.is_none()
+            && self.results.pattern.is_none();
+        if is_whole {
+            connection.job_or_graph(job)
+        } else {
+            connection.job(job)
+        }
     }
 
     pub fn remains(&self) -> RemainsChoice {
@@ -54,11 +61,20 @@ pub fn pages<'a>(
     let has_attempt = matches!(remains, RemainsChoice::Attempt(Some(_)));
     if has_attempt && job.counts.total() > 1 && !results.is_single() {
         let message = "--attempt needs a single chunk";
-        return Err(Failure::usage(message).hint(format!("For example: {}.{}", job.number, job.array.number(0))));
+        return Err(Failure::usage(message).hint(format!(
+            "For example: {}.{}",
+            job.number,
+            job.array.number(0)
+        )));
     }
     ResultPages::new(job, results, remains).map_err(|number| {
-        let message = format!("job {} has no chunk {number}; its array is {}", job.number, array_text(&job.array));
-        Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number))
+        let message = format!(
+            "job {} has no chunk {number}; its array is {}",
+            job.number,
+            array_text(&job.array)
+        );
+        Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk list {}", job.number))
     })
 }
 
@@ -83,7 +99,13 @@ pub fn list(connection: &mut Connection, output: &Output, selection: &Selection)
             }
         }
         if count > 0 || directory.is_none() || !pages.damaged.is_empty() {
-            exit = exit.max(Some(report(output, &job, &pages, count, selection.results.pattern.is_some())?));
+            exit = exit.max(Some(report(
+                output,
+                &job,
+                &pages,
+                count,
+                selection.results.pattern.is_some(),
+            )?));
         }
     }
     if output.is_json() {
@@ -100,7 +122,10 @@ pub fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<Selec
     let mut parts: Vec<SelectedJob> = Vec::new();
     for job in connection.jobs_in(found)? {
         let mut directory = found.num_jobs.map(|_| directory_of(&job));
-        while let Some(name) = directory.as_mut().filter(|name| parts.iter().any(|(_, it)| it.as_ref() == Some(name))) {
+        while let Some(name) = directory
+            .as_mut()
+            .filter(|name| parts.iter().any(|(_, it)| it.as_ref() == Some(name)))
+        {
             name.extend(format!("-{}", job.number).bytes());
         }
         parts.push((job, directory));
@@ -109,7 +134,10 @@ pub fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<Selec
 }
 
 pub fn report_empty_graph(output: &Output, graph: &JobRecord) -> CommandResult {
-    output.note(&format!("zg: graph {0} has no files. See: zg job info {0}", graph.number));
+    output.note(&format!(
+        "zg: graph {0} has no files. See: zg job info {0}",
+        graph.number
+    ));
     Ok(u8::from(graph.state != JobState::Finished))
 }
 
@@ -131,21 +159,32 @@ pub fn print(connection: &mut Connection, output: &Output, selection: &Selection
     let job = connection.job(&selection.results.chunks.job)?;
     if selection.results.pattern.is_none() {
         let message = "no file specified; use JOB/PATH or JOB.CHUNK/PATH";
-        return Err(Failure::usage(message)
-            .hint(format!("See: zg job ls {}. To print standard output: zg job logs", job.number)));
+        return Err(Failure::usage(message).hint(format!(
+            "See: zg job ls {}. To print standard output: zg job logs",
+            job.number
+        )));
     }
     let mut pages = pages(&job, &selection.results, selection.remains())?;
     let mut stdout = io::stdout().lock();
     let mut count = 0;
     while let Some(page) = pages.next(connection)? {
-        for result in page.iter().filter(|result| result.entry.kind == EntryKind::File) {
+        for result in page
+            .iter()
+            .filter(|result| result.entry.kind == EntryKind::File)
+        {
             connection.read_result(result, &mut stdout)?;
             count += 1;
         }
     }
     stdout.flush().map_err(ReadError::Output)?;
     drop(stdout);
-    report(output, &job, &pages, count, selection.results.pattern.is_some())
+    report(
+        output,
+        &job,
+        &pages,
+        count,
+        selection.results.pattern.is_some(),
+    )
 }
 
 /// Reports missing files and chunks. Fails if a file was asked for and none was found.
@@ -166,7 +205,9 @@ pub fn report(
         return Err(Failure::new(ErrorCode::NotFound, message).hint(see_results(job, pages)));
     }
     let hint = match pages.unfinished > 0 {
-        true if pages.is_single() => "A chunk's files are stored a few seconds after it ends".into(),
+        true if pages.is_single() => {
+            "A chunk's files are stored a few seconds after it ends".into()
+        }
         true => see_results(job, pages),
         false => String::new(),
     };
@@ -177,7 +218,10 @@ pub fn report(
 /// A hint with the command that lists the available files.
 fn see_results(job: &JobRecord, pages: &ResultPages<'_>) -> String {
     match pages.unfinished > 0 && !pages.is_single() {
-        true => format!("To list the files of an unfinished chunk: zg job ls {}.CHUNK", job.number),
+        true => format!(
+            "To list the files of an unfinished chunk: zg job ls {}.CHUNK",
+            job.number
+        ),
         false => format!("See: zg job ls {}", job.number),
     }
 }
@@ -202,7 +246,10 @@ pub fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>
         true => "zg: the chunk has not finished. These files are from an incomplete attempt".into(),
         false => {
             let chunks = not_finished(job, pages.unfinished);
-            format!("zg: skipped {chunks}. To list the files of such a chunk: zg job ls {}.CHUNK", job.number)
+            format!(
+                "zg: skipped {chunks}. To list the files of such a chunk: zg job ls {}.CHUNK",
+                job.number
+            )
         }
     });
 }
@@ -212,7 +259,10 @@ pub fn report_failures(failures: &[String]) {
         eprint(&format!("zg: {}\n", printable(failure.as_bytes())));
     }
     if failures.len() > FAILURES_MAX {
-        eprint(&format!("zg: {} more files failed\n", failures.len() - FAILURES_MAX));
+        eprint(&format!(
+            "zg: {} more files failed\n",
+            failures.len() - FAILURES_MAX
+        ));
     }
 }
 
@@ -233,12 +283,24 @@ pub struct PlacedInput {
 
 impl PlacedInput {
     pub fn new(staged: Staged, path: Vec<u8>) -> Self {
-        Self { staged, path, modified_ns: None }
+        Self {
+            staged,
+            path,
+            modified_ns: None,
+        }
     }
 
     /// A result file, which keeps its time.
-    fn of_file(connection: &mut Connection, file: &ResultEntry, path: Vec<u8>) -> Result<Self, Failure> {
-        Ok(Self { staged: connection.result_as_input(file)?, path, modified_ns: Some(file.entry.modified_ns) })
+    fn of_file(
+        connection: &mut Connection,
+        file: &ResultEntry,
+        path: Vec<u8>,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            staged: connection.result_as_input(file)?,
+            path,
+            modified_ns: Some(file.entry.modified_ns),
+        })
     }
 }
 
@@ -248,12 +310,25 @@ pub fn as_inputs(
     job: &JobRecord,
     wanted: &FutureResults<'_>,
 ) -> Result<Vec<PlacedInput>, Failure> {
-    let FutureResults { word, path, target, is_partial, .. } = *wanted;
-    let chunks = wanted.chunk.filter(|_| !is_partial).map(|chunks| format!(".{chunks}")).unwrap_or_default();
+    let FutureResults {
+        word,
+        path,
+        target,
+        is_partial,
+        ..
+    } = *wanted;
+    let chunks = wanted
+        .chunk
+        .filter(|_| !is_partial)
+        .map(|chunks| format!(".{chunks}"))
+        .unwrap_or_default();
     let selector = format!("{}{chunks}/{path}", job.number).parse();
-    let results: &ResultSelector = &selector.map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
+    let results: &ResultSelector =
+        &selector.map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
     let is_here = matches!(target, Some("." | "./"));
-    let path = target.filter(|_| !is_here).map(|target| target.trim_end_matches('/').as_bytes().to_vec());
+    let path = target
+        .filter(|_| !is_here)
+        .map(|target| target.trim_end_matches('/').as_bytes().to_vec());
     let is_whole = results.pattern.is_none() && results.chunks.chunks.is_none();
     if is_whole
         && !is_here
@@ -261,7 +336,10 @@ pub fn as_inputs(
         && job.counts.finished == job.counts.total()
         && let Some(staged) = connection.refer_to_results(job)?
     {
-        return Ok(vec![PlacedInput::new(staged, path.unwrap_or_else(|| directory_of(job)))]);
+        return Ok(vec![PlacedInput::new(
+            staged,
+            path.unwrap_or_else(|| directory_of(job)),
+        )]);
     }
     let mut pages = pages(job, results, RemainsChoice::Nothing)?;
     let mut found = Vec::new();
@@ -273,51 +351,83 @@ pub fn as_inputs(
         return Err(Failure::new(ErrorCode::FileUnknown, format!("{name}: {damaged}")).exit(1));
     }
     if pages.unfinished > 0 && !is_partial {
-        let message = format!("{name}: job {} has {}", job.number, not_finished(job, pages.unfinished));
+        let message = format!(
+            "{name}: job {} has {}",
+            job.number,
+            not_finished(job, pages.unfinished)
+        );
         let wait = match job.counts.waiting + job.counts.running {
             0 => String::new(),
             _ => format!("Wait for it: zg job wait {}. ", job.number),
         };
-        let hint = format!("{wait}To use only the finished chunks: --input job:{}.finished", job.number);
+        let hint = format!(
+            "{wait}To use only the finished chunks: --input job:{}.finished",
+            job.number
+        );
         return Err(Failure::usage(message).hint(hint));
     }
     let pattern = results.pattern.as_ref().map(|pattern| pattern.as_str());
     if found.is_empty() {
-        let what = if pattern.is_some() { "no such result" } else { "no files" };
+        let what = if pattern.is_some() {
+            "no such result"
+        } else {
+            "no files"
+        };
         let message = format!("{name}: job {} has {what}", job.number);
-        return Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg job ls {}", job.number)));
+        return Err(Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg job ls {}", job.number)));
     }
     let exact = pattern.filter(|_| !results.has_wildcard());
     let last = pattern.and_then(|pattern| pattern.rsplit('/').next());
     // The last slash may be inside braces, as in `{d/a,b}.txt`.
-    let is_plain = |last: &&str| exact.is_some() || !PathPattern::has_wildcard(last) && !last.contains('}');
+    let is_plain =
+        |last: &&str| exact.is_some() || !PathPattern::has_wildcard(last) && !last.contains('}');
     let own_name = last.filter(is_plain).map(|name| name.as_bytes().to_vec());
     let matches: Vec<&ResultEntry> = found.iter().filter(|result| result.is_match).collect();
-    let are_files = !matches.is_empty() && matches.iter().all(|result| result.entry.kind == EntryKind::File);
+    let are_files = !matches.is_empty()
+        && matches
+            .iter()
+            .all(|result| result.entry.kind == EntryKind::File);
     let names_file = target.is_none_or(|target| !is_here && !target.ends_with('/'));
     if is_here || target.is_none() && last.is_some() && own_name.is_none() {
         return place_here(connection, &name, &found);
     }
-    if let Some(link) = matches.iter().find(|result| result.entry.kind == EntryKind::Symlink) {
+    if let Some(link) = matches
+        .iter()
+        .find(|result| result.entry.kind == EntryKind::Symlink)
+    {
         let (link, target) = (printable(&link.path), printable(&link.entry.target));
         let message = format!("{name}: '{link}' is a link to '{target}', which was not kept");
         return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
     }
-    let in_directory =
-        |path: Vec<u8>| match (target.is_some_and(|target| target.ends_with('/')), &matches[..], &own_name) {
-            (true, [file], Some(name)) if file.entry.kind == EntryKind::File => [&path[..], b"/", name].concat(),
-            _ => path,
-        };
+    let in_directory = |path: Vec<u8>| match (
+        target.is_some_and(|target| target.ends_with('/')),
+        &matches[..],
+        &own_name,
+    ) {
+        (true, [file], Some(name)) if file.entry.kind == EntryKind::File => {
+            [&path[..], b"/", name].concat()
+        }
+        _ => path,
+    };
     let path = path.map(in_directory).or(own_name.clone());
     let staged = match (&matches[..], exact) {
         ([file], Some(_)) if are_files => {
-            return Ok(vec![PlacedInput::of_file(connection, file, path.unwrap_or_else(|| directory_of(job)))?]);
+            return Ok(vec![PlacedInput::of_file(
+                connection,
+                file,
+                path.unwrap_or_else(|| directory_of(job)),
+            )?]);
         }
         _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
         // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
         // directory, which has no entry in the results.
         ([], Some(_)) | ([_], Some(_)) => {
-            let top = matches.first().map_or(exact.unwrap_or_default().as_bytes(), |result| &result.path[..]);
+            let top = matches
+                .first()
+                .map_or(exact.unwrap_or_default().as_bytes(), |result| {
+                    &result.path[..]
+                });
             let prefix = [top, b"/"].concat();
             found.retain_mut(|result| {
                 let inner = result.path.strip_prefix(&prefix[..]).map(<[u8]>::to_vec);
@@ -327,18 +437,31 @@ pub fn as_inputs(
         }
         _ => connection.compose_results(&found)?,
     };
-    Ok(vec![PlacedInput::new(staged, path.unwrap_or_else(|| directory_of(job)))])
+    Ok(vec![PlacedInput::new(
+        staged,
+        path.unwrap_or_else(|| directory_of(job)),
+    )])
 }
 
 /// Makes an input of each result, which the program finds in its working directory under the result's own name.
-fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) -> Result<Vec<PlacedInput>, Failure> {
+fn place_here(
+    connection: &mut Connection,
+    option: &str,
+    found: &[ResultEntry],
+) -> Result<Vec<PlacedInput>, Failure> {
     let mut groups: BTreeMap<Vec<u8>, Vec<ResultEntry>> = BTreeMap::new();
     // A selected directory comes before its files.
     let mut prefix: Option<&[u8]> = None;
     for result in found {
-        let below = prefix.filter(|prefix| result.path.starts_with(prefix)).map_or(0, <[u8]>::len);
+        let below = prefix
+            .filter(|prefix| result.path.starts_with(prefix))
+            .map_or(0, <[u8]>::len);
         let parent = match result.is_match {
-            true => result.path.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1),
+            true => result
+                .path
+                .iter()
+                .rposition(|byte| *byte == b'/')
+                .map_or(0, |at| at + 1),
             false => below,
         };
         prefix = Some(&result.path[..parent]);
@@ -355,25 +478,35 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
                  or with :DIR/ to keep their directories",
             ));
         }
-        group.push(ResultEntry { path: inner.to_vec(), ..result.clone() });
+        group.push(ResultEntry {
+            path: inner.to_vec(),
+            ..result.clone()
+        });
     }
     let in_one = "To put them in one directory, end the option with :DIR/";
     if groups.len() > INPUTS_MAX {
-        let message = format!("{option} would add {} inputs, but the limit is {INPUTS_MAX}", groups.len());
+        let message = format!(
+            "{option} would add {} inputs, but the limit is {INPUTS_MAX}",
+            groups.len()
+        );
         return Err(Failure::usage(message).hint(in_one));
     }
-    let is_directory = |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
+    let is_directory =
+        |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
     if groups.values().filter(is_directory).count() > DIRECTORIES_HERE_MAX {
-        let message =
-            format!("{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory");
+        let message = format!(
+            "{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory"
+        );
         return Err(Failure::usage(message).hint(in_one));
     }
     // Inputs cannot be links, so a link to another of these files is replaced by its target.
     let target_of = |link: &ResultEntry| {
-        groups.get(&link.entry.target).and_then(|group| match &group[..] {
-            [file] if file.entry.kind == EntryKind::File => Some(file.clone()),
-            _ => None,
-        })
+        groups
+            .get(&link.entry.target)
+            .and_then(|group| match &group[..] {
+                [file] if file.entry.kind == EntryKind::File => Some(file.clone()),
+                _ => None,
+            })
     };
     let mut inputs = Vec::new();
     for (name, group) in &groups {
@@ -382,16 +515,24 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
             [file] if file.path.is_empty() && file.entry.kind == EntryKind::File => {
                 PlacedInput::of_file(connection, file, name)?
             }
-            [link] if link.path.is_empty() && link.entry.kind == EntryKind::Symlink => match target_of(link) {
-                Some(file) => PlacedInput::of_file(connection, &file, name)?,
-                None => {
-                    let (name, target) = (printable(&name), printable(&link.entry.target));
-                    eprint(&format!("zg: {option}: '{name}' is left out: it is a link to '{target}'\n"));
-                    continue;
+            [link] if link.path.is_empty() && link.entry.kind == EntryKind::Symlink => {
+                match target_of(link) {
+                    Some(file) => PlacedInput::of_file(connection, &file, name)?,
+                    None => {
+                        let (name, target) = (printable(&name), printable(&link.entry.target));
+                        eprint(&format!(
+                            "zg: {option}: '{name}' is left out: it is a link to '{target}'\n"
+                        ));
+                        continue;
+                    }
                 }
-            },
+            }
             _ => {
-                let below: Vec<ResultEntry> = group.iter().filter(|result| !result.path.is_empty()).cloned().collect();
+                let below: Vec<ResultEntry> = group
+                    .iter()
+                    .filter(|result| !result.path.is_empty())
+                    .cloned()
+                    .collect();
                 PlacedInput::new(connection.compose_results(&below)?, name)
             }
         });

@@ -24,7 +24,11 @@ pub fn resumption(
     table: &LoadedTable,
     chunk_files: Option<&Tree<Vec<u8>>>,
 ) -> Result<Resumption, Failure> {
-    let earlier = if word.is_empty() { newest(connection, draft)? } else { connection.job(word)? };
+    let earlier = if word.is_empty() {
+        newest(connection, draft)?
+    } else {
+        connection.job(word)?
+    };
     let number = earlier.number;
     let refused = |why: String| Failure::usage(format!("cannot resume job {number}: {why}"));
     let definition = connection.definition(&earlier)?;
@@ -35,19 +39,33 @@ pub fn resumption(
     // The newest job may be the next step of the work, with the same table.
     if word.is_empty() && definition.spec.command.arguments != draft.spec.command.arguments {
         let hint = format!("To keep its results anyway, write --resume={number}");
-        return Err(refused(format!("its command was '{}'", printable(&earlier.command))).hint(hint));
+        return Err(
+            refused(format!("its command was '{}'", printable(&earlier.command))).hint(hint),
+        );
     }
     let (kept, total) = (earlier.counts.finished, earlier.counts.total());
-    output.note(&format!("zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"));
+    output.note(&format!(
+        "zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"
+    ));
     let mut changed = changed_variables(&definition, draft);
     if let Some((before, now)) = connection.chunk_files(&definition)?.zip(chunk_files) {
         changed.extend(changed_files(connection, &earlier, &before, now)?);
     }
     if let Some(first) = changed.first().filter(|_| kept > 0) {
-        let others = if changed.len() > 1 { format!(" and {} more", changed.len() - 1) } else { String::new() };
-        eprint(&format!("warning: the kept results were made before {first}{others} changed\n"));
+        let others = if changed.len() > 1 {
+            format!(" and {} more", changed.len() - 1)
+        } else {
+            String::new()
+        };
+        eprint(&format!(
+            "warning: the kept results were made before {first}{others} changed\n"
+        ));
     }
-    Ok(Resumption { job: draft.job, earlier, only: None })
+    Ok(Resumption {
+        job: draft.job,
+        earlier,
+        only: None,
+    })
 }
 
 pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
@@ -76,7 +94,8 @@ fn changed_files(
     for chunk in finished {
         for (place, _) in before.of_chunk(chunk)? {
             let content = |tree: &Tree<Vec<u8>>| {
-                tree.find_path(place.key().as_os_str().as_encoded_bytes()).map(|at| hashes_below(tree, at))
+                tree.find_path(place.key().as_os_str().as_encoded_bytes())
+                    .map(|at| hashes_below(tree, at))
             };
             if content(&before.tree) != content(now) {
                 let (FilePlace::Inside(path) | FilePlace::Outside(path)) = place;
@@ -92,7 +111,10 @@ fn hashes_below(tree: &Tree<Vec<u8>>, at: usize) -> Vec<Hash> {
     let entry = &tree.entries()[at];
     match entry.kind() {
         EntryKind::File => vec![entry.hash()],
-        EntryKind::Directory => tree.children(entry).flat_map(|child| hashes_below(tree, child)).collect(),
+        EntryKind::Directory => tree
+            .children(entry)
+            .flat_map(|child| hashes_below(tree, child))
+            .collect(),
         EntryKind::Symlink => Vec::new(),
     }
 }
@@ -108,5 +130,9 @@ fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Fa
         }
     }
     let hint = "Run the command without --resume, or name a job with --resume=JOB";
-    Err(Failure::new(ErrorCode::NotFound, "you have no job from this folder to resume").hint(hint))
+    Err(Failure::new(
+        ErrorCode::NotFound,
+        "you have no job from this folder to resume",
+    )
+    .hint(hint))
 }

@@ -18,19 +18,37 @@ struct BuiltInRole {
 }
 
 const ROLES: &[BuiltInRole] = &[
-    BuiltInRole { role: Role::Master, main: master::main },
-    BuiltInRole { role: Role::LoadBalancer, main: loadbalancer::main },
-    BuiltInRole { role: Role::Storage, main: storage::main },
-    BuiltInRole { role: Role::Worker, main: worker::main },
+    BuiltInRole {
+        role: Role::Master,
+        main: master::main,
+    },
+    BuiltInRole {
+        role: Role::LoadBalancer,
+        main: loadbalancer::main,
+    },
+    BuiltInRole {
+        role: Role::Storage,
+        main: storage::main,
+    },
+    BuiltInRole {
+        role: Role::Worker,
+        main: worker::main,
+    },
     #[cfg(feature = "gateway")]
-    BuiltInRole { role: Role::Gateway, main: gateway::main },
+    BuiltInRole {
+        role: Role::Gateway,
+        main: gateway::main,
+    },
 ];
 
 /// Runs a role if the name of this process or its first argument asks for one.
 pub fn main() -> Option<ExitCode> {
     let mut words = std::env::args_os();
     let program = words.next()?;
-    let name = Path::new(&program).file_name().and_then(OsStr::to_str).and_then(|name| name.strip_prefix("zg-"));
+    let name = Path::new(&program)
+        .file_name()
+        .and_then(OsStr::to_str)
+        .and_then(|name| name.strip_prefix("zg-"));
     if let Some(named) = name.and_then(find) {
         return Some((named.main)(words.collect()));
     }
@@ -45,10 +63,16 @@ fn find(word: &str) -> Option<&'static BuiltInRole> {
 /// Fails if this program would refuse the settings of a role that a server runs.
 pub fn check_settings(role: Role, path: &Path) -> Result<(), String> {
     match role {
-        Role::LoadBalancer => loadbalancer::config::Config::load(path).map(drop).map_err(|error| error.to_string()),
-        Role::Storage => storage::Config::load(path).map(drop).map_err(|error| error.to_string()),
+        Role::LoadBalancer => loadbalancer::config::Config::load(path)
+            .map(drop)
+            .map_err(|error| error.to_string()),
+        Role::Storage => storage::Config::load(path)
+            .map(drop)
+            .map_err(|error| error.to_string()),
         #[cfg(feature = "gateway")]
-        Role::Gateway => gateway::Config::load(path).map(drop).map_err(|error| error.to_string()),
+        Role::Gateway => gateway::Config::load(path)
+            .map(drop)
+            .map_err(|error| error.to_string()),
         _ => Ok(()),
     }
 }
@@ -60,7 +84,12 @@ pub fn is_built_in(role: Role) -> bool {
 
 /// The roles as subcommands, for the help, the completions and the manual pages.
 pub fn commands() -> impl Iterator<Item = Command> {
-    let command =
-        |role| if role == Role::Worker { worker::command_line::command() } else { node::program::command(role) };
+    let command = |role| {
+        if role == Role::Worker {
+            worker::command_line::command()
+        } else {
+            node::program::command(role)
+        }
+    };
     ROLES.iter().map(move |known| command(known.role))
 }

@@ -21,7 +21,9 @@ pub enum SecretCommand {
     ///
     /// Jobs get it with --secret NAME. The secret registry:HOST has USER:PASSWORD for the images of your tasks. Root on
     /// a master or on a worker that runs the job can read it, and so can operators.
-    #[command(after_help = "Example:\n  printenv AWS_SECRET_ACCESS_KEY | zg secret set AWS_SECRET_ACCESS_KEY")]
+    #[command(
+        after_help = "Example:\n  printenv AWS_SECRET_ACCESS_KEY | zg secret set AWS_SECRET_ACCESS_KEY"
+    )]
     Set {
         /// Name of the secret, and of its variable
         name: String,
@@ -44,18 +46,29 @@ impl SecretCommand {
         match self {
             Self::Set { name, allow_node } => {
                 check_secret_name(&name).map_err(Failure::usage)?;
-                let nodes = allow_node.iter().map(|word| Ok(node::select(&mut connection, word)?.node));
+                let nodes = allow_node
+                    .iter()
+                    .map(|word| Ok(node::select(&mut connection, word)?.node));
                 let nodes = nodes.collect::<Result<_, Failure>>()?;
-                connection.set_secret(NewSecret { value: read_value(&name)?, name: name.clone(), nodes })?;
-                output.value("secret", json!({ "name": name }), || format!("set the secret {name}"));
+                connection.set_secret(NewSecret {
+                    value: read_value(&name)?,
+                    name: name.clone(),
+                    nodes,
+                })?;
+                output.value("secret", json!({ "name": name }), || {
+                    format!("set the secret {name}")
+                });
             }
             Self::List => list(&mut connection, output)?,
             Self::Remove { name } => {
                 if !connection.remove_secret(&name)? {
-                    let failure = Failure::new(ErrorCode::NotFound, format!("you have no secret {name}"));
+                    let failure =
+                        Failure::new(ErrorCode::NotFound, format!("you have no secret {name}"));
                     return Err(failure.hint("See: zg secret list"));
                 }
-                output.value("secret", json!({ "name": name }), || format!("removed the secret {name}"));
+                output.value("secret", json!({ "name": name }), || {
+                    format!("removed the secret {name}")
+                });
             }
         }
         Ok(0)
@@ -67,15 +80,20 @@ fn read_value(name: &str) -> Result<SecretValue, Failure> {
     let stdin = io::stdin();
     let mut value = Vec::new();
     let read = match tcgetattr(&stdin).ok().filter(|_| stdin.is_terminal()) {
-        None => stdin.lock().take(VALUE_SIZE_MAX as u64 + 2).read_to_end(&mut value),
+        None => stdin
+            .lock()
+            .take(VALUE_SIZE_MAX as u64 + 2)
+            .read_to_end(&mut value),
         Some(before) => {
             let mut hidden = before.clone();
             hidden.local_modes.remove(LocalModes::ECHO);
             hidden.local_modes.insert(LocalModes::ECHONL);
-            let read = tcsetattr(&stdin, OptionalActions::Now, &hidden).map_err(io::Error::from).and_then(|()| {
-                eprint(&format!("value of {name}: "));
-                io::BufRead::read_until(&mut stdin.lock(), b'\n', &mut value)
-            });
+            let read = tcsetattr(&stdin, OptionalActions::Now, &hidden)
+                .map_err(io::Error::from)
+                .and_then(|()| {
+                    eprint(&format!("value of {name}: "));
+                    io::BufRead::read_until(&mut stdin.lock(), b'\n', &mut value)
+                });
             // If this fails, the terminal is gone.
             let _ = tcsetattr(&stdin, OptionalActions::Now, &before);
             read
@@ -89,15 +107,28 @@ fn read_value(name: &str) -> Result<SecretValue, Failure> {
 }
 
 fn list(connection: &mut Connection, output: &Output) -> Result<(), Failure> {
-    let (secrets, nodes) = (connection.list(ListSecrets::default())?, connection.nodes()?);
+    let (secrets, nodes) = (
+        connection.list(ListSecrets::default())?,
+        connection.nodes()?,
+    );
     let name_of = |id: &NodeId| {
-        nodes.iter().find(|node| node.node == *id).map_or_else(|| id.to_string(), |it| printable(it.name.as_bytes()))
+        nodes
+            .iter()
+            .find(|node| node.node == *id)
+            .map_or_else(|| id.to_string(), |it| printable(it.name.as_bytes()))
     };
     let names = |secret: &SecretRecord| secret.nodes.iter().map(name_of).collect::<Vec<String>>();
     let value = |it: &SecretRecord| json!({ "name": it.name, "set_at": it.set_at.rfc3339(), "nodes": names(it) });
     let row = |it: &SecretRecord| vec![it.name.clone(), local_time(it.set_at), names(it).join(",")];
-    output.value("secrets", secrets.iter().map(value).collect::<Value>(), || {
-        output.table(&["NAME", "SET", "ALSO FOR"], &secrets.iter().map(row).collect::<Vec<_>>())
-    });
+    output.value(
+        "secrets",
+        secrets.iter().map(value).collect::<Value>(),
+        || {
+            output.table(
+                &["NAME", "SET", "ALSO FOR"],
+                &secrets.iter().map(row).collect::<Vec<_>>(),
+            )
+        },
+    );
     Ok(())
 }

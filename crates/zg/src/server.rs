@@ -28,7 +28,12 @@ use super::service::SystemdUnit;
 use super::supervisor::{Processes, Signals, Supervised};
 
 /// The master is first, because the others get its local address when they join.
-pub const SERVER_ROLES: [Role; 4] = [Role::Master, Role::LoadBalancer, Role::Storage, Role::Gateway];
+pub const SERVER_ROLES: [Role; 4] = [
+    Role::Master,
+    Role::LoadBalancer,
+    Role::Storage,
+    Role::Gateway,
+];
 
 /// Pause between two checks of a server that is not ready after `READY_TIMEOUT`.
 const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -88,32 +93,63 @@ fn found(context: &Context, dir: &Path, place: &PlaceArguments) -> Result<(), Fa
         name: node_name(place, role),
         folder: role.word().into(),
         role,
-        location: PlaceKind::Here { address: place.address.clone(), port: None },
+        location: PlaceKind::Here {
+            address: place.address.clone(),
+            port: None,
+        },
     };
     let layout = Layout::init(dir, SERVER_ROLES.map(place_of).into(), None)?;
     let master = &layout.nodes[0];
     let endpoint = Announcer::new(place.address.as_deref(), []).endpoint(None, &master.bind);
-    context.output.note(&format!("founded a cluster in {}; other machines reach it at {endpoint}", quoted(dir)));
-    let name = place.name.clone().unwrap_or_else(host_name).replace('/', "-");
+    context.output.note(&format!(
+        "founded a cluster in {}; other machines reach it at {endpoint}",
+        quoted(dir)
+    ));
+    let name = place
+        .name
+        .clone()
+        .unwrap_or_else(host_name)
+        .replace('/', "-");
     use_new_cluster(context, &name, dir);
-    context.output.note("to add machines: zg invite worker, or zg invite server --uses 2");
+    context
+        .output
+        .note("to add machines: zg invite worker, or zg invite server --uses 2");
     Ok(())
 }
 
 /// Joins a cluster with the invitations of a server's processes, and runs the server.
-pub fn join(context: &Context, invitations: &[Invitation], place: &PlaceArguments, is_service: bool) -> CommandResult {
+pub fn join(
+    context: &Context,
+    invitations: &[Invitation],
+    place: &PlaceArguments,
+    is_service: bool,
+) -> CommandResult {
     let server = ServerStart::new(place.dir.as_deref(), is_service)?;
-    let missing = invitations.iter().filter(|invitation| !server.dir_of(invitation.role).is_complete());
+    let missing = invitations
+        .iter()
+        .filter(|invitation| !server.dir_of(invitation.role).is_complete());
     let missing: Vec<&Invitation> = missing.collect();
     if missing.is_empty() {
-        context.output.note(&format!("{} has a server already, so the invitation is not used", quoted(&server.dir)));
+        context.output.note(&format!(
+            "{} has a server already, so the invitation is not used",
+            quoted(&server.dir)
+        ));
     }
     let lock = layout::lock(&layout::open_kept(&server.dir)?)?;
     for invitation in &missing {
         server.check_cluster(invitation)?;
-        let (name, local_master) = (Some(node_name(place, invitation.role)), server.local_master()?);
-        invitation
-            .accept(&server.dir_of(invitation.role), &JoinOptions { name, local_master, ..place.join_options() })?;
+        let (name, local_master) = (
+            Some(node_name(place, invitation.role)),
+            server.local_master()?,
+        );
+        invitation.accept(
+            &server.dir_of(invitation.role),
+            &JoinOptions {
+                name,
+                local_master,
+                ..place.join_options()
+            },
+        )?;
     }
     drop(lock);
     server.start(place.address.as_deref(), !missing.is_empty())
@@ -130,13 +166,20 @@ struct ServerStart {
 impl ServerStart {
     fn new(dir: Option<&Path>, is_service: bool) -> Result<Self, Failure> {
         if !role::is_built_in(Role::Gateway) {
-            return Err(Failure::usage("this zg was built without the gateway").hint("Use cargo build --release"));
+            return Err(Failure::usage("this zg was built without the gateway")
+                .hint("Use cargo build --release"));
         }
         let dir = dir.map_or_else(|| default_dir("server"), Path::to_owned);
         let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
-        let service = is_service.then(|| SystemdUnit::prepare("server", &dir)).transpose()?;
+        let service = is_service
+            .then(|| SystemdUnit::prepare("server", &dir))
+            .transpose()?;
         // This must happen before any thread starts, because threads inherit the signal mask.
-        Ok(Self { dir, service, signals: Signals::take(false)? })
+        Ok(Self {
+            dir,
+            service,
+            signals: Signals::take(false)?,
+        })
     }
 
     fn dir_of(&self, role: Role) -> ProcessDir {
@@ -151,19 +194,28 @@ impl ServerStart {
 
     /// The roles that have a directory. That of a removed process may have been deleted.
     fn roles(&self) -> impl Iterator<Item = Role> {
-        SERVER_ROLES.into_iter().filter(|role| self.dir_of(*role).is_complete())
+        SERVER_ROLES
+            .into_iter()
+            .filter(|role| self.dir_of(*role).is_complete())
     }
 
     /// Refuses to complete this server with the invitation of another cluster.
     fn check_cluster(&self, invitation: &Invitation) -> Result<(), Failure> {
-        let Some(local) = self.local_master()? else { return Ok(()) };
+        let Some(local) = self.local_master()? else {
+            return Ok(());
+        };
         let settings = self.dir_of(Role::Master).settings();
-        let text = std::fs::read_to_string(&settings).map_err(|error| Failure::io(&settings, &error))?;
-        let is_known = |master: &Server| master.key == local.key || text.contains(&wire::z85(&master.key.0));
+        let text =
+            std::fs::read_to_string(&settings).map_err(|error| Failure::io(&settings, &error))?;
+        let is_known =
+            |master: &Server| master.key == local.key || text.contains(&wire::z85(&master.key.0));
         if invitation.masters.iter().any(is_known) {
             return Ok(());
         }
-        let message = format!("{} has part of a server of another cluster", quoted(&self.dir));
+        let message = format!(
+            "{} has part of a server of another cluster",
+            quoted(&self.dir)
+        );
         Err(Failure::usage(message).hint("Use that cluster's invitation, or another --dir"))
     }
 
@@ -172,8 +224,12 @@ impl ServerStart {
         if !dir.is_complete() {
             return Ok(None);
         }
-        let endpoint = Announcer::new(Some(LOOPBACK), []).endpoint(None, &BoundEndpoints::of(&dir)?.bind);
-        Ok(Some(Server { endpoint, key: dir.certificate(Role::Master, "")?.public }))
+        let endpoint =
+            Announcer::new(Some(LOOPBACK), []).endpoint(None, &BoundEndpoints::of(&dir)?.bind);
+        Ok(Some(Server {
+            endpoint,
+            key: dir.certificate(Role::Master, "")?.public,
+        }))
     }
 
     /// Runs the server, or installs its unit. A new server fails if one of its processes cannot start; later, the
@@ -181,26 +237,45 @@ impl ServerStart {
     fn start(self, address: Option<&str>, is_new: bool) -> CommandResult {
         if self.roles().next().is_none() {
             let message = format!("{} has no server", quoted(&self.dir));
-            return Err(Failure::usage(message).hint("Create one with zg server init or zg join, or use --dir"));
+            return Err(Failure::usage(message)
+                .hint("Create one with zg server init or zg join, or use --dir"));
         }
         // An installed unit may run, and is restarted below.
-        let _lock: Option<File> = self.service.is_none().then(|| layout::lock(&self.dir)).transpose()?;
+        let _lock: Option<File> = self
+            .service
+            .is_none()
+            .then(|| layout::lock(&self.dir))
+            .transpose()?;
         for role in self.roles().filter(|role| *role != Role::Gateway) {
-            address.map(|address| self.dir_of(role).set_address(address)).transpose()?;
+            address
+                .map(|address| self.dir_of(role).set_address(address))
+                .transpose()?;
         }
         let Some(service) = &self.service else {
-            let plan = |role: Role| Supervised { name: role.word().into(), role, dir: self.dir_of(role), log: None };
+            let plan = |role: Role| Supervised {
+                name: role.word().into(),
+                role,
+                dir: self.dir_of(role),
+                log: None,
+            };
             let mut processes = Processes::new("zg server", self.roles().map(plan));
             let result = self.supervise(&mut processes, is_new);
             processes.stop(&self.signals);
             return result;
         };
-        service.install(&["server".into(), "run".into(), format!("--dir={}", self.dir.display())])?;
+        service.install(&[
+            "server".into(),
+            "run".into(),
+            format!("--dir={}", self.dir.display()),
+        ])?;
         let (clock, mut connection) = (Clock::new(), self.connect()?);
         let deadline = clock.now() + READY_TIMEOUT;
         while !self.is_ready(connection.as_mut(), |_| true) {
             if self.signals.wait(Some(PROBE_INTERVAL)) || clock.now() > deadline {
-                return Err(Failure::new(ErrorCode::RoleFailed, "the server is not ready yet").hint(service.log_hint()));
+                return Err(
+                    Failure::new(ErrorCode::RoleFailed, "the server is not ready yet")
+                        .hint(service.log_hint()),
+                );
             }
         }
         print(&self.ready_line());
@@ -208,20 +283,28 @@ impl ServerStart {
     }
 
     fn supervise(&self, processes: &mut Processes, is_new: bool) -> CommandResult {
-        let master = master::Config::load(&self.dir_of(Role::Master).settings()).ok().map(|config| config.dir);
+        let master = master::Config::load(&self.dir_of(Role::Master).settings())
+            .ok()
+            .map(|config| config.dir);
         let mut build = programs::own_build().clone();
         self.follow_master(master.as_deref(), &mut build, processes);
         if build != *programs::own_build() {
             // The kept program only warns, so a mistake would otherwise stop a role at the switch.
             let check = |role: Role| role::check_settings(role, &self.dir_of(role).settings());
-            self.roles().try_for_each(check).map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
+            self.roles()
+                .try_for_each(check)
+                .map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
         }
         processes.start_all()?;
         let (clock, mut connection) = (Clock::new(), self.connect()?);
         let late_at = clock.now() + READY_TIMEOUT;
         let (mut is_ready, mut is_late) = (false, false);
         loop {
-            if !is_ready && self.is_ready(connection.as_mut(), |role| !processes.is_removed(role.word())) {
+            if !is_ready
+                && self.is_ready(connection.as_mut(), |role| {
+                    !processes.is_removed(role.word())
+                })
+            {
                 (is_ready, connection) = (true, None);
                 print(&self.ready_line());
             }
@@ -229,13 +312,26 @@ impl ServerStart {
                 is_late = true;
                 node::log::print(tracing::Level::WARN, LATE);
             }
-            let probe = (!is_ready).then_some(if is_late { LATE_PROBE_INTERVAL } else { PROBE_INTERVAL });
-            if self.signals.wait(probe.into_iter().chain(processes.next_start()).chain([BUILD_CHECK_INTERVAL]).min()) {
+            let probe = (!is_ready).then_some(if is_late {
+                LATE_PROBE_INTERVAL
+            } else {
+                PROBE_INTERVAL
+            });
+            if self.signals.wait(
+                probe
+                    .into_iter()
+                    .chain(processes.next_start())
+                    .chain([BUILD_CHECK_INTERVAL])
+                    .min(),
+            ) {
                 return Ok(0);
             }
             self.follow_master(master.as_deref(), &mut build, processes);
             processes.restart_ended(is_new && !is_ready)?;
-            let mut nodes = self.roles().filter(|role| *role != Role::Gateway).peekable();
+            let mut nodes = self
+                .roles()
+                .filter(|role| *role != Role::Gateway)
+                .peekable();
             if nodes.peek().is_some() && nodes.all(|role| processes.is_removed(role.word())) {
                 return Ok(EXIT_CODE_REMOVED);
             }
@@ -243,37 +339,65 @@ impl ServerStart {
     }
 
     /// Moves the other roles to the build of the master with this data directory, unless that is `build` already.
-    fn follow_master(&self, master: Option<&Path>, build: &mut BuildName, processes: &mut Processes) {
-        let Some((dir, needed)) = master.and_then(|dir| Some((dir, programs::build_of(dir)?))) else { return };
+    fn follow_master(
+        &self,
+        master: Option<&Path>,
+        build: &mut BuildName,
+        processes: &mut Processes,
+    ) {
+        let Some((dir, needed)) = master.and_then(|dir| Some((dir, programs::build_of(dir)?)))
+        else {
+            return;
+        };
         if needed == *build {
             return;
         }
         // If the program is missing, the master says so.
-        let kept = (needed != *programs::own_build()).then(|| KeptProgram::open(dir, &needed).ok()).flatten();
-        let running = if kept.is_some() { &needed } else { programs::own_build() };
-        node::log::print(tracing::Level::INFO, &format!("zg server: the other roles run build {running}"));
+        let kept = (needed != *programs::own_build())
+            .then(|| KeptProgram::open(dir, &needed).ok())
+            .flatten();
+        let running = if kept.is_some() {
+            &needed
+        } else {
+            programs::own_build()
+        };
+        node::log::print(
+            tracing::Level::INFO,
+            &format!("zg server: the other roles run build {running}"),
+        );
         processes.use_program(kept, &self.signals);
         *build = needed;
     }
 
     /// A connection with the gateway's key, which every server has, unless its gateway was deleted.
     fn connect(&self) -> Result<Option<Connection>, Failure> {
-        let Ok(cluster) = Cluster::load(&self.dir_of(Role::Gateway).0) else { return Ok(None) };
+        let Ok(cluster) = Cluster::load(&self.dir_of(Role::Gateway).0) else {
+            return Ok(None);
+        };
         let mut connection = Connection::open(cluster)?;
         connection.timeout = PROBE_TIMEOUT;
         Ok(Some(connection))
     }
 
-    fn is_ready(&self, connection: Option<&mut Connection>, is_expected: impl Fn(Role) -> bool) -> bool {
-        let roles = self.roles().filter(|role| *role != Role::Gateway && is_expected(*role));
-        let nodes: Vec<NodeId> =
-            roles.filter_map(|role| self.dir_of(role).certificate(role, "").ok()?.node()).collect();
+    fn is_ready(
+        &self,
+        connection: Option<&mut Connection>,
+        is_expected: impl Fn(Role) -> bool,
+    ) -> bool {
+        let roles = self
+            .roles()
+            .filter(|role| *role != Role::Gateway && is_expected(*role));
+        let nodes: Vec<NodeId> = roles
+            .filter_map(|role| self.dir_of(role).certificate(role, "").ok()?.node())
+            .collect();
         connection.is_none_or(|connection| can_run(connection, &nodes).unwrap_or(false))
     }
 
     fn ready_line(&self) -> String {
         let gateway = BoundEndpoints::of(&self.dir_of(Role::Gateway));
-        let page = gateway.map_or(String::new(), |gateway| format!("; its gateway listens on {}", gateway.bind));
+        let page = gateway.map_or(String::new(), |gateway| {
+            format!("; its gateway listens on {}", gateway.bind)
+        });
         format!("ready: the server in {} is up{page}", quoted(&self.dir))
     }
 }

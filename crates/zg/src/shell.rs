@@ -10,7 +10,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use client::{
-    ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState,
+    ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector,
+    Session, SessionState,
 };
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode, OutputStream, SessionCommand, TerminalSize};
@@ -36,7 +37,11 @@ pub fn open(
     let job = connection.job(&selector.job)?;
     let chunks = chunk::select(connection, &job, selector)?;
     let [chunk] = &chunks[..] else {
-        let message = format!("job {} has {} chunks, but a shell needs exactly one", job.number, chunks.len());
+        let message = format!(
+            "job {} has {} chunks, but a shell needs exactly one",
+            job.number,
+            chunks.len()
+        );
         return Err(Failure::usage(message).hint(format!(
             "For example: zg job shell {}.{}",
             job.number,
@@ -52,7 +57,10 @@ pub fn open(
         return Ok(code);
     }
     let status = in_remains(connection, output, &job, chunk, attempt, command)?;
-    Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8)
+    Ok(status
+        .code()
+        .or(status.signal().map(|signal| 128 + signal))
+        .unwrap_or(1) as u8)
 }
 
 /// Returns `command`, or a shell if `command` is empty.
@@ -73,10 +81,23 @@ fn beside_program(
     command: &[OsString],
 ) -> Result<Option<u8>, Failure> {
     let terminal = RawTerminal::new();
-    let words = with_shell(command).into_iter().map(OsString::into_vec).collect();
-    let kind = std::env::var_os("TERM").unwrap_or_else(|| "dumb".into()).into_vec();
+    let words = with_shell(command)
+        .into_iter()
+        .map(OsString::into_vec)
+        .collect();
+    let kind = std::env::var_os("TERM")
+        .unwrap_or_else(|| "dumb".into())
+        .into_vec();
     let size = terminal.as_ref().map(|_| terminal_size());
-    let mut session = Session::new(job.job, chunk.chunk, SessionCommand { terminal: kind, words }, size);
+    let mut session = Session::new(
+        job.job,
+        chunk.chunk,
+        SessionCommand {
+            terminal: kind,
+            words,
+        },
+        size,
+    );
     connection.catch_signals();
     let ended = converse(connection, &mut session, terminal.as_ref());
     drop(terminal);
@@ -136,13 +157,15 @@ fn converse(
                 SessionState::NotRunning => return Ok(None),
                 SessionState::Lost => {
                     outputs.into_iter().for_each(StreamPrinter::finish);
-                    let message =
-                        "the command was killed: its chunk has ended, or this client was suspended for a minute";
+                    let message = "the command was killed: its chunk has ended, or this client was suspended for a minute";
                     return Err(Failure::new(ErrorCode::SessionLost, message));
                 }
             }
         }
-        if let Some(code) = outputs[0].ended.filter(|_| outputs.iter().all(|output| output.ended.is_some())) {
+        if let Some(code) = outputs[0]
+            .ended
+            .filter(|_| outputs.iter().all(|output| output.ended.is_some()))
+        {
             outputs.into_iter().for_each(StreamPrinter::finish);
             return Ok(Some(code));
         }
@@ -169,9 +192,19 @@ impl StreamPrinter {
         let (printed, bytes) = mpsc::sync_channel::<Vec<u8>>(1);
         let thread = thread::spawn(move || {
             let mut bytes = bytes.into_iter();
-            while bytes.next().is_some_and(|bytes| to.write_all(&bytes).and_then(|()| to.flush()).is_ok()) {}
+            while bytes
+                .next()
+                .is_some_and(|bytes| to.write_all(&bytes).and_then(|()| to.flush()).is_ok())
+            {
+            }
         });
-        Self { stream, printed: Some(printed), thread: Some(thread), held: Vec::new(), ended: None }
+        Self {
+            stream,
+            printed: Some(printed),
+            thread: Some(thread),
+            held: Vec::new(),
+            ended: None,
+        }
     }
 
     fn has_room(&mut self) -> bool {
@@ -228,8 +261,16 @@ impl RawTerminal {
 pub fn terminal_size() -> TerminalSize {
     let size = stty(&["size"]).unwrap_or_default();
     let (rows, columns) = size.split_once(' ').unwrap_or_default();
-    let number = |text: &str, default| text.parse().ok().filter(|number| *number > 0).unwrap_or(default);
-    TerminalSize { rows: number(rows, 24), columns: number(columns, 80) }
+    let number = |text: &str, default| {
+        text.parse()
+            .ok()
+            .filter(|number| *number > 0)
+            .unwrap_or(default)
+    };
+    TerminalSize {
+        rows: number(rows, 24),
+        columns: number(columns, 80),
+    }
 }
 
 impl Drop for RawTerminal {
@@ -240,8 +281,15 @@ impl Drop for RawTerminal {
 
 /// Runs `stty` on the terminal of this process. `None` if it fails.
 fn stty(arguments: &[&str]) -> Option<String> {
-    let ran = Command::new("stty").args(arguments).stdin(Stdio::inherit()).stderr(Stdio::null()).output().ok()?;
-    ran.status.success().then(|| String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+    let ran = Command::new("stty")
+        .args(arguments)
+        .stdin(Stdio::inherit())
+        .stderr(Stdio::null())
+        .output()
+        .ok()?;
+    ran.status
+        .success()
+        .then(|| String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
 
 /// Runs a command in a temporary copy of an attempt's files.
@@ -254,9 +302,14 @@ fn in_remains(
     command: &[OsString],
 ) -> Result<ExitStatus, Failure> {
     let number = job.array.number(chunk.chunk);
-    let selector: ResultSelector = format!("{}.{number}", job.number).parse().expect("numbers select a chunk");
-    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt)).expect("the chunk exists");
-    let failed = |error: std::io::Error| Failure::new(ErrorCode::System, format!("cannot start a shell: {error}"));
+    let selector: ResultSelector = format!("{}.{number}", job.number)
+        .parse()
+        .expect("numbers select a chunk");
+    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt))
+        .expect("the chunk exists");
+    let failed = |error: std::io::Error| {
+        Failure::new(ErrorCode::System, format!("cannot start a shell: {error}"))
+    };
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory = tempfile::Builder::new()
         .permissions(private)
@@ -267,28 +320,44 @@ fn in_remains(
     while let Some(page) = pages.next(connection)? {
         let root = content::DirectoryHandle::open(directory.path());
         let root = root.map_err(|error| ClientError::local(directory.path().display(), error))?;
-        connection.fetch_results(&page, &root, &mut client::Destination::default(), &mut fetched)?;
+        connection.fetch_results(
+            &page,
+            &root,
+            &mut client::Destination::default(),
+            &mut fetched,
+        )?;
     }
     if fetched.files == 0 && chunk.state == ChunkState::Waiting && attempt.is_none() {
         let message = format!("chunk {}.{number} has not started", job.number);
-        return Err(Failure::new(ErrorCode::NotStarted, message).hint(format!("See: zg job info {}", job.number)));
+        return Err(Failure::new(ErrorCode::NotStarted, message)
+            .hint(format!("See: zg job info {}", job.number)));
     }
     if let Some(attempt) = attempt.filter(|_| fetched.files == 0) {
-        let message = format!("attempt {attempt} of chunk {}.{number} left no files", job.number);
-        return Err(
-            Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk info {}.{number}", job.number))
+        let message = format!(
+            "attempt {attempt} of chunk {}.{number} left no files",
+            job.number
         );
+        return Err(Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk info {}.{number}", job.number)));
     }
     if let Some(damaged) = pages.damaged.iter().chain(&fetched.failed).next() {
         output.note(&format!("zg: some files are missing: {damaged}"));
     }
     let place = quoted(directory.path());
-    output.note(&format!("zg: {place} is a copy of the chunk's files. It is deleted when this shell ends"));
+    output.note(&format!(
+        "zg: {place} is a copy of the chunk's files. It is deleted when this shell ends"
+    ));
     let command = with_shell(command);
     let mut shell = Command::new(&command[0]);
     shell.args(&command[1..]).current_dir(directory.path());
-    shell.envs([("ZG_JOB_NUMBER", job.number.to_string()), ("ZG_CHUNK", number.to_string())]);
-    shell
-        .status()
-        .map_err(|error| Failure::new(ErrorCode::System, format!("cannot run {}: {error}", command[0].display())))
+    shell.envs([
+        ("ZG_JOB_NUMBER", job.number.to_string()),
+        ("ZG_CHUNK", number.to_string()),
+    ]);
+    shell.status().map_err(|error| {
+        Failure::new(
+            ErrorCode::System,
+            format!("cannot run {}: {error}", command[0].display()),
+        )
+    })
 }

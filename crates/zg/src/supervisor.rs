@@ -16,7 +16,9 @@ use master::shell::programs::KeptProgram;
 use node::Clock;
 use node::directory::ProcessDir;
 use node::program::EXIT_CODE_REMOVED;
-use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
+};
 use tracing::Level;
 use wire::{ErrorCode, Instant, Role};
 
@@ -32,8 +34,12 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their remains.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-const STOP_ORDER: [&[Role]; 4] =
-    [&[Role::Gateway, Role::Worker], &[Role::LoadBalancer], &[Role::Storage], &[Role::Master]];
+const STOP_ORDER: [&[Role]; 4] = [
+    &[Role::Gateway, Role::Worker],
+    &[Role::LoadBalancer],
+    &[Role::Storage],
+    &[Role::Master],
+];
 /// Number of log lines shown when a process exits.
 const LAST_LINES: usize = 5;
 
@@ -77,17 +83,26 @@ impl Processes {
     pub fn new(command: &'static str, plans: impl IntoIterator<Item = Supervised>) -> Processes {
         let process = |plan| NodeProcess {
             plan,
-            state: ProcessState::Ended { start_at: Instant(0) },
+            state: ProcessState::Ended {
+                start_at: Instant(0),
+            },
             log_start: 0,
             pause: RESTART_PAUSE,
             failed_starts: 0,
         };
-        Processes { clock: Clock::new(), command, processes: plans.into_iter().map(process).collect(), program: None }
+        Processes {
+            clock: Clock::new(),
+            command,
+            processes: plans.into_iter().map(process).collect(),
+            program: None,
+        }
     }
 
     pub fn start_all(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
-        self.processes.iter_mut().try_for_each(|process| process.start(self.program.as_ref(), now))
+        self.processes
+            .iter_mut()
+            .try_for_each(|process| process.start(self.program.as_ref(), now))
     }
 
     /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
@@ -97,8 +112,9 @@ impl Processes {
         for process in &mut self.processes {
             let ended = match &mut process.state {
                 ProcessState::Running { child, since } => {
-                    let status =
-                        child.try_wait().map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
+                    let status = child
+                        .try_wait()
+                        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
                     status.map(|status| (status, now.since(*since)))
                 }
                 ProcessState::Ended { start_at } if *start_at <= now => {
@@ -118,22 +134,30 @@ impl Processes {
     /// Time until the next restart.
     pub fn next_start(&self) -> Option<Duration> {
         let now = self.clock.now();
-        let waits = self.processes.iter().filter_map(|process| match process.state {
-            ProcessState::Ended { start_at } => Some(start_at.since(now)),
-            ProcessState::Running { .. } | ProcessState::Removed => None,
-        });
+        let waits = self
+            .processes
+            .iter()
+            .filter_map(|process| match process.state {
+                ProcessState::Ended { start_at } => Some(start_at.since(now)),
+                ProcessState::Running { .. } | ProcessState::Removed => None,
+            });
         waits.min()
     }
 
     /// True if the process with this name was removed from the cluster.
     pub fn is_removed(&self, name: &str) -> bool {
-        self.processes.iter().any(|process| process.plan.name == name && matches!(process.state, ProcessState::Removed))
+        self.processes.iter().any(|process| {
+            process.plan.name == name && matches!(process.state, ProcessState::Removed)
+        })
     }
 
     /// The last line of each log.
     pub fn last_lines(&self) -> String {
         let lines = self.processes.iter().map(|process| {
-            let line = process.last_lines(1).pop().unwrap_or_else(|| "(empty)".into());
+            let line = process
+                .last_lines(1)
+                .pop()
+                .unwrap_or_else(|| "(empty)".into());
             format!("\n  {}: {line}", process.plan.name)
         });
         format!("Last lines of the logs:{}", lines.collect::<String>())
@@ -149,9 +173,15 @@ impl Processes {
     pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
         self.program = program;
         self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
-        for process in self.processes.iter_mut().filter(|process| process.plan.role != Role::Master) {
+        for process in self
+            .processes
+            .iter_mut()
+            .filter(|process| process.plan.role != Role::Master)
+        {
             if !matches!(process.state, ProcessState::Removed) {
-                process.state = ProcessState::Ended { start_at: Instant(0) };
+                process.state = ProcessState::Ended {
+                    start_at: Instant(0),
+                };
             }
         }
     }
@@ -159,7 +189,11 @@ impl Processes {
     fn stop_waves(&mut self, waves: &[&[Role]], signals: &Signals) {
         for wave in waves {
             let mut children: Vec<&mut Child> = Vec::new();
-            for process in self.processes.iter_mut().filter(|process| wave.contains(&process.plan.role)) {
+            for process in self
+                .processes
+                .iter_mut()
+                .filter(|process| wave.contains(&process.plan.role))
+            {
                 if let ProcessState::Running { child, .. } = &mut process.state {
                     children.push(child);
                 }
@@ -172,21 +206,36 @@ impl Processes {
 impl NodeProcess {
     fn start(&mut self, kept: Option<&KeptProgram>, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
-            Failure::new(ErrorCode::System, format!("cannot start {}: {what}: {error}", self.plan.name))
+            Failure::new(
+                ErrorCode::System,
+                format!("cannot start {}: {what}: {error}", self.plan.name),
+            )
         };
         let kept = kept.filter(|_| self.plan.role != Role::Master);
-        let mut command =
-            kept.map_or_else(|| Command::new(node::program::RUNNING), |kept| kept.command(self.plan.role));
+        let mut command = kept.map_or_else(
+            || Command::new(node::program::RUNNING),
+            |kept| kept.command(self.plan.role),
+        );
         command.arg0(format!("zg-{}", self.plan.role));
-        command.arg(self.plan.dir.settings()).current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
+        command
+            .arg(self.plan.dir.settings())
+            .current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
         // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the processes in the right
         // order.
-        command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .process_group(0);
         if let Some(path) = &self.plan.log {
             let log = File::options().create(true).append(true).open(path);
             let log = log.map_err(|error| failed(&path.display().to_string(), error))?;
-            self.log_start = log.metadata().map_err(|error| failed("its log", error))?.len();
-            command.stdout(log.try_clone().map_err(|error| failed("its log", error))?).stderr(log);
+            self.log_start = log
+                .metadata()
+                .map_err(|error| failed("its log", error))?
+                .len();
+            command
+                .stdout(log.try_clone().map_err(|error| failed("its log", error))?)
+                .stderr(log);
         }
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
@@ -199,7 +248,10 @@ impl NodeProcess {
     }
 
     fn last_lines(&self, count: usize) -> Vec<String> {
-        self.plan.log.as_ref().map_or(Vec::new(), |log| last_lines(log, self.log_start, count))
+        self.plan
+            .log
+            .as_ref()
+            .map_or(Vec::new(), |log| last_lines(log, self.log_start, count))
     }
 
     /// Schedules the restart, and returns a report.
@@ -218,22 +270,33 @@ impl NodeProcess {
         let name = &self.plan.name;
         let mut report = format!("{name} exited ({how})");
         if let Some(log) = &self.plan.log {
-            let lines: String = self.last_lines(LAST_LINES).iter().map(|line| format!("\n  {line}")).collect();
+            let lines: String = self
+                .last_lines(LAST_LINES)
+                .iter()
+                .map(|line| format!("\n  {line}"))
+                .collect();
             report += &format!(". Last lines of {}:{lines}", log.display());
         }
         if status.code() == Some(EXIT_CODE_REMOVED.into()) {
             self.state = ProcessState::Removed;
-            return Ok(format!("{report}\n{name} was removed from the cluster, so it is not restarted"));
+            return Ok(format!(
+                "{report}\n{name} was removed from the cluster, so it is not restarted"
+            ));
         }
         self.failed_starts += 1;
         if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
-            return Err(Failure::new(ErrorCode::RoleFailed, format!("{name} failed to start: {report}")));
+            return Err(Failure::new(
+                ErrorCode::RoleFailed,
+                format!("{name} failed to start: {report}"),
+            ));
         }
         if lived >= STABLE_AFTER {
             self.pause = RESTART_PAUSE;
         }
         report += &format!("\nrestarting {name} in {} ms", self.pause.as_millis());
-        self.state = ProcessState::Ended { start_at: now + self.pause };
+        self.state = ProcessState::Ended {
+            start_at: now + self.pause,
+        };
         self.pause = (self.pause * 2).min(RESTART_PAUSE_MAX);
         Ok(report)
     }
@@ -267,7 +330,10 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
         is_urgent = signals.wait(Some(rest));
     }
     for child in children {
-        node::log::print(Level::WARN, &format!("process {} did not stop; killing it", child.id()));
+        node::log::print(
+            Level::WARN,
+            &format!("process {} did not stop; killing it", child.id()),
+        );
         // Both fail only if the process has ended in the meantime.
         let _ = child.kill();
         let _ = child.wait();
@@ -288,7 +354,10 @@ pub fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
     let tail = read().unwrap_or_default();
     let text = String::from_utf8_lossy(&tail);
     let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(count)..].iter().map(|line| (*line).to_owned()).collect()
+    lines[lines.len().saturating_sub(count)..]
+        .iter()
+        .map(|line| (*line).to_owned())
+        .collect()
 }
 
 #[cfg(test)]

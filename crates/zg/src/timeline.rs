@@ -28,17 +28,25 @@ fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: Wal
     let mut rows = BTreeMap::<NodeId, Vec<WallTime>>::new();
     let mut events = Vec::new();
     for chunk in ran {
-        let Some((node, start)) = chunk.node.zip(chunk.started_at) else { continue };
+        let Some((node, start)) = chunk.node.zip(chunk.started_at) else {
+            continue;
+        };
         let end = chunk.finished_at.unwrap_or(now);
         let rows_of_worker = rows.entry(node).or_default();
-        let row = rows_of_worker.iter().position(|free_at| *free_at <= start).unwrap_or(rows_of_worker.len());
+        let row = rows_of_worker
+            .iter()
+            .position(|free_at| *free_at <= start)
+            .unwrap_or(rows_of_worker.len());
         rows_of_worker.resize(rows_of_worker.len().max(row + 1), WallTime(0));
         rows_of_worker[row] = end;
         events.push((chunk, node, row, start, end));
     }
     let process = |node: NodeId| rows.keys().position(|known| *known == node);
     let name = |node: &NodeId| {
-        nodes.iter().find(|known| known.node == *node).map_or_else(|| node.to_string(), |known| known.name.clone())
+        nodes
+            .iter()
+            .find(|known| known.node == *node)
+            .map_or_else(|| node.to_string(), |known| known.name.clone())
     };
     let names = rows.keys().map(
         |node| json!({ "name": "process_name", "ph": "M", "pid": process(*node), "args": { "name": name(node) } }),

@@ -34,29 +34,54 @@ pub fn execute(context: &Context) -> CommandResult {
     let is_live = !output.is_json() && io::stdout().is_terminal();
     let keys = is_live.then(Keyboard::open);
     let screen = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-    let tables =
-        screen.add(ProgressBar::no_length().with_style(ProgressStyle::with_template("{msg}").expect("it is valid")));
+    let tables = screen.add(
+        ProgressBar::no_length()
+            .with_style(ProgressStyle::with_template("{msg}").expect("it is valid")),
+    );
     let mut bars: BTreeMap<u64, JobBar> = BTreeMap::new();
     loop {
-        let (status, nodes, now) = (connection.status()?, connection.nodes()?, connection.clock().now());
+        let (status, nodes, now) = (
+            connection.status()?,
+            connection.nodes()?,
+            connection.clock().now(),
+        );
         let ended = status.totals.ended();
-        let rate =
-            last.map(|(at, before)| ended.saturating_sub(before) as f64 / now.since(at).as_secs_f64().max(0.001));
+        let rate = last.map(|(at, before)| {
+            ended.saturating_sub(before) as f64 / now.since(at).as_secs_f64().max(0.001)
+        });
         last = Some((now, ended));
         let mut jobs = connection.jobs_of(false, true)?;
         jobs.retain(|job| job.num_jobs.is_none());
         jobs.sort_by_key(|job| (Reverse(job.counts.running), job.number));
-        let text = text(output, &status, &nodes, &jobs, rate, connection.clock().wall());
+        let text = text(
+            output,
+            &status,
+            &nodes,
+            &jobs,
+            rate,
+            connection.clock().wall(),
+        );
         let Some(keys) = &keys else {
-            output.value("top", json!({ "status": shape::status(&status, &nodes) }), || text);
+            output.value(
+                "top",
+                json!({ "status": shape::status(&status, &nodes) }),
+                || text,
+            );
             return Ok(0);
         };
         let TerminalSize { rows, columns } = terminal_size();
         jobs.retain(|job| job.counts.running > 0);
         jobs.truncate(usize::from(rows) / 4);
         bars.retain(|number, _| jobs.iter().any(|job| job.number == *number));
-        let lines = text.lines().take(usize::from(rows).saturating_sub(jobs.len() + 3));
-        tables.set_message(lines.map(|line| cut(line, columns.into()) + "\n").collect::<String>() + "press q to quit");
+        let lines = text
+            .lines()
+            .take(usize::from(rows).saturating_sub(jobs.len() + 3));
+        tables.set_message(
+            lines
+                .map(|line| cut(line, columns.into()) + "\n")
+                .collect::<String>()
+                + "press q to quit",
+        );
         for job in &jobs {
             let new = || {
                 let bar = JobBar::new(ProgressDrawTarget::hidden());
@@ -96,7 +121,11 @@ impl Keyboard {
             return false;
         }
         let (stdin, mut keys) = (io::stdin(), [0; 16]);
-        if poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Timespec::try_from(timeout).ok().as_ref()) == Ok(0) {
+        if poll(
+            &mut [PollFd::new(&stdin, PollFlags::IN)],
+            Timespec::try_from(timeout).ok().as_ref(),
+        ) == Ok(0)
+        {
             return false;
         }
         let count = rustix::io::read(&stdin, &mut keys).unwrap_or(0);
@@ -121,14 +150,25 @@ fn text(
     now: WallTime,
 ) -> String {
     let (running, waiting) = (status.chunks_running, status.chunks_waiting);
-    let mut text = format!("{running} chunks running, {waiting} waiting, {} ended", status.totals.ended());
+    let mut text = format!(
+        "{running} chunks running, {waiting} waiting, {} ended",
+        status.totals.ended()
+    );
     if let Some(rate) = rate {
         text += &format!(", {rate:.1} per second");
     }
-    let mut workers: Vec<&NodeRecord> = nodes.iter().filter(|node| node.role == Role::Worker).collect();
+    let mut workers: Vec<&NodeRecord> = nodes
+        .iter()
+        .filter(|node| node.role == Role::Worker)
+        .collect();
     workers.sort_by_key(|node| Reverse(node.health.chunks_running));
     let row = |node: &&NodeRecord| {
-        let NodeHealth { held, load, chunks_running, .. } = &node.health;
+        let NodeHealth {
+            held,
+            load,
+            chunks_running,
+            ..
+        } = &node.health;
         let gpus = format!("{}/{}", thousandths_text(held.gpus_milli), node.offer.gpus);
         vec![
             printable(node.name.as_bytes()),
@@ -138,37 +178,70 @@ fn text(
             used_cpus(*load, held.cpus_milli),
             size_text(node.memory),
             used_memory(*load, Some(held.memory)),
-            if node.offer.gpus == 0 { "-".into() } else { gpus },
+            if node.offer.gpus == 0 {
+                "-".into()
+            } else {
+                gpus
+            },
         ]
     };
     let rows: Vec<Vec<String>> = workers.iter().take(WORKERS_MAX).map(row).collect();
-    let headers = ["WORKER", "STATE", ">RUNNING", ">CPUS", ">USED/ASKED", ">MEMORY", ">USED/ASKED", ">GPUS"];
+    let headers = [
+        "WORKER",
+        "STATE",
+        ">RUNNING",
+        ">CPUS",
+        ">USED/ASKED",
+        ">MEMORY",
+        ">USED/ASKED",
+        ">GPUS",
+    ];
     text += &format!("\n\n{}", output.table(&headers, &rows));
     if workers.len() > WORKERS_MAX {
         text += &format!("and {} more\n", workers.len() - WORKERS_MAX);
     }
     let row = |job: &JobRecord| {
         let (mut row, running) = (list_row(job, now), job.counts.running);
-        let memory = job.control.memory.map(|memory| memory.saturating_mul(running));
-        let uses = [used_cpus(job.load, u64::from(job.cpus_milli) * running), used_memory(job.load, memory)];
-        row.splice(row.len() - 1..row.len() - 1, uses.map(|text| if running > 0 { text } else { "-".into() }));
+        let memory = job
+            .control
+            .memory
+            .map(|memory| memory.saturating_mul(running));
+        let uses = [
+            used_cpus(job.load, u64::from(job.cpus_milli) * running),
+            used_memory(job.load, memory),
+        ];
+        row.splice(
+            row.len() - 1..row.len() - 1,
+            uses.map(|text| if running > 0 { text } else { "-".into() }),
+        );
         row
     };
     let (last, first) = LIST_HEADERS.split_last().expect("the list has columns");
     let headers = [first, &[">CPUS USED/ASKED", ">MEMORY USED/ASKED", last]].concat();
-    text + "\n" + &output.fitted_table(&headers, &jobs.iter().map(row).collect::<Vec<_>>(), LIST_EXPENDABLE)
+    text + "\n"
+        + &output.fitted_table(
+            &headers,
+            &jobs.iter().map(row).collect::<Vec<_>>(),
+            LIST_EXPENDABLE,
+        )
 }
 
 /// The CPUs in use beside those that were asked for, in thousandths.
 pub fn used_cpus(load: Option<RunLoad>, asked_milli: u64) -> String {
-    let used = load.map_or("-".into(), |load| format!("{:.1}", shape::whole(load.cpus_milli)));
+    let used = load.map_or("-".into(), |load| {
+        format!("{:.1}", shape::whole(load.cpus_milli))
+    });
     format!("{used}/{}", thousandths_text(asked_milli))
 }
 
 /// The memory in use beside the bytes that were asked for.
 pub fn used_memory(load: Option<RunLoad>, asked: Option<u64>) -> String {
     let text = |bytes: Option<u64>| bytes.map_or("-".into(), size_text);
-    format!("{}/{}", text(load.map(|load| load.memory)), text(asked.filter(|bytes| *bytes > 0)))
+    format!(
+        "{}/{}",
+        text(load.map(|load| load.memory)),
+        text(asked.filter(|bytes| *bytes > 0))
+    )
 }
 
 /// Truncates a line to `width` characters. Color codes are kept and do not count.

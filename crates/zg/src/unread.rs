@@ -13,12 +13,19 @@ pub fn has_data() -> bool {
 /// Checks `input` without blocking: `zg` may have inherited a pipe from a script, and that pipe may stay open and
 /// empty.
 fn has_data_in(input: BorrowedFd<'_>) -> bool {
-    let Ok(mut file) = input.try_clone_to_owned().map(File::from) else { return false };
-    let Ok(metadata) = file.metadata() else { return false };
+    let Ok(mut file) = input.try_clone_to_owned().map(File::from) else {
+        return false;
+    };
+    let Ok(metadata) = file.metadata() else {
+        return false;
+    };
     if metadata.is_file() {
-        return file.stream_position().is_ok_and(|position| position < metadata.len());
+        return file
+            .stream_position()
+            .is_ok_and(|position| position < metadata.len());
     }
-    metadata.file_type().is_fifo() && rustix::io::ioctl_fionread(&file).is_ok_and(|length| length > 0)
+    metadata.file_type().is_fifo()
+        && rustix::io::ioctl_fionread(&file).is_ok_and(|length| length > 0)
 }
 
 #[cfg(test)]

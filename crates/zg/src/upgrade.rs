@@ -29,34 +29,65 @@ pub struct NextBuild {
 impl NextBuild {
     /// The build that most voters offer, if any.
     pub fn of(nodes: &[NodeRecord], running: Option<&BuildName>) -> Option<Self> {
-        let voters = || nodes.iter().filter(|node| node.role == Role::Master && !node.is_learner);
-        // A master that was down during a switch still offers the build that runs now.
-        let builds: BTreeSet<_> =
-            voters().filter_map(|node| node.next_build.as_ref()).filter(|build| Some(*build) != running).collect();
-        let of = |build: &BuildName| {
-            let lacking = voters().filter(|node| node.next_build.as_ref() != Some(build)).map(|node| node.name.clone());
-            Self { build: build.clone(), lacking: lacking.collect(), voters: voters().count() }
+        let voters = || {
+            nodes
+                .iter()
+                .filter(|node| node.role == Role::Master && !node.is_learner)
         };
-        builds.into_iter().map(of).min_by_key(|next| next.lacking.len())
+        // A master that was down during a switch still offers the build that runs now.
+        let builds: BTreeSet<_> = voters()
+            .filter_map(|node| node.next_build.as_ref())
+            .filter(|build| Some(*build) != running)
+            .collect();
+        let of = |build: &BuildName| {
+            let lacking = voters()
+                .filter(|node| node.next_build.as_ref() != Some(build))
+                .map(|node| node.name.clone());
+            Self {
+                build: build.clone(),
+                lacking: lacking.collect(),
+                voters: voters().count(),
+            }
+        };
+        builds
+            .into_iter()
+            .map(of)
+            .min_by_key(|next| next.lacking.len())
     }
 
     pub fn text(&self) -> String {
-        let Self { build, lacking, voters } = self;
-        format!("{} is ready on {} of {voters} masters (build {build})", build.release(), voters - lacking.len())
+        let Self {
+            build,
+            lacking,
+            voters,
+        } = self;
+        format!(
+            "{} is ready on {} of {voters} masters (build {build})",
+            build.release(),
+            voters - lacking.len()
+        )
     }
 
     pub fn next_step(&self) -> String {
         match self.lacking.is_empty() {
             true => "zg cluster upgrade".into(),
-            false => format!("install it on {}, and restart there", self.lacking.join(", ")),
+            false => format!(
+                "install it on {}, and restart there",
+                self.lacking.join(", ")
+            ),
         }
     }
 }
 
 /// Says for each of these nodes what is wrong with its program, if anything is.
-pub fn troubles<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> impl Iterator<Item = String> {
-    let text =
-        |node: &NodeRecord| Some(printable(format!("{}: {}", node.name, node.program_trouble.as_ref()?).as_bytes()));
+pub fn troubles<'a>(
+    nodes: impl IntoIterator<Item = &'a NodeRecord>,
+) -> impl Iterator<Item = String> {
+    let text = |node: &NodeRecord| {
+        Some(printable(
+            format!("{}: {}", node.name, node.program_trouble.as_ref()?).as_bytes(),
+        ))
+    };
     nodes.into_iter().filter_map(text)
 }
 
@@ -66,9 +97,10 @@ pub fn switch(connection: &mut Connection, build: &BuildName) -> Result<(), Fail
     let switched = connection.switch_build(build);
     connection.timeout = usual;
     switched.map_err(|error| match error {
-        ClientError::Refused { code: ErrorCode::InvalidRequest, .. } => {
-            Failure::from(error).exit(1).hint("See: zg status")
-        }
+        ClientError::Refused {
+            code: ErrorCode::InvalidRequest,
+            ..
+        } => Failure::from(error).exit(1).hint("See: zg status"),
         _ => error.into(),
     })?;
     let deadline = connection.clock().now() + SWITCH_TIMEOUT;
@@ -81,17 +113,26 @@ pub fn switch(connection: &mut Connection, build: &BuildName) -> Result<(), Fail
             Err(error) => return Err(error.into()),
         }
     }
-    let message = format!("the masters have agreed to switch to build {build}, but none leads with it");
-    Err(Failure::new(ErrorCode::TimedOut, message).exit(1).hint("See their logs, and: zg doctor"))
+    let message =
+        format!("the masters have agreed to switch to build {build}, but none leads with it");
+    Err(Failure::new(ErrorCode::TimedOut, message)
+        .exit(1)
+        .hint("See their logs, and: zg doctor"))
 }
 
 pub fn upgrade(context: &Context) -> CommandResult {
     let mut connection = context.connect()?;
     let (running, nodes) = (connection.status()?.build, connection.nodes()?);
-    let from = running.as_ref().map(BuildName::to_string).unwrap_or_default();
+    let from = running
+        .as_ref()
+        .map(BuildName::to_string)
+        .unwrap_or_default();
     let Some(NextBuild { build, .. }) = NextBuild::of(&nodes, running.as_ref()) else {
-        if let Some(trouble) = troubles(nodes.iter().filter(|node| node.role == Role::Master)).next() {
-            return Err(Failure::new(ErrorCode::RoleFailed, trouble).hint("Make room on its machine, and restart it"));
+        if let Some(trouble) =
+            troubles(nodes.iter().filter(|node| node.role == Role::Master)).next()
+        {
+            return Err(Failure::new(ErrorCode::RoleFailed, trouble)
+                .hint("Make room on its machine, and restart it"));
         }
         let message = format!("the masters run build {from}, and no other one is ready");
         return Err(Failure::new(ErrorCode::NotFound, message)
@@ -112,23 +153,35 @@ pub fn restart(context: &Context, name: Option<&str>, wait: bool) -> CommandResu
     let mut connection = context.connect()?;
     let nodes = match name {
         Some(name) => vec![select(&mut connection, name)?],
-        None => connection.nodes()?.into_iter().filter(|node| node.role == Role::Worker && !node.has_left).collect(),
+        None => connection
+            .nodes()?
+            .into_iter()
+            .filter(|node| node.role == Role::Worker && !node.has_left)
+            .collect(),
     };
     let mut restarting = Vec::new();
     for node in nodes {
-        let why = match node.role == Role::Worker && (node.state == NodeState::Lost || node.has_left) {
-            true => format!("{} is not running: start it on its machine", node.name),
-            false => match connection.restart_worker(node.node, node.boot) {
-                Ok(()) => {
-                    restarting.push(node);
-                    continue;
-                }
-                Err(error @ ClientError::Refused { code: ErrorCode::InvalidRequest, .. }) => error.to_string(),
-                Err(error) => return Err(error.into()),
-            },
-        };
+        let why =
+            match node.role == Role::Worker && (node.state == NodeState::Lost || node.has_left) {
+                true => format!("{} is not running: start it on its machine", node.name),
+                false => match connection.restart_worker(node.node, node.boot) {
+                    Ok(()) => {
+                        restarting.push(node);
+                        continue;
+                    }
+                    Err(
+                        error @ ClientError::Refused {
+                            code: ErrorCode::InvalidRequest,
+                            ..
+                        },
+                    ) => error.to_string(),
+                    Err(error) => return Err(error.into()),
+                },
+            };
         if name.is_some() {
-            return Err(Failure::new(ErrorCode::InvalidRequest, why).exit(1).hint("See: zg node list"));
+            return Err(Failure::new(ErrorCode::InvalidRequest, why)
+                .exit(1)
+                .hint("See: zg node list"));
         }
         context.output.note(&why);
     }
@@ -137,10 +190,20 @@ pub fn restart(context: &Context, name: Option<&str>, wait: bool) -> CommandResu
     }
     context.output.value(
         "nodes",
-        restarting.iter().map(|it| json!({"id": it.node.to_string(), "name": it.name})).collect(),
+        restarting
+            .iter()
+            .map(|it| json!({"id": it.node.to_string(), "name": it.name}))
+            .collect(),
         || {
-            let state = if wait { "has restarted" } else { "restarts when its running chunks have ended" };
-            restarting.iter().map(|node| format!("{} {state}\n", node.name)).collect()
+            let state = if wait {
+                "has restarted"
+            } else {
+                "restarts when its running chunks have ended"
+            };
+            restarting
+                .iter()
+                .map(|node| format!("{} {state}\n", node.name))
+                .collect()
         },
     );
     Ok(0)
@@ -154,18 +217,26 @@ fn wait_for_boots(connection: &mut Connection, workers: &[NodeRecord]) -> Result
         let nodes = connection.nodes()?;
         left.retain(|worker| {
             let failure = |why| Some(format!("{} {why}", worker.name));
-            failures.extend(match nodes.iter().find(|node| node.node == worker.node && !node.has_left) {
-                None => failure("was stopped"),
-                Some(node) if node.boot > worker.boot => troubles([node]).next(),
-                Some(node) if !node.is_restarting => failure("was undrained, so it does not restart"),
-                Some(node) if node.health.silent_ms >= SILENCE_MAX_MS => failure("is lost"),
-                Some(_) => return true,
-            });
+            failures.extend(
+                match nodes
+                    .iter()
+                    .find(|node| node.node == worker.node && !node.has_left)
+                {
+                    None => failure("was stopped"),
+                    Some(node) if node.boot > worker.boot => troubles([node]).next(),
+                    Some(node) if !node.is_restarting => {
+                        failure("was undrained, so it does not restart")
+                    }
+                    Some(node) if node.health.silent_ms >= SILENCE_MAX_MS => failure("is lost"),
+                    Some(_) => return true,
+                },
+            );
             false
         });
     }
     match failures.is_empty() {
         true => Ok(()),
-        false => Err(Failure::new(ErrorCode::RoleFailed, failures.join("; ")).hint("Read the log on its machine")),
+        false => Err(Failure::new(ErrorCode::RoleFailed, failures.join("; "))
+            .hint("Read the log on its machine")),
     }
 }

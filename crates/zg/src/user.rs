@@ -71,7 +71,12 @@ fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
     if text == "none" {
         return Ok(None);
     }
-    let found = text.split_once(':').and_then(|(name, id)| Some(NamedUser { id: id.parse().ok()?, name: name.into() }));
+    let found = text.split_once(':').and_then(|(name, id)| {
+        Some(NamedUser {
+            id: id.parse().ok()?,
+            name: name.into(),
+        })
+    });
     found
         .filter(|user| !user.name.is_empty())
         .map(Some)
@@ -79,7 +84,9 @@ fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
 }
 
 pub fn parse_key(text: &str) -> Result<ClientKey, String> {
-    wire::parse_z85(text).map(ClientKey).ok_or_else(|| "expected a key of 40 characters".into())
+    wire::parse_z85(text)
+        .map(ClientKey)
+        .ok_or_else(|| "expected a key of 40 characters".into())
 }
 
 /// Accept an invitation, and use this cluster from now on
@@ -96,39 +103,64 @@ pub struct LoginCommand {
 }
 
 fn parse_cluster_name(text: &str) -> Result<String, String> {
-    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-    let is_valid = text.starts_with(char::is_alphanumeric) && text.chars().all(is_allowed) && text != DEV;
-    if is_valid { Ok(text.into()) } else { Err("use letters, digits, '.', '_' and '-', but not the name dev".into()) }
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let is_valid =
+        text.starts_with(char::is_alphanumeric) && text.chars().all(is_allowed) && text != DEV;
+    if is_valid {
+        Ok(text.into())
+    } else {
+        Err("use letters, digits, '.', '_' and '-', but not the name dev".into())
+    }
 }
 
 impl UserCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let mut connection = context.connect()?;
         match self {
-            Self::Add { name, valid } => add(&mut connection, &context.output, name, Duration::from_millis(valid)),
+            Self::Add { name, valid } => add(
+                &mut connection,
+                &context.output,
+                name,
+                Duration::from_millis(valid),
+            ),
             Self::List => list(&mut connection, &context.output),
             Self::Limit(command) => command.execute(&mut connection, &context.output),
             Self::SetUnixUser { name, user } => {
                 let changed = connection.set_unix_user(name, user.clone())?;
-                context.output.value("changed", changed.into(), || match &user {
-                    Some(NamedUser { id, name: user }) => format!("programs of {name} run as {user} ({id})\n"),
-                    None => format!("programs of {name} run under the account's own user ID\n"),
-                });
+                context
+                    .output
+                    .value("changed", changed.into(), || match &user {
+                        Some(NamedUser { id, name: user }) => {
+                            format!("programs of {name} run as {user} ({id})\n")
+                        }
+                        None => format!("programs of {name} run under the account's own user ID\n"),
+                    });
                 Ok(0)
             }
             Self::Remove { name, to } => {
                 let changed = connection.remove_account(name, to)?;
-                context.output.value("removed", changed.into(), || format!("{name} no longer has access\n"));
+                context.output.value("removed", changed.into(), || {
+                    format!("{name} no longer has access\n")
+                });
                 Ok(0)
             }
         }
     }
 }
 
-pub fn add(connection: &mut Connection, output: &Output, name: AccountId, valid: Duration) -> CommandResult {
+pub fn add(
+    connection: &mut Connection,
+    output: &Output,
+    name: AccountId,
+    valid: Duration,
+) -> CommandResult {
     let path = PathBuf::from(format!("{name}.invitation"));
     check_new(&path)?;
-    account::save(&InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?), &path)?;
+    account::save(
+        &InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?),
+        &path,
+    )?;
     output.value("invitation", path.to_string_lossy().into(), || {
         let path = quoted(&path);
         format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
@@ -141,7 +173,8 @@ fn check_new(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("{} already exists", quoted(path));
-    Err(Failure::new(ErrorCode::Exists, message).hint("Delete it, or run this command in another directory"))
+    Err(Failure::new(ErrorCode::Exists, message)
+        .hint("Delete it, or run this command in another directory"))
 }
 
 /// Invite machines to the cluster
@@ -169,33 +202,65 @@ pub struct InviteCommand {
 
 impl InviteCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let Self { role, uses, valid, owner, output } = self;
+        let Self {
+            role,
+            uses,
+            valid,
+            owner,
+            output,
+        } = self;
         if owner.is_some() && role != "worker" {
-            return Err(Failure::usage(format!("only workers can have an owner, not a {role}")).hint("Remove --owner"));
+            return Err(
+                Failure::usage(format!("only workers can have an owner, not a {role}"))
+                    .hint("Remove --owner"),
+            );
         }
         let path = output.unwrap_or_else(|| PathBuf::from(format!("{role}.invitation")));
         check_new(&path)?;
         let mut connection = context.connect()?;
         let own = connection.own_account()?;
         if role == "operator" && own.name().is_some() {
-            let refusal = Failure::new(ErrorCode::NotAllowed, "only operators can invite an operator");
+            let refusal = Failure::new(
+                ErrorCode::NotAllowed,
+                "only operators can invite an operator",
+            );
             return Err(refusal.hint("For another machine of your own: zg key add"));
         }
         // An invitation would create the account.
         if let Some(owner) = owner.filter(|owner| *owner != own)
             && own.is_operators()
-            && connection.accounts()?.iter().all(|known| known.account != owner)
+            && connection
+                .accounts()?
+                .iter()
+                .all(|known| known.account != owner)
         {
-            return Err(Failure::new(ErrorCode::NotFound, format!("no account {owner}")).hint("See: zg user list"));
+            return Err(
+                Failure::new(ErrorCode::NotFound, format!("no account {owner}"))
+                    .hint("See: zg user list"),
+            );
         }
-        let mut invite = |role| connection.invite(role, owner.unwrap_or(own), uses, Duration::from_millis(valid));
+        let mut invite = |role| {
+            connection.invite(
+                role,
+                owner.unwrap_or(own),
+                uses,
+                Duration::from_millis(valid),
+            )
+        };
         let file = match &*role {
-            "server" => InvitationFile::Server(SERVER_ROLES.into_iter().map(invite).collect::<Result<_, _>>()?),
+            "server" => InvitationFile::Server(
+                SERVER_ROLES
+                    .into_iter()
+                    .map(invite)
+                    .collect::<Result<_, _>>()?,
+            ),
             word => InvitationFile::Single(invite(Role::from_word(word).unwrap_or(Role::Client))?),
         };
         if path == Path::new("-") {
             let text = file.to_text();
-            context.output.value("invitation", text.clone().into(), || text);
+            context
+                .output
+                .value("invitation", text.clone().into(), || text);
             return Ok(0);
         }
         account::save(&file, &path)?;
@@ -218,15 +283,19 @@ impl InviteCommand {
 pub fn events(context: &Context) -> CommandResult {
     let events = context.connect()?.events()?;
     let account = |event: &EventRecord| event.account.name().map(str::to_owned);
-    let to_json =
-        |event: &EventRecord| json!({ "at": shape::time(event.at), "account": account(event), "event": event.text });
-    context.output.value("events", events.iter().map(to_json).collect(), || {
-        let row = |event: &EventRecord| {
-            let by = account(event).unwrap_or_else(|| "operator".into());
-            vec![local_time(event.at), by, printable(event.text.as_bytes())]
-        };
-        context.output.table(&["TIME", "BY", "EVENT"], &events.iter().map(row).collect::<Vec<_>>())
-    });
+    let to_json = |event: &EventRecord| json!({ "at": shape::time(event.at), "account": account(event), "event": event.text });
+    context
+        .output
+        .value("events", events.iter().map(to_json).collect(), || {
+            let row = |event: &EventRecord| {
+                let by = account(event).unwrap_or_else(|| "operator".into());
+                vec![local_time(event.at), by, printable(event.text.as_bytes())]
+            };
+            context.output.table(
+                &["TIME", "BY", "EVENT"],
+                &events.iter().map(row).collect::<Vec<_>>(),
+            )
+        });
     Ok(0)
 }
 
@@ -266,7 +335,14 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
             ]
         };
         output.table(
-            &["NAME", ">KEYS", ">TOKENS", ">INVITATIONS", "CREATED", "LEDGER ID"],
+            &[
+                "NAME",
+                ">KEYS",
+                ">TOKENS",
+                ">INVITATIONS",
+                "CREATED",
+                "LEDGER ID",
+            ],
             &accounts.iter().map(row).collect::<Vec<_>>(),
         )
     });
@@ -275,14 +351,19 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
 
 impl LoginCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let invitation = InvitationFile::load(Some(&self.invitation)).and_then(|file| file.for_role(Role::Client));
+        let invitation = InvitationFile::load(Some(&self.invitation))
+            .and_then(|file| file.for_role(Role::Client));
         let invitation = invitation.map_err(|error| Failure::usage(error.to_string()))?;
         log_in(context, &invitation, self.name)
     }
 }
 
 /// Accepts an invitation, and uses its cluster from now on. `name` is that of the cluster on this machine.
-pub fn log_in(context: &Context, invitation: &node::Invitation, name: Option<String>) -> CommandResult {
+pub fn log_in(
+    context: &Context,
+    invitation: &node::Invitation,
+    name: Option<String>,
+) -> CommandResult {
     let (dir, listed) = match &context.cluster {
         Some(dir) => (dir.clone(), None),
         None => {
@@ -293,7 +374,9 @@ pub fn log_in(context: &Context, invitation: &node::Invitation, name: Option<Str
     };
     let cluster = account::accept(invitation, &dir)?;
     if let Some((known, name)) = listed {
-        known.choose(&name).map_err(|error| Failure::unwritable(&dir, &error))?;
+        known
+            .choose(&name)
+            .map_err(|error| Failure::unwritable(&dir, &error))?;
         warn_of_variable(context);
     }
     // An answer to this request proves that the key works.
@@ -301,14 +384,19 @@ pub fn log_in(context: &Context, invitation: &node::Invitation, name: Option<Str
     let own = connection.own_account()?;
     ledger_commands::register_person(&mut connection, own);
     let name = Some(&*invitation.account).filter(|name| !name.is_empty());
-    context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
+    context.output.value("account", name.into(), || {
+        logged_in(name.unwrap_or("an operator"), &dir, context)
+    });
     Ok(0)
 }
 
 /// The host of an invitation's first master.
 fn default_name(invitation: &Invitation) -> String {
     let address = invitation.masters[0].endpoint.trim_start_matches("tcp://");
-    address.rsplit_once(':').and_then(|(host, _)| parse_cluster_name(host).ok()).unwrap_or_else(|| "cluster".into())
+    address
+        .rsplit_once(':')
+        .and_then(|(host, _)| parse_cluster_name(host).ok())
+        .unwrap_or_else(|| "cluster".into())
 }
 
 fn logged_in(account: &str, dir: &Path, context: &Context) -> String {
@@ -322,7 +410,11 @@ fn logged_in(account: &str, dir: &Path, context: &Context) -> String {
 /// Prints the account of this client, its cluster, and what it uses of its limits.
 pub fn whoami(context: &Context) -> CommandResult {
     let dir = Cluster::find(context.cluster.as_deref())?;
-    let masters: Vec<String> = Cluster::load(&dir)?.masters.into_iter().map(|master| master.endpoint).collect();
+    let masters: Vec<String> = Cluster::load(&dir)?
+        .masters
+        .into_iter()
+        .map(|master| master.endpoint)
+        .collect();
     let record = context.connect()?.ask(&GetOwnAccount)?;
     let name = record.account.name();
     let value = json!({ "account": name, "is_operator": name.is_none(), "cluster": dir.to_string_lossy(), "masters": masters, "limits": uses_json(&record.uses) });

@@ -20,8 +20,9 @@ const SUMMARIZED_MAX: u64 = 2_000_000;
 /// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no reason to give up.
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
     connection.query_timeout = connection.timeout;
-    connection.on_waiting =
-        output.waiting_note(&format!("; the job continues without this command. See: zg job info {number}"));
+    connection.on_waiting = output.waiting_note(&format!(
+        "; the job continues without this command. See: zg job info {number}"
+    ));
 }
 
 /// Waits until a job has ended, and shows its progress and its first failure meanwhile.
@@ -37,9 +38,14 @@ fn wait_job(
         if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
             let mut show = || show_first_failure(connection, output, record);
             // The wait itself goes on, and reports lasting trouble.
-            let _ = if let Some(bar) = &bar { bar.bar.suspend(show) } else { show() };
+            let _ = if let Some(bar) = &bar {
+                bar.bar.suspend(show)
+            } else {
+                show()
+            };
         }
-        bar.iter_mut().for_each(|bar| bar.update(record, connection.clock().now()));
+        bar.iter_mut()
+            .for_each(|bar| bar.update(record, connection.clock().now()));
     };
     let soon = connection.clock().now() + UNEXPLAINED_MAX;
     if output.shows_progress() && deadline.is_none_or(|deadline| soon <= deadline) {
@@ -50,21 +56,40 @@ fn wait_job(
             Err(_) => {}
         }
     }
-    connection.wait_job(job.job, deadline, show).map_err(|error| wait_failure(error, job.number))
+    connection
+        .wait_job(job.job, deadline, show)
+        .map_err(|error| wait_failure(error, job.number))
 }
 
-fn show_first_failure(connection: &mut Connection, output: &Output, job: &JobRecord) -> Result<(), ClientError> {
-    if let Some(chunk) =
-        progress::find_chunk(connection, job, |chunk| (chunk.state == ChunkState::Failed).then_some(chunk))?
-    {
-        let name = progress::chunk_name(&connection.table_of(job).unwrap_or_default(), job.array.number(chunk.chunk));
-        progress::show_failure(connection, output, &format!("{}.{name}", job.number), &chunk);
+fn show_first_failure(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+) -> Result<(), ClientError> {
+    if let Some(chunk) = progress::find_chunk(connection, job, |chunk| {
+        (chunk.state == ChunkState::Failed).then_some(chunk)
+    })? {
+        let name = progress::chunk_name(
+            &connection.table_of(job).unwrap_or_default(),
+            job.array.number(chunk.chunk),
+        );
+        progress::show_failure(
+            connection,
+            output,
+            &format!("{}.{name}", job.number),
+            &chunk,
+        );
     }
     Ok(())
 }
 
 /// Prints the summary of a job that has ended, on a terminal. `fetched` is the directory that has its results.
-pub fn summarize(connection: &mut Connection, output: &Output, job: &JobRecord, fetched: Option<&Path>) {
+pub fn summarize(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+    fetched: Option<&Path>,
+) {
     if !progress::is_shown(output) || job.num_jobs.is_some() {
         return;
     }
@@ -74,7 +99,12 @@ pub fn summarize(connection: &mut Connection, output: &Output, job: &JobRecord, 
         None::<()>
     };
     if job.counts.total() > SUMMARIZED_MAX || progress::find_chunk(connection, job, add).is_ok() {
-        summary.print(output, job, &connection.table_of(job).unwrap_or_default(), fetched);
+        summary.print(
+            output,
+            job,
+            &connection.table_of(job).unwrap_or_default(),
+            fetched,
+        );
     }
 }
 
@@ -97,7 +127,11 @@ pub fn wait_all(
 }
 
 /// Prints why a job is waiting, unless one of its chunks is running.
-pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Result<(), ClientError> {
+pub fn explain(
+    connection: &mut Connection,
+    output: &Output,
+    job: JobId,
+) -> Result<(), ClientError> {
     if !output.shows_progress() {
         return Ok(());
     }
@@ -106,8 +140,16 @@ pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Resu
         && let Some(reason) = connection.wait_reason(&record)?
     {
         // This takes the place of a bar.
-        let clear = if progress::is_shown(output) { "\r\x1b[K" } else { "" };
-        eprint(&format!("{clear}job {} is waiting: {}\n", record.number, printable(reason.text.as_bytes())));
+        let clear = if progress::is_shown(output) {
+            "\r\x1b[K"
+        } else {
+            ""
+        };
+        eprint(&format!(
+            "{clear}job {} is waiting: {}\n",
+            record.number,
+            printable(reason.text.as_bytes())
+        ));
     }
     Ok(())
 }
@@ -118,7 +160,9 @@ pub fn wait_failure(error: ClientError, number: u64) -> Failure {
         ClientError::TimedOut { .. } => format!("See: zg job info {number}"),
         ClientError::NoMaster { dir, .. } => {
             let dir = dir.display();
-            format!("The job continues when the cluster runs again (zg dev --dir {dir}). See: zg job info {number}")
+            format!(
+                "The job continues when the cluster runs again (zg dev --dir {dir}). See: zg job info {number}"
+            )
         }
         _ => return error.into(),
     };
@@ -127,11 +171,22 @@ pub fn wait_failure(error: ClientError, number: u64) -> Failure {
 
 /// Reports the jobs that did not finish, and returns the exit code.
 pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool) -> CommandResult {
-    let failed: Vec<&JobRecord> = ended.iter().filter(|record| shape::job_exit(record) != Some(0)).collect();
-    let Some(first) = failed.first() else { return Ok(0) };
+    let failed: Vec<&JobRecord> = ended
+        .iter()
+        .filter(|record| shape::job_exit(record) != Some(0))
+        .collect();
+    let Some(first) = failed.first() else {
+        return Ok(0);
+    };
     if output.is_json() && !ignore_failures {
-        let message = failed.iter().map(|record| summary(record)).collect::<Vec<_>>().join("; ");
-        return Err(Failure::new(ErrorCode::ChunksFailed, message).hint(format!("See: {}", details(first))));
+        let message = failed
+            .iter()
+            .map(|record| summary(record))
+            .collect::<Vec<_>>()
+            .join("; ");
+        return Err(
+            Failure::new(ErrorCode::ChunksFailed, message).hint(format!("See: {}", details(first)))
+        );
     }
     for record in failed {
         output.note(&format!("{}. See: {}", summary(record), details(record)));
@@ -141,16 +196,40 @@ pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool)
 
 /// Returns the command that lists the chunks of a job, or the jobs of a graph.
 fn details(record: &JobRecord) -> String {
-    format!("zg {} {}", if record.num_jobs.is_some() { "job info" } else { "chunk list" }, record.number)
+    format!(
+        "zg {} {}",
+        if record.num_jobs.is_some() {
+            "job info"
+        } else {
+            "chunk list"
+        },
+        record.number
+    )
 }
 
 fn summary(record: &JobRecord) -> String {
-    let word = if record.num_jobs.is_some() { "graph" } else { "job" };
+    let word = if record.num_jobs.is_some() {
+        "graph"
+    } else {
+        "job"
+    };
     let counts = &record.counts;
-    let parts = [(counts.failed, "failed"), (counts.canceled, "canceled"), (counts.aborted, "aborted")];
-    let parts = parts.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}"));
+    let parts = [
+        (counts.failed, "failed"),
+        (counts.canceled, "canceled"),
+        (counts.aborted, "aborted"),
+    ];
+    let parts = parts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| format!("{count} {word}"));
     let parts = parts.collect::<Vec<_>>().join(", ");
-    format!("{word} {} {}; chunks: {} total, {parts}", record.number, record.state, counts.total())
+    format!(
+        "{word} {} {}; chunks: {} total, {parts}",
+        record.number,
+        record.state,
+        counts.total()
+    )
 }
 
 /// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed text. `rerun` is the
@@ -160,7 +239,9 @@ pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>)
         Some(attempt) => format!(
             "zg: chunk {chunk} was restarted and its output differs; printing attempt {attempt} from the beginning\n"
         ),
-        None => format!("zg: the output of chunk {chunk} has changed; printing it from the beginning\n"),
+        None => {
+            format!("zg: the output of chunk {chunk} has changed; printing it from the beginning\n")
+        }
     });
     cursor.restart();
 }

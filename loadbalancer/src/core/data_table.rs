@@ -22,7 +22,10 @@ pub const HOLDER_LOOKS_MAX: usize = 16;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DataKey {
     /// A file or tree that all chunks of a job read, or a piece of a file.
-    Shared { file: FileId, piece: Option<(u64, u64)> },
+    Shared {
+        file: FileId,
+        piece: Option<(u64, u64)>,
+    },
     /// The tree with the files of single chunks.
     ChunkFiles { tree: FileId, numbering: Numbering },
     /// The results of a job's chunks.
@@ -101,16 +104,34 @@ impl DataTable {
         holders.used_at = self.uses;
         self.by_use.insert(self.uses, key);
         while self.size > TABLE_SIZE_MAX {
-            let (_, oldest) = self.by_use.pop_first().expect("only keys count towards the size");
-            self.size -= self.keys.remove(&oldest).expect("a listed key exists").size();
+            let (_, oldest) = self
+                .by_use
+                .pop_first()
+                .expect("only keys count towards the size");
+            self.size -= self
+                .keys
+                .remove(&oldest)
+                .expect("a listed key exists")
+                .size();
         }
     }
 
     /// Panics if the table is too large, or its size is counted wrongly.
     pub fn check_invariants(&self) {
-        assert_eq!(self.size, self.keys.values().map(DataHolders::size).sum::<usize>(), "the size is counted wrongly");
-        assert_eq!(self.keys.len(), self.by_use.len(), "every key has a last use");
-        assert!(self.size <= TABLE_SIZE_MAX, "the table of data is too large");
+        assert_eq!(
+            self.size,
+            self.keys.values().map(DataHolders::size).sum::<usize>(),
+            "the size is counted wrongly"
+        );
+        assert_eq!(
+            self.keys.len(),
+            self.by_use.len(),
+            "every key has a last use"
+        );
+        assert!(
+            self.size <= TABLE_SIZE_MAX,
+            "the table of data is too large"
+        );
     }
 }
 
@@ -121,7 +142,11 @@ impl DataHolders {
 
     /// Some of the workers that have shared data, starting at `from`.
     pub fn some_with_whole(&self, from: NodeId) -> impl Iterator<Item = NodeId> {
-        self.whole.range(from..).chain(self.whole.range(..from)).copied().take(HOLDER_LOOKS_MAX)
+        self.whole
+            .range(from..)
+            .chain(self.whole.range(..from))
+            .copied()
+            .take(HOLDER_LOOKS_MAX)
     }
 
     /// The ranges that were last assigned to this worker.
@@ -131,7 +156,10 @@ impl DataHolders {
 
     fn remove(&mut self, range: ChunkRange) {
         for (piece, node) in self.by_range.remove(range) {
-            let ranges = self.by_worker.get_mut(&node).expect("both maps have the same ranges");
+            let ranges = self
+                .by_worker
+                .get_mut(&node)
+                .expect("both maps have the same ranges");
             ranges.remove(piece);
             if ranges.is_empty() {
                 self.by_worker.remove(&node);
@@ -149,7 +177,10 @@ mod tests {
     use super::*;
 
     fn results(number: u32) -> DataKey {
-        DataKey::Results { job: JobId(u128::from(number).to_be_bytes()), numbering: Numbering::Numbers }
+        DataKey::Results {
+            job: JobId(u128::from(number).to_be_bytes()),
+            numbering: Numbering::Numbers,
+        }
     }
 
     #[test]
@@ -160,17 +191,27 @@ mod tests {
             table.add_range(results(0), ChunkRange::one(0), NodeId::NIL);
         }
         table.check_invariants();
-        assert_eq!([0, 1, 20_000].map(|number| table.holders(&results(number)).is_some()), [true, false, true]);
+        assert_eq!(
+            [0, 1, 20_000].map(|number| table.holders(&results(number)).is_some()),
+            [true, false, true]
+        );
     }
 
     #[test]
     fn a_long_array_keeps_its_highest_ranges() {
         let mut table = DataTable::default();
         for chunk in 0..70_000 {
-            table.add_range(results(0), ChunkRange::one(chunk), NodeId([chunk as u8 % 2; 16]));
+            table.add_range(
+                results(0),
+                ChunkRange::one(chunk),
+                NodeId([chunk as u8 % 2; 16]),
+            );
         }
         table.check_invariants();
         let ranges = &table.holders(&results(0)).expect("it was added").by_range;
-        assert_eq!((ranges.len(), ranges.next(0)), (RANGES_MAX, Some(70_000 - RANGES_MAX as u32)));
+        assert_eq!(
+            (ranges.len(), ranges.next(0)),
+            (RANGES_MAX, Some(70_000 - RANGES_MAX as u32))
+        );
     }
 }

@@ -61,12 +61,28 @@ impl LoadBalancer {
 
     /// Releases failed chunks whose retry delay has passed, and workers whose pause has passed.
     fn end_delays(&mut self) {
-        while let Some((until, job)) = self.log.delays.first().copied().filter(|(until, _)| *until <= self.now) {
+        while let Some((until, job)) = self
+            .log
+            .delays
+            .first()
+            .copied()
+            .filter(|(until, _)| *until <= self.now)
+        {
             self.log.delays.pop_first();
-            self.log.jobs.get_mut(&job).into_iter().for_each(|view| view.end_delays(until));
+            self.log
+                .jobs
+                .get_mut(&job)
+                .into_iter()
+                .for_each(|view| view.end_delays(until));
             self.touch_job(job);
         }
-        while let Some((_, node)) = self.indexes.pause_ends.first().copied().filter(|(until, _)| *until <= self.now) {
+        while let Some((_, node)) = self
+            .indexes
+            .pause_ends
+            .first()
+            .copied()
+            .filter(|(until, _)| *until <= self.now)
+        {
             self.indexes.pause_ends.pop_first();
             self.touch_worker(node);
         }
@@ -84,7 +100,10 @@ impl LoadBalancer {
                 }
             }
         } else if let Some(shape) = self.indexes.order.fresh_shapes.first().cloned() {
-            match self.worker_for_shape(&shape).and_then(|node| self.placing_on(node)) {
+            match self
+                .worker_for_shape(&shape)
+                .and_then(|node| self.placing_on(node))
+            {
                 Some(placing) => self.start_or_reserve(placing),
                 None => drop(self.indexes.order.fresh_shapes.remove(&shape)),
             }
@@ -95,14 +114,24 @@ impl LoadBalancer {
     }
 
     fn placing_on(&self, node: NodeId) -> Option<Placing> {
-        Some(Placing { place: self.first_job(&self.vacancy(node)?, None)?, node })
+        Some(Placing {
+            place: self.first_job(&self.vacancy(node)?, None)?,
+            node,
+        })
     }
 
     /// Starts chunks of this job, unless a job that it would overtake can start or needs a reservation.
     fn start_or_reserve(&mut self, mut placing: Placing) {
         let mut has_reserved = false;
-        let place_now = |this: &Self| this.indexes.order.place(placing.place.account.account, placing.place.job);
-        while let Some(first) = self.next_reserver().filter(|first| *first < place_now(self)) {
+        let place_now = |this: &Self| {
+            this.indexes
+                .order
+                .place(placing.place.account.account, placing.place.job)
+        };
+        while let Some(first) = self
+            .next_reserver()
+            .filter(|first| *first < place_now(self))
+        {
             if let Some(node) = self.best_worker(first.job.job, None) {
                 return self.start(first.job.job, node);
             }
@@ -113,9 +142,13 @@ impl LoadBalancer {
             return;
         }
         for _ in 0..MOVES_MAX {
-            let better = self.best_worker(placing.place.job.job, Some(placing.node)).filter(|it| *it != placing.node);
+            let better = self
+                .best_worker(placing.place.job.job, Some(placing.node))
+                .filter(|it| *it != placing.node);
             let Some(node) = better else { break };
-            let first = self.placing_on(node).filter(|first| first.place < placing.place);
+            let first = self
+                .placing_on(node)
+                .filter(|first| first.place < placing.place);
             placing = first.unwrap_or(Placing { node, ..placing });
             if first.is_none() {
                 break;
@@ -139,10 +172,14 @@ impl LoadBalancer {
         if count > 1
             && let Some(rival) = self.first_job(&vacancy, Some(account))
         {
-            let own = order.place(account, view.listed.as_ref().expect("the job waits").rank).account;
+            let own = order
+                .place(account, view.listed.as_ref().expect("the job waits").rank)
+                .account;
             if rival.account.tier <= own.tier {
                 let each = order.share_of(account, &view.need_on(&vacancy.worker.kind).resources);
-                count = count.min(rival.account.share.saturating_sub(own.share) / each.max(1)).max(1);
+                count = count
+                    .min(rival.account.share.saturating_sub(own.share) / each.max(1))
+                    .max(1);
             }
         }
         self.assign(node, job, count, None);

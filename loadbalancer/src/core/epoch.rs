@@ -30,24 +30,43 @@ impl LoadBalancer {
             worker.next_inventory_request_at = self.now;
             worker.next_loss_at = self.now;
             worker.retract_not_before = self.now;
-            worker.kills.values_mut().for_each(|kill| (kill.after, kill.resend_at) = (0, self.now));
+            worker
+                .kills
+                .values_mut()
+                .for_each(|kill| (kill.after, kill.resend_at) = (0, self.now));
             if own.is_none() {
                 worker.kills.clear();
             }
         }
         // A worker gets chunks only after its registration, and holds none after it has left.
-        let registered = self.workers.iter().filter(|(_, worker)| worker.registered != BootNonce::NONE);
+        let registered = self
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.registered != BootNonce::NONE);
         self.unknown = registered.map(|(node, _)| *node).collect();
         match own {
             Some(epoch) => {
-                self.timers.set(Timer::Grace, self.now + self.config.timings.grace);
-                self.primary = Some(OwnEpoch { number: epoch, since: self.now, grace_period: GracePeriod::Running });
-                self.note(format!("became primary in epoch {epoch} at log index {}", self.log.index));
+                self.timers
+                    .set(Timer::Grace, self.now + self.config.timings.grace);
+                self.primary = Some(OwnEpoch {
+                    number: epoch,
+                    since: self.now,
+                    grace_period: GracePeriod::Running,
+                });
+                self.note(format!(
+                    "became primary in epoch {epoch} at log index {}",
+                    self.log.index
+                ));
                 let nodes: Vec<NodeId> = self.workers.keys().copied().collect();
-                nodes.into_iter().for_each(|node| self.request_inventory_if_unknown(node));
+                nodes
+                    .into_iter()
+                    .for_each(|node| self.request_inventory_if_unknown(node));
             }
             None if was_primary => {
-                self.note(format!("no longer primary: epoch {} belongs to another load balancer", grant.epoch));
+                self.note(format!(
+                    "no longer primary: epoch {} belongs to another load balancer",
+                    grant.epoch
+                ));
             }
             None => {}
         }
@@ -58,7 +77,10 @@ impl LoadBalancer {
     /// silent workers are reassigned.
     pub(super) fn check_grace_period(&mut self) {
         let Some(own) = &mut self.primary else { return };
-        if !matches!(own.grace_period, GracePeriod::Running | GracePeriod::QueryingIndex { .. }) {
+        if !matches!(
+            own.grace_period,
+            GracePeriod::Running | GracePeriod::QueryingIndex { .. }
+        ) {
             return;
         }
         if self.unknown.is_empty() {
@@ -69,8 +91,15 @@ impl LoadBalancer {
         self.next_request += 1;
         own.grace_period = GracePeriod::QueryingIndex { request };
         self.timers.set(Timer::Grace, self.now + REPEAT_INTERVAL);
-        let query = Query { request, ..Query::DEFAULT };
-        self.send(self.leader(), &query, &AnyQuestion::from(GetStatus).to_record());
+        let query = Query {
+            request,
+            ..Query::DEFAULT
+        };
+        self.send(
+            self.leader(),
+            &query,
+            &AnyQuestion::from(GetStatus).to_record(),
+        );
     }
 
     pub(super) fn on_answer(&mut self, from: PeerId, answer: &Answer) {
@@ -80,7 +109,9 @@ impl LoadBalancer {
             && is_master
             && answer.request == request
         {
-            own.grace_period = GracePeriod::CatchingUp { index: answer.index };
+            own.grace_period = GracePeriod::CatchingUp {
+                index: answer.index,
+            };
             self.end_grace_period();
         }
     }
@@ -97,7 +128,9 @@ impl LoadBalancer {
         // A worker with a deferred inventory is not silent: it has answered, but our view of the log lags.
         let is_silent = |node: &NodeId| self.workers[node].deferred_inventory.is_none();
         let silent_workers = self.unknown.extract_if(.., is_silent).count();
-        self.note(format!("grace period over: reassigning chunks that {silent_workers} silent workers may hold"));
+        self.note(format!(
+            "grace period over: reassigning chunks that {silent_workers} silent workers may hold"
+        ));
         self.dispatch_soon();
     }
 }

@@ -20,53 +20,98 @@ const LOOKS_MAX: usize = 32;
 
 impl LoadBalancer {
     pub(super) fn on_explain_job(&mut self, from: PeerId, request: &ExplainJob) {
-        let ExplainJob { request, job_uuid: job, .. } = *request;
+        let ExplainJob {
+            request,
+            job_uuid: job,
+            ..
+        } = *request;
         if !self.masters.contains(from) {
             let detail = "ask the masters to explain a job";
-            let frame =
-                error_frame(self.config.node, ErrorCode::NotAllowed, Some(Kind::ExplainJob), request, job, detail);
+            let frame = error_frame(
+                self.config.node,
+                ErrorCode::NotAllowed,
+                Some(Kind::ExplainJob),
+                request,
+                job,
+                detail,
+            );
             return self.actions.push(Action::Send { to: from, frame });
         }
         self.refresh();
         let explanation = self.explain(job);
-        self.send(from, &JobExplained { request, ..JobExplained::DEFAULT }, &explanation.to_record());
+        self.send(
+            from,
+            &JobExplained {
+                request,
+                ..JobExplained::DEFAULT
+            },
+            &explanation.to_record(),
+        );
     }
 
     /// Explains why no further chunk of a job starts.
     pub fn explain(&self, job: JobId) -> Explanation {
         if self.primary.is_none() {
-            return Explanation { obstacle: Obstacle::TakeOver, ..Explanation::default() };
+            return Explanation {
+                obstacle: Obstacle::TakeOver,
+                ..Explanation::default()
+            };
         }
-        let Some(view) = self.log.jobs.get(&job) else { return Explanation::default() };
+        let Some(view) = self.log.jobs.get(&job) else {
+            return Explanation::default();
+        };
         let (order, account) = (&self.indexes.order, view.owner.account);
         let place = order.place(account, rank_of(job, view));
-        let ahead = order.line().take_while(|rank| **rank < place.account).filter(|rank| rank.account != account);
+        let ahead = order
+            .line()
+            .take_while(|rank| **rank < place.account)
+            .filter(|rank| rank.account != account);
         let is_paused = |node: &NodeId| view.trials.paused_until(*node).is_some();
         let paused = view.trials.failing().filter(is_paused).filter_map(|node| {
             let name = self.workers.get(&node)?.name.clone();
-            Some(PausedWorker { name, failures: view.trials.failures(node), is_suspect: self.blames.is_suspect(node) })
+            Some(PausedWorker {
+                name,
+                failures: view.trials.failures(node),
+                is_suspect: self.blames.is_suspect(node),
+            })
         });
-        let unable =
-            view.unreadable_on.keys().filter_map(|node| self.workers.get(node)).filter(|it| !it.can_read(view));
+        let unable = view
+            .unreadable_on
+            .keys()
+            .filter_map(|node| self.workers.get(node))
+            .filter(|it| !it.can_read(view));
         let mut explanation = Explanation {
             obstacle: self.obstacle(job, view),
             accounts_ahead: ahead.count() as u64,
-            jobs_ahead: order.queues(account).map(|queue| queue.range(..place.job).count() as u64).sum(),
+            jobs_ahead: order
+                .queues(account)
+                .map(|queue| queue.range(..place.job).count() as u64)
+                .sum(),
             share: order.held_share(account),
             weight: order.quotas().weight(account),
             holding: view.holding,
             kept_worker: None,
             room_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
-            unreadable_on: unable.take(PAUSED_MAX).map(|worker| worker.name.clone()).collect(),
+            unreadable_on: unable
+                .take(PAUSED_MAX)
+                .map(|worker| worker.name.clone())
+                .collect(),
         };
         if matches!(explanation.obstacle, Obstacle::Scarce { .. }) {
-            let kept = self.indexes.reservations.workers_of(job).filter_map(|node| self.workers.get(&node));
-            let kept = kept.min_by_key(|worker| self.opening(worker, view).map(|opening| opening.key()));
+            let kept = self
+                .indexes
+                .reservations
+                .workers_of(job)
+                .filter_map(|node| self.workers.get(&node));
+            let kept =
+                kept.min_by_key(|worker| self.opening(worker, view).map(|opening| opening.key()));
             let soonest = kept.or_else(|| self.workers.get(self.soonest_workers(job).first()?));
             // A reservation is computed only when another job could take the room. The first job in order would get it.
             let is_first = explanation.accounts_ahead == 0 && explanation.jobs_ahead == 0;
-            explanation.kept_worker = soonest.filter(|_| kept.is_some() || is_first).map(|worker| worker.name.clone());
+            explanation.kept_worker = soonest
+                .filter(|_| kept.is_some() || is_first)
+                .map(|worker| worker.name.clone());
             let at = soonest.and_then(|worker| self.opening(worker, view)?.at);
             explanation.room_in_ms = at.map(|at| at.since(self.now).as_millis() as u64);
         }
@@ -84,21 +129,39 @@ impl LoadBalancer {
             return Obstacle::TakeOver;
         }
         let samples = self.sample_workers(job, view);
-        let usable = || samples.iter().filter_map(|node| self.workers.get(node)).filter(|it| it.listed.is_some());
+        let usable = || {
+            samples
+                .iter()
+                .filter_map(|node| self.workers.get(node))
+                .filter(|it| it.listed.is_some())
+        };
         let demand = self.demand(view);
-        let fitting: Vec<&WorkerView> = usable().filter(|worker| demand.fits(worker.facts(self.now))).collect();
+        let fitting: Vec<&WorkerView> = usable()
+            .filter(|worker| demand.fits(worker.facts(self.now)))
+            .collect();
         if fitting.is_empty() {
             let why = demand.refusal(usable().map(|worker| worker.facts(self.now)));
-            let none = || format!("no worker that may run jobs of {} takes chunks", view.owner.account);
-            return Obstacle::NoWorker { why: why.unwrap_or_else(none) };
+            let none = || {
+                format!(
+                    "no worker that may run jobs of {} takes chunks",
+                    view.owner.account
+                )
+            };
+            return Obstacle::NoWorker {
+                why: why.unwrap_or_else(none),
+            };
         }
-        let fitting: Vec<&WorkerView> = fitting.into_iter().filter(|worker| worker.can_read(view)).collect();
+        let fitting: Vec<&WorkerView> = fitting
+            .into_iter()
+            .filter(|worker| worker.can_read(view))
+            .collect();
         if fitting.is_empty() {
             return Obstacle::NoWorker {
                 why: "the workers that fit cannot decode the job: they run another release".into(),
             };
         }
-        self.exceeded_quota(view, &fitting).unwrap_or_else(|| self.lack_of_room(job, view, &fitting))
+        self.exceeded_quota(view, &fitting)
+            .unwrap_or_else(|| self.lack_of_room(job, view, &fitting))
     }
 
     /// The workers that are most likely to run the job next.
@@ -106,34 +169,67 @@ impl LoadBalancer {
         if let Some(placed) = &view.shape.placement {
             return placed.clone();
         }
-        let looks = if view.shape.requirements.nodes.is_empty() { LOOKS_MAX } else { usize::MAX };
+        let looks = if view.shape.requirements.nodes.is_empty() {
+            LOOKS_MAX
+        } else {
+            usize::MAX
+        };
         let kinds = self.indexes.rooms.serving(view.owner.account);
-        kinds.flat_map(|(_, workers)| workers.most_promising(looks)).chain(self.soonest_workers(job)).collect()
+        kinds
+            .flat_map(|(_, workers)| workers.most_promising(looks))
+            .chain(self.soonest_workers(job))
+            .collect()
     }
 
     fn exceeded_quota(&self, view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
         let (order, account) = (&self.indexes.order, view.owner.account);
-        for kind in [LimitKind::Gpus, LimitKind::Cpus].into_iter().filter(|_| !view.is_service) {
-            let is_over =
-                |worker: &&WorkerView| order.count_within(kind, account, &view.need_on(&worker.kind).resources) == 0;
-            if let Some(limit) = order.quotas().limit(account, kind).filter(|_| fitting.iter().all(is_over)) {
-                return Some(Obstacle::Limit { kind, held: order.held_by(account, kind), limit });
+        for kind in [LimitKind::Gpus, LimitKind::Cpus]
+            .into_iter()
+            .filter(|_| !view.is_service)
+        {
+            let is_over = |worker: &&WorkerView| {
+                order.count_within(kind, account, &view.need_on(&worker.kind).resources) == 0
+            };
+            if let Some(limit) = order
+                .quotas()
+                .limit(account, kind)
+                .filter(|_| fitting.iter().all(is_over))
+            {
+                return Some(Obstacle::Limit {
+                    kind,
+                    held: order.held_by(account, kind),
+                    limit,
+                });
             }
         }
-        view.shape.requirements.named.iter().find_map(|(name, each)| {
-            let (size, held) = (*order.quotas().pools.get(name)?, order.held_of_pool(name));
-            (size.saturating_sub(held) < *each).then(|| Obstacle::Pool { name: name.clone(), held, size })
-        })
+        view.shape
+            .requirements
+            .named
+            .iter()
+            .find_map(|(name, each)| {
+                let (size, held) = (*order.quotas().pools.get(name)?, order.held_of_pool(name));
+                (size.saturating_sub(held) < *each).then(|| Obstacle::Pool {
+                    name: name.clone(),
+                    held,
+                    size,
+                })
+            })
     }
 
     fn lack_of_room(&self, job: JobId, view: &JobView, fitting: &[&WorkerView]) -> Obstacle {
         let mut shortages = BTreeMap::<ResourceName, u64>::new();
         let mut despite_room = None;
         for worker in fitting {
-            if self.vacancy(worker.node).is_some_and(|vacancy| self.count_for(&vacancy, view, job) > 0) {
+            if self
+                .vacancy(worker.node)
+                .is_some_and(|vacancy| self.count_for(&vacancy, view, job) > 0)
+            {
                 return Obstacle::None;
             }
-            let (room, need) = (worker.load.room_for(view.is_service), view.need_on(&worker.kind));
+            let (room, need) = (
+                worker.load.room_for(view.is_service),
+                view.need_on(&worker.kind),
+            );
             let is_kept = self.indexes.reservations.job_of(worker.node).is_some();
             if room.count_of(&need) == 0 {
                 // Otherwise the free GPUs are fractions, the free memory is in use, or all slots are taken.
@@ -142,16 +238,25 @@ impl LoadBalancer {
                     0 if need.is_memory_reserved && room.slots > 0 => ResourceName::Memory,
                     0 => ResourceName::Cpus,
                 };
-                let name = room.free.shortages(&need.resources).into_iter().next().unwrap_or(hidden);
+                let name = room
+                    .free
+                    .shortages(&need.resources)
+                    .into_iter()
+                    .next()
+                    .unwrap_or(hidden);
                 *shortages.entry(name).or_default() += 1;
             } else if view.trials.paused_until(worker.node).is_some() {
                 despite_room.get_or_insert(Obstacle::Paused);
             } else if is_kept || !self.log.admits(worker.node, &view.shape) {
-                despite_room = Some(Obstacle::Kept { worker: worker.name.clone() });
+                despite_room = Some(Obstacle::Kept {
+                    worker: worker.name.clone(),
+                });
             }
         }
         let scarcest = shortages.into_iter().max_by_key(|(_, count)| *count);
-        let scarce = scarcest.map(|(name, _)| Obstacle::Scarce { resource: name.to_string() });
+        let scarce = scarcest.map(|(name, _)| Obstacle::Scarce {
+            resource: name.to_string(),
+        });
         despite_room.or(scarce).unwrap_or_default()
     }
 }

@@ -16,7 +16,12 @@ pub struct ChunkHolders {
 
 impl ChunkHolders {
     pub fn insert(&mut self, range: ChunkRange, node: NodeId) {
-        self.others.extend(self.latest.pieces(range).map(|(_, other)| other).filter(|other| *other != node));
+        self.others.extend(
+            self.latest
+                .pieces(range)
+                .map(|(_, other)| other)
+                .filter(|other| *other != node),
+        );
         self.latest.insert(range, node);
     }
 
@@ -29,6 +34,10 @@ impl ChunkHolders {
     }
 
     pub fn of(&self, range: ChunkRange) -> BTreeSet<NodeId> {
-        self.latest.pieces(range).map(|(_, node)| node).chain(self.others.iter().copied()).collect()
+        self.latest
+            .pieces(range)
+            .map(|(_, node)| node)
+            .chain(self.others.iter().copied())
+            .collect()
     }
 }

@@ -80,21 +80,32 @@ impl LoadBalancer {
             self.refresh_worker(node);
         }
         let is_all_known = self.unknown.is_empty();
-        if self.primary.is_some() && std::mem::replace(&mut self.indexes.is_all_known, is_all_known) != is_all_known {
+        if self.primary.is_some()
+            && std::mem::replace(&mut self.indexes.is_all_known, is_all_known) != is_all_known
+        {
             self.indexes.stale_jobs.extend(self.log.jobs.keys());
         }
         while let Some(job) = self.indexes.stale_jobs.pop_first() {
             self.refresh_job(job);
         }
-        self.indexes.order.set_capacity(&self.indexes.rooms.capacity);
+        self.indexes
+            .order
+            .set_capacity(&self.indexes.rooms.capacity);
     }
 
     fn refresh_worker(&mut self, node: NodeId) {
-        let Some(worker) = self.workers.get(&node) else { return };
+        let Some(worker) = self.workers.get(&node) else {
+            return;
+        };
         let is_gone = worker.silence == Silence::Lost || worker.has_stopped();
-        let credit = worker.credit.as_ref().filter(|_| !is_gone || !worker.held.is_empty());
+        let credit = worker
+            .credit
+            .as_ref()
+            .filter(|_| !is_gone || !worker.held.is_empty());
         let pools = &self.log.quotas.pools;
-        let mut load = credit.map(|credit| WorkerLoad::of(worker, credit, &self.log, pools)).unwrap_or_default();
+        let mut load = credit
+            .map(|credit| WorkerLoad::of(worker, credit, &self.log, pools))
+            .unwrap_or_default();
         if worker.unanswered.len() >= UNANSWERED_MAX {
             load.chunks = 0;
         }
@@ -102,16 +113,34 @@ impl LoadBalancer {
 
         let worker = self.workers.get_mut(&node).expect("found above");
         let before = std::mem::replace(&mut worker.load, load);
-        worker.freeings = worker.credit.as_ref().map(|credit| freeings(worker, credit)).unwrap_or_default();
-        let holding: usize = worker.load.jobs.values().map(|job| job.holding as usize).sum();
+        worker.freeings = worker
+            .credit
+            .as_ref()
+            .map(|credit| freeings(worker, credit))
+            .unwrap_or_default();
+        let holding: usize = worker
+            .load
+            .jobs
+            .values()
+            .map(|job| job.holding as usize)
+            .sum();
         let listed = is_usable.then(|| ListedRoom {
             kind: worker.kind.clone(),
             key: RoomKey::new(&worker.load.room_for(false).free, node),
-            drained_at: worker.freeings.last().map(|last| last.at).filter(|_| worker.freeings.len() >= holding),
+            drained_at: worker
+                .freeings
+                .last()
+                .map(|last| last.at)
+                .filter(|_| worker.freeings.len() >= holding),
         });
         if worker.listed != listed {
-            worker.listed.iter().for_each(|room| self.indexes.rooms.remove(room));
-            listed.iter().for_each(|room| self.indexes.rooms.insert(room));
+            worker
+                .listed
+                .iter()
+                .for_each(|room| self.indexes.rooms.remove(room));
+            listed
+                .iter()
+                .for_each(|room| self.indexes.rooms.insert(room));
             worker.listed = listed;
         }
         match is_usable {
@@ -132,7 +161,11 @@ impl LoadBalancer {
         let is_moved = before.is_shared != after.is_shared;
         let mut changes = BTreeMap::<JobId, [Option<JobLoad>; 2]>::new();
         for (position, (one, other)) in [(before, after), (after, before)].into_iter().enumerate() {
-            for (job, load) in one.jobs.iter().filter(|(job, load)| is_moved || other.jobs.get(job) != Some(load)) {
+            for (job, load) in one
+                .jobs
+                .iter()
+                .filter(|(job, load)| is_moved || other.jobs.get(job) != Some(load))
+            {
                 changes.entry(*job).or_default()[position] = Some(load.clone());
             }
         }
@@ -142,10 +175,16 @@ impl LoadBalancer {
             let order = &mut self.indexes.order;
             match (&old, &new) {
                 (Some(old), Some(new)) if !is_moved && old.held == new.held => {}
-                (Some(old), Some(new)) if !is_moved => order.change_held(new.account, &old.held, &new.held, is_shared),
+                (Some(old), Some(new)) if !is_moved => {
+                    order.change_held(new.account, &old.held, &new.held, is_shared)
+                }
                 _ => {
-                    old.iter().for_each(|old| order.change_held(old.account, &old.held, &nothing, before.is_shared));
-                    new.iter().for_each(|new| order.change_held(new.account, &nothing, &new.held, is_shared));
+                    old.iter().for_each(|old| {
+                        order.change_held(old.account, &old.held, &nothing, before.is_shared)
+                    });
+                    new.iter().for_each(|new| {
+                        order.change_held(new.account, &nothing, &new.held, is_shared)
+                    });
                 }
             }
             self.count_job_load(node, job, &old.unwrap_or_default(), new.as_ref());
@@ -153,19 +192,31 @@ impl LoadBalancer {
     }
 
     fn count_job_load(&mut self, node: NodeId, job: JobId, old: &JobLoad, new: Option<&JobLoad>) {
-        let Some(view) = self.log.jobs.get_mut(&job) else { return };
+        let Some(view) = self.log.jobs.get_mut(&job) else {
+            return;
+        };
         let before = [view.holding > 0, view.trials.is_at_fault()];
-        view.holding = view.holding - u64::from(old.holding) + new.map_or(0, |new| u64::from(new.holding));
+        view.holding =
+            view.holding - u64::from(old.holding) + new.map_or(0, |new| u64::from(new.holding));
         view.prefetched = view.prefetched - old.prefetched + new.map_or(0, |new| new.prefetched);
         let failures = view.trials.failures(node);
-        view.trials.on_load(node, new, view.holding, self.config.timings.pause_max, self.now);
+        view.trials.on_load(
+            node,
+            new,
+            view.holding,
+            self.config.timings.pause_max,
+            self.now,
+        );
         if before != [view.holding > 0, view.trials.is_at_fault()] {
             self.indexes.stale_jobs.insert(job);
         }
         if view.trials.failures(node) > failures {
-            self.indexes.pause_ends.extend(view.trials.paused_until(node).map(|at| (at, node)));
+            self.indexes
+                .pause_ends
+                .extend(view.trials.paused_until(node).map(|at| (at, node)));
             if view.trials.has_succeeded() {
-                self.blames.add(node, job, view.trials.failures(node), self.now);
+                self.blames
+                    .add(node, job, view.trials.failures(node), self.now);
             }
         }
         if new.is_some_and(|new| new.has_succeeded) && !old.has_succeeded {
@@ -176,17 +227,24 @@ impl LoadBalancer {
 
     /// Records that a chunk of the job has succeeded, which blames the workers on which it has only failed.
     pub(super) fn on_job_succeeded(&mut self, job: JobId) {
-        let Some(view) = self.log.jobs.get_mut(&job) else { return };
+        let Some(view) = self.log.jobs.get_mut(&job) else {
+            return;
+        };
         if view.trials.on_success() {
             for node in view.trials.failing() {
-                self.blames.add(node, job, view.trials.failures(node), self.now);
-                self.indexes.pause_ends.extend(view.trials.paused_until(node).map(|at| (at, node)));
+                self.blames
+                    .add(node, job, view.trials.failures(node), self.now);
+                self.indexes
+                    .pause_ends
+                    .extend(view.trials.paused_until(node).map(|at| (at, node)));
             }
         }
     }
 
     fn refresh_job(&mut self, job: JobId) {
-        let Some(view) = self.log.jobs.get(&job) else { return };
+        let Some(view) = self.log.jobs.get(&job) else {
+            return;
+        };
         let listed = (view.allowance() > 0 && self.is_known_enough(view)).then(|| WaitingJob {
             account: view.owner.account,
             rank: rank_of(job, view),
@@ -200,7 +258,9 @@ impl LoadBalancer {
             listed.iter().for_each(|job| order.insert(job));
             view.listed = listed;
         }
-        order.fresh_shapes.extend(view.listed.as_ref().map(|job| job.shape.clone()));
+        order
+            .fresh_shapes
+            .extend(view.listed.as_ref().map(|job| job.shape.clone()));
     }
 
     /// False if the job has to wait for workers that have not reported their chunks since the take-over.
@@ -223,20 +283,49 @@ impl LoadBalancer {
                 *holding.entry(*job).or_default() += u64::from(load.holding);
             }
             if !self.indexes.stale_workers.contains(node) && worker.listed.is_some() {
-                assert!(!worker.is_leaving() && self.is_responsive(worker), "{node} is listed, but gets no chunks");
+                assert!(
+                    !worker.is_leaving() && self.is_responsive(worker),
+                    "{node} is listed, but gets no chunks"
+                );
                 let credit = worker.credit.as_ref().expect("a listed worker has credit");
                 let load = WorkerLoad::of(worker, credit, &self.log, &self.log.quotas.pools);
-                assert_eq!(worker.load.room_for(false), load.room_for(false), "the load of {node} is outdated");
+                assert_eq!(
+                    worker.load.room_for(false),
+                    load.room_for(false),
+                    "the load of {node} is outdated"
+                );
             }
         }
-        assert_eq!(self.indexes.rooms.len(), self.workers.values().filter(|worker| worker.listed.is_some()).count());
-        self.indexes.order.check_invariants(self.log.jobs.values().filter_map(|view| view.listed.as_ref()), &cpus);
-        let is_current = self.primary.is_some() && self.indexes.is_all_known == self.unknown.is_empty();
+        assert_eq!(
+            self.indexes.rooms.len(),
+            self.workers
+                .values()
+                .filter(|worker| worker.listed.is_some())
+                .count()
+        );
+        self.indexes.order.check_invariants(
+            self.log
+                .jobs
+                .values()
+                .filter_map(|view| view.listed.as_ref()),
+            &cpus,
+        );
+        let is_current =
+            self.primary.is_some() && self.indexes.is_all_known == self.unknown.is_empty();
         for (job, view) in &self.log.jobs {
-            assert_eq!(view.holding, holding.get(job).copied().unwrap_or(0), "job {job} holds other resources");
+            assert_eq!(
+                view.holding,
+                holding.get(job).copied().unwrap_or(0),
+                "job {job} holds other resources"
+            );
             if is_current && !self.indexes.stale_jobs.contains(job) {
-                let rank = (view.allowance() > 0 && self.is_known_enough(view)).then(|| rank_of(*job, view));
-                assert_eq!(view.listed.as_ref().map(|listed| listed.rank), rank, "job {job} is listed wrongly");
+                let rank = (view.allowance() > 0 && self.is_known_enough(view))
+                    .then(|| rank_of(*job, view));
+                assert_eq!(
+                    view.listed.as_ref().map(|listed| listed.rank),
+                    rank,
+                    "job {job} is listed wrongly"
+                );
             }
         }
     }
@@ -248,5 +337,11 @@ pub(super) fn rank_of(job: JobId, view: &JobView) -> JobRank {
         true => Tier::Urgent,
         false => Tier::Ordinary,
     };
-    JobRank { tier, priority: Reverse(view.control.priority), holds_some: view.holding > 0, number: view.number, job }
+    JobRank {
+        tier,
+        priority: Reverse(view.control.priority),
+        holds_some: view.holding > 0,
+        number: view.number,
+        job,
+    }
 }

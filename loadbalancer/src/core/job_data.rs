@@ -46,26 +46,55 @@ impl JobData {
         let (numbering, offset) = numbering_of(&spec.array, chunk_count);
         let (mut shared, mut per_chunk) = (Vec::new(), Vec::new());
         for (&file, input) in files.iter().zip(&spec.inputs.files) {
-            let bytes = input.piece.map(|(_, length)| length).or(input.parts_length).unwrap_or(input.file_length);
+            let bytes = input
+                .piece
+                .map(|(_, length)| length)
+                .or(input.parts_length)
+                .unwrap_or(input.file_length);
             // Of a stored table, a chunk reads only its row.
             if bytes <= NEGLIGIBLE_BYTES || input.path.starts_with(TABLE_PATH) {
                 continue;
             }
             if input.path == CHUNK_FILES_PATH {
-                let key = DataKey::ChunkFiles { tree: file, numbering };
-                per_chunk.push(SizedKey { key, bytes: bytes / u64::from(chunk_count.max(1)) });
+                let key = DataKey::ChunkFiles {
+                    tree: file,
+                    numbering,
+                };
+                per_chunk.push(SizedKey {
+                    key,
+                    bytes: bytes / u64::from(chunk_count.max(1)),
+                });
             } else {
-                shared.push(SizedKey { key: DataKey::Shared { file, piece: input.piece }, bytes });
+                shared.push(SizedKey {
+                    key: DataKey::Shared {
+                        file,
+                        piece: input.piece,
+                    },
+                    bytes,
+                });
             }
         }
-        for parent in spec.inputs.results.iter().filter(|results| results.is_same_chunk) {
-            per_chunk.push(SizedKey { key: DataKey::Results { job: parent.job, numbering }, bytes: RESULT_BYTES });
+        for parent in spec
+            .inputs
+            .results
+            .iter()
+            .filter(|results| results.is_same_chunk)
+        {
+            per_chunk.push(SizedKey {
+                key: DataKey::Results {
+                    job: parent.job,
+                    numbering,
+                },
+                bytes: RESULT_BYTES,
+            });
         }
         shared.sort_by_key(|input| (Reverse(input.bytes), input.key));
         shared.dedup();
         Self {
             shared: shared.iter().copied().take(SHARED_INPUTS_MAX).collect(),
-            per_chunk: per_chunk.into_iter().min_by_key(|input| Reverse(input.bytes)),
+            per_chunk: per_chunk
+                .into_iter()
+                .min_by_key(|input| Reverse(input.bytes)),
             results: (!spec.command.is_noop).then_some(DataKey::Results { job, numbering }),
             offset,
             cursors: BTreeMap::new(),
@@ -99,7 +128,10 @@ fn numbering_of(array: &ArraySpec, chunk_count: u32) -> (Numbering, u32) {
     {
         return (Numbering::Numbers, first as u32);
     }
-    let numbers = array.parts.iter().flat_map(|(first, last, step)| [first, last, step]);
+    let numbers = array
+        .parts
+        .iter()
+        .flat_map(|(first, last, step)| [first, last, step]);
     let bytes: Vec<u8> = numbers.flat_map(|number| number.to_le_bytes()).collect();
     (Numbering::Positions(content::hash_bytes(&bytes)), 0)
 }

@@ -56,8 +56,15 @@ impl WorkerLoad {
             // A worker cannot charge an account for a job that it does not serve. A job that has ended stays charged
             // until its programs have ended too.
             let known = worker.load.jobs.get(&job.job).map(|known| known.account);
-            let served = || log.jobs.get(&job.job).filter(|view| worker.serves(view)).map(|view| view.owner.account);
-            let Some(account) = known.or_else(served) else { continue };
+            let served = || {
+                log.jobs
+                    .get(&job.job)
+                    .filter(|view| worker.serves(view))
+                    .map(|view| view.owner.account)
+            };
+            let Some(account) = known.or_else(served) else {
+                continue;
+            };
             let of_job = JobLoad {
                 account,
                 holding: job.holding,
@@ -73,13 +80,18 @@ impl WorkerLoad {
                 load.add(sent);
             }
         }
-        let bound = Resources { named: pools.clone(), ..worker.kind.total };
+        let bound = Resources {
+            named: pools.clone(),
+            ..worker.kind.total
+        };
         for job in load.jobs.values_mut() {
             job.held.limit_to(&bound);
         }
         for (job, view) in log.services_on(worker) {
             if load.jobs.get(&job).is_none_or(|of_job| of_job.holding == 0) {
-                let room = load.room_beside_services.get_or_insert_with(|| load.room.clone());
+                let room = load
+                    .room_beside_services
+                    .get_or_insert_with(|| load.room.clone());
                 room.take(&view.need_on(&worker.kind), 1);
             }
         }
@@ -87,10 +99,21 @@ impl WorkerLoad {
     }
 
     fn add(&mut self, sent: &SentRange) {
-        let SentRange { job, range, ref need, behind, .. } = *sent;
-        let of_job = self.jobs.entry(job).or_insert_with(|| JobLoad { account: need.account, ..JobLoad::default() });
+        let SentRange {
+            job,
+            range,
+            ref need,
+            behind,
+            ..
+        } = *sent;
+        let of_job = self.jobs.entry(job).or_insert_with(|| JobLoad {
+            account: need.account,
+            ..JobLoad::default()
+        });
         // If the chunks that a prefetched range was to wait behind have ended meanwhile, it takes their resources again.
-        let holding = behind.map_or(range.count, |behind| behind.saturating_sub(of_job.holding).min(range.count));
+        let holding = behind.map_or(range.count, |behind| {
+            behind.saturating_sub(of_job.holding).min(range.count)
+        });
         of_job.holding = of_job.holding.saturating_add(holding);
         of_job.prefetched += u64::from(range.count - holding);
         of_job.held.add(&need.resources, holding.into());
@@ -100,7 +123,10 @@ impl WorkerLoad {
 
     /// The room for a chunk.
     pub fn room_for(&self, is_service: bool) -> &WorkerRoom {
-        self.room_beside_services.as_ref().filter(|_| !is_service).unwrap_or(&self.room)
+        self.room_beside_services
+            .as_ref()
+            .filter(|_| !is_service)
+            .unwrap_or(&self.room)
     }
 
     pub fn holding(&self, job: JobId) -> u32 {
@@ -119,7 +145,10 @@ pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
             resources.gpus_milli = 0;
         }
         for end in ends {
-            all.extend(end.map(|at| Freeing { at, resources: resources.clone() }));
+            all.extend(end.map(|at| Freeing {
+                at,
+                resources: resources.clone(),
+            }));
             if is_fraction {
                 fractions_end = fractions_end.zip(end).map(|(last, end)| last.max(end));
             }
@@ -127,20 +156,42 @@ pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
     };
     for job in credit.jobs.iter().filter(|job| job.holding > 0) {
         let unknown = (job.ends_at.len() < job.holding as usize).then_some(None);
-        add(job.held.part(job.holding.into()), &mut job.ends_at.iter().copied().map(Some).chain(unknown));
+        add(
+            job.held.part(job.holding.into()),
+            &mut job.ends_at.iter().copied().map(Some).chain(unknown),
+        );
     }
     for command in worker.unanswered.values() {
         if let NumberedCommand::Assign(sent @ SentRange { behind: None, .. }) = command {
-            add(sent.need.resources.clone(), &mut std::iter::repeat_n(sent.ends_at, sent.range.count as usize));
+            add(
+                sent.need.resources.clone(),
+                &mut std::iter::repeat_n(sent.ends_at, sent.range.count as usize),
+            );
         }
     }
     let room = &worker.load.room;
     let is_used = |free_milli: u64| free_milli < WHOLE;
-    let used = room.devices.iter().filter(|device| is_used(device.free_milli)).count() as u64 * WHOLE;
-    let whole = credit.jobs.iter().filter(|job| job.held.part(job.holding.into()).gpus_milli.is_multiple_of(WHOLE));
+    let used = room
+        .devices
+        .iter()
+        .filter(|device| is_used(device.free_milli))
+        .count() as u64
+        * WHOLE;
+    let whole = credit.jobs.iter().filter(|job| {
+        job.held
+            .part(job.holding.into())
+            .gpus_milli
+            .is_multiple_of(WHOLE)
+    });
     let gpus_milli = whole.fold(used, |rest, job| rest.saturating_sub(job.held.gpus_milli));
     if let Some(at) = fractions_end.filter(|at| *at > Instant(0)) {
-        all.push(Freeing { at, resources: Resources { gpus_milli, ..Resources::default() } });
+        all.push(Freeing {
+            at,
+            resources: Resources {
+                gpus_milli,
+                ..Resources::default()
+            },
+        });
     }
     all.sort_by_key(|freeing| freeing.at);
     all

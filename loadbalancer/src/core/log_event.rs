@@ -9,7 +9,8 @@ use wire::quota::Quotas;
 use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, Duration, JobId, Message, NodeId, NodeState, Role,
+    BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, Duration, JobId, Message, NodeId,
+    NodeState, Role,
 };
 
 use super::LoadBalancer;
@@ -35,13 +36,25 @@ impl LoadBalancer {
             self.touch_job(job);
         }
         match event {
-            LogEvent::JobAccepted { number, submitted_at: _, ref owner, ref frame } => {
+            LogEvent::JobAccepted {
+                number,
+                submitted_at: _,
+                ref owner,
+                ref frame,
+            } => {
                 self.on_job_accepted(number, owner, frame);
             }
-            LogEvent::GraphAccepted { number, submitted_at: _, ref owner, frame } => {
+            LogEvent::GraphAccepted {
+                number,
+                submitted_at: _,
+                ref owner,
+                frame,
+            } => {
                 let body = match Message::decode(&frame) {
                     Ok(Message::SubmitGraph(_, body)) => GraphBody::decode(body),
-                    Ok(_) => Err(DecodeError::Body { what: "a graph in the log is not a submit_graph" }),
+                    Ok(_) => Err(DecodeError::Body {
+                        what: "a graph in the log is not a submit_graph",
+                    }),
                     Err(error) => Err(error),
                 };
                 match body {
@@ -52,17 +65,39 @@ impl LoadBalancer {
                     Err(error) => self.note_malformed(&error),
                 }
             }
-            LogEvent::ChunksEnded { job, state, ranges } => self.on_chunks_ended(job, state, &ranges),
-            LogEvent::HolderFreed { job, worker, boot, attempt_max, ranges } => {
+            LogEvent::ChunksEnded { job, state, ranges } => {
+                self.on_chunks_ended(job, state, &ranges)
+            }
+            LogEvent::HolderFreed {
+                job,
+                worker,
+                boot,
+                attempt_max,
+                ranges,
+            } => {
                 self.on_holder_freed(job, worker, boot, attempt_max, &ranges);
             }
-            LogEvent::ChunksWaiting { job, attempt, wait_ms, ranges } => {
-                let Some(view) = self.log.jobs.get_mut(&job) else { return };
-                ranges.iter().for_each(|range| view.set_attempt(*range, attempt));
-                let holders: BTreeSet<NodeId> = ranges.iter().flat_map(|range| view.holders.of(*range)).collect();
+            LogEvent::ChunksWaiting {
+                job,
+                attempt,
+                wait_ms,
+                ranges,
+            } => {
+                let Some(view) = self.log.jobs.get_mut(&job) else {
+                    return;
+                };
+                ranges
+                    .iter()
+                    .for_each(|range| view.set_attempt(*range, attempt));
+                let holders: BTreeSet<NodeId> = ranges
+                    .iter()
+                    .flat_map(|range| view.holders.of(*range))
+                    .collect();
                 if wait_ms > 0 {
                     let until = self.now + Duration::from_millis(wait_ms);
-                    ranges.into_iter().for_each(|range| view.delay(range, until));
+                    ranges
+                        .into_iter()
+                        .for_each(|range| view.delay(range, until));
                     self.log.delays.insert((until, job));
                 }
                 for node in holders {
@@ -73,23 +108,36 @@ impl LoadBalancer {
                 }
             }
             LogEvent::ChunksReleased { job, ranges } => {
-                let Some(view) = self.log.jobs.get_mut(&job) else { return };
+                let Some(view) = self.log.jobs.get_mut(&job) else {
+                    return;
+                };
                 ranges.into_iter().for_each(|range| view.release(range));
             }
             LogEvent::JobChanged { job, control } => {
-                let Some(view) = self.log.jobs.get_mut(&job) else { return };
+                let Some(view) = self.log.jobs.get_mut(&job) else {
+                    return;
+                };
                 let before = view.control;
                 view.set_control(control);
                 if view.is_on_hold() {
-                    self.holders_of(job).into_iter().for_each(|node| self.review(node));
+                    self.holders_of(job)
+                        .into_iter()
+                        .for_each(|node| self.review(node));
                 }
                 if before.time_limit_ms != control.time_limit_ms {
                     self.send_time_limit(job);
                 }
             }
-            LogEvent::JobPlaced { job, nodes, is_exclusive, admitted } => {
+            LogEvent::JobPlaced {
+                job,
+                nodes,
+                is_exclusive,
+                admitted,
+            } => {
                 self.end_claims(job);
-                let Some(view) = self.log.jobs.get_mut(&job) else { return };
+                let Some(view) = self.log.jobs.get_mut(&job) else {
+                    return;
+                };
                 view.place(&nodes, is_exclusive, &admitted);
                 self.add_claims(job);
                 self.take_from_dismissed(job);
@@ -103,9 +151,21 @@ impl LoadBalancer {
                     false => self.dispatch_soon(),
                 }
             }
-            LogEvent::JobEnded { job, state: _, at: _ } => self.on_job_ended(job),
-            LogEvent::EpochGranted { load_balancer, boot, epoch } => {
-                self.on_epoch_granted(KnownEpoch { load_balancer, boot, epoch });
+            LogEvent::JobEnded {
+                job,
+                state: _,
+                at: _,
+            } => self.on_job_ended(job),
+            LogEvent::EpochGranted {
+                load_balancer,
+                boot,
+                epoch,
+            } => {
+                self.on_epoch_granted(KnownEpoch {
+                    load_balancer,
+                    boot,
+                    epoch,
+                });
             }
             LogEvent::NodeRegistered { node } => self.on_node_registered(&node, true),
             // Occurs only in snapshots.
@@ -126,28 +186,42 @@ impl LoadBalancer {
 
     /// Removes ended chunks from all workers. If the chunks were canceled or aborted, sends kills to their workers.
     fn on_chunks_ended(&mut self, job: JobId, state: ChunkState, ranges: &[ChunkRange]) {
-        let Some(view) = self.log.jobs.get_mut(&job) else { return };
+        let Some(view) = self.log.jobs.get_mut(&job) else {
+            return;
+        };
         let mut holders = BTreeMap::<NodeId, Vec<ChunkRange>>::new();
         for range in ranges {
-            view.holders.of(*range).into_iter().for_each(|node| holders.entry(node).or_default().push(*range));
+            view.holders
+                .of(*range)
+                .into_iter()
+                .for_each(|node| holders.entry(node).or_default().push(*range));
             view.end_chunks(*range);
         }
         let is_stopped = match state {
             ChunkState::Canceled | ChunkState::Aborted => true,
-            ChunkState::Finished | ChunkState::Failed | ChunkState::Waiting | ChunkState::Running => false,
+            ChunkState::Finished
+            | ChunkState::Failed
+            | ChunkState::Waiting
+            | ChunkState::Running => false,
         };
         // One kill covers all ranges, if no chunk between them is pending.
         let hull = hull(ranges).filter(|hull| view.pending.count_in(*hull) == 0);
         for (node, mut ranges) in holders {
-            let Some(worker) = self.workers.get_mut(&node) else { continue };
+            let Some(worker) = self.workers.get_mut(&node) else {
+                continue;
+            };
             for held in worker.former.values_mut() {
-                ranges.iter().for_each(|range| drop(held.remove(job, *range)));
+                ranges
+                    .iter()
+                    .for_each(|range| drop(held.remove(job, *range)));
             }
             worker.former.retain(|_, held| !held.is_empty());
             ranges.retain(|range| !worker.held.remove(job, *range).is_empty());
             if is_stopped && !ranges.is_empty() {
                 let targets = hull.map_or(ranges, |hull| vec![hull]);
-                targets.into_iter().for_each(|range| self.kill(node, job, range));
+                targets
+                    .into_iter()
+                    .for_each(|range| self.kill(node, job, range));
             }
             self.on_holding_less(node);
         }
@@ -165,9 +239,22 @@ impl LoadBalancer {
     }
 
     /// Releases chunks that failed on this boot of the worker, or were lost with it.
-    fn on_holder_freed(&mut self, job: JobId, node: NodeId, boot: BootNonce, attempt_max: u32, ranges: &[ChunkRange]) {
-        let Some(worker) = self.workers.get_mut(&node) else { return };
-        let held = if worker.boot == boot { Some(&mut worker.held) } else { worker.former.get_mut(&boot) };
+    fn on_holder_freed(
+        &mut self,
+        job: JobId,
+        node: NodeId,
+        boot: BootNonce,
+        attempt_max: u32,
+        ranges: &[ChunkRange],
+    ) {
+        let Some(worker) = self.workers.get_mut(&node) else {
+            return;
+        };
+        let held = if worker.boot == boot {
+            Some(&mut worker.held)
+        } else {
+            worker.former.get_mut(&boot)
+        };
         let Some(held) = held else { return };
         let mut freed = Vec::new();
         for range in ranges {
@@ -185,11 +272,20 @@ impl LoadBalancer {
     /// because a worker that was dismissed may never give one.
     fn take_from_dismissed(&mut self, job: JobId) {
         let view = &self.log.jobs[&job];
-        let Some(placed) = &view.shape.placement else { return };
+        let Some(placed) = &view.shape.placement else {
+            return;
+        };
         let whole = ChunkRange::new(0, view.chunk_count);
-        let dismissed: Vec<NodeId> = view.holders.of(whole).into_iter().filter(|node| !placed.contains(node)).collect();
+        let dismissed: Vec<NodeId> = view
+            .holders
+            .of(whole)
+            .into_iter()
+            .filter(|node| !placed.contains(node))
+            .collect();
         for node in dismissed {
-            let Some(worker) = self.workers.get_mut(&node) else { continue };
+            let Some(worker) = self.workers.get_mut(&node) else {
+                continue;
+            };
             let freed = worker.held.remove_attempts(job, whole, u32::MAX);
             if !freed.is_empty() {
                 self.kill(node, job, whole);
@@ -208,7 +304,13 @@ impl LoadBalancer {
     }
 
     fn end_claims(&mut self, job: JobId) {
-        for node in self.log.jobs.get(&job).map(JobView::claimed_nodes).unwrap_or_default() {
+        for node in self
+            .log
+            .jobs
+            .get(&job)
+            .map(JobView::claimed_nodes)
+            .unwrap_or_default()
+        {
             if let Some(jobs) = self.log.claims.get_mut(&node) {
                 jobs.remove(&job);
                 if jobs.is_empty() {
@@ -230,8 +332,12 @@ impl LoadBalancer {
     /// Removes a job that has ended or is missing from a snapshot, and sends kills to workers that hold its chunks.
     fn on_job_ended(&mut self, job: JobId) {
         self.end_claims(job);
-        let Some(view) = self.log.jobs.remove(&job) else { return };
-        view.listed.iter().for_each(|listed| self.indexes.order.remove(listed));
+        let Some(view) = self.log.jobs.remove(&job) else {
+            return;
+        };
+        view.listed
+            .iter()
+            .for_each(|listed| self.indexes.order.remove(listed));
         let whole = ChunkRange::new(0, view.chunk_count);
         for node in &view.has_body {
             if let Some(worker) = self.workers.get_mut(node) {
@@ -239,7 +345,9 @@ impl LoadBalancer {
             }
         }
         for node in view.holders.of(whole) {
-            let Some(worker) = self.workers.get_mut(&node) else { continue };
+            let Some(worker) = self.workers.get_mut(&node) else {
+                continue;
+            };
             for held in worker.former.values_mut() {
                 held.remove_job(job);
             }
@@ -286,13 +394,21 @@ impl LoadBalancer {
         self.log.index = index;
         self.watch.wants_snapshot = false;
         let grant = events.iter().find_map(|event| grant_of(event));
-        let keeps_epoch = epoch_before.is_some() && grant.and_then(|grant| self.own_epoch(grant)) == epoch_before;
+        let keeps_epoch =
+            epoch_before.is_some() && grant.and_then(|grant| self.own_epoch(grant)) == epoch_before;
         // If our epoch continues, jobs that are new to the view were accepted in it.
-        let accepted_in_epoch = if keeps_epoch { epoch_before.unwrap_or(0) } else { 0 };
+        let accepted_in_epoch = if keeps_epoch {
+            epoch_before.unwrap_or(0)
+        } else {
+            0
+        };
         self.apply_snapshot_jobs(events, &before, accepted_in_epoch);
         let live: Vec<JobId> = self.log.jobs.keys().copied().collect();
         // Missing jobs have ended since the last view. `on_job_ended` expects them in the view.
-        for (job, view) in before.into_iter().filter(|(job, _)| live.binary_search(job).is_err()) {
+        for (job, view) in before
+            .into_iter()
+            .filter(|(job, _)| live.binary_search(job).is_err())
+        {
             self.log.jobs.insert(job, view);
             self.on_job_ended(job);
         }
@@ -301,15 +417,21 @@ impl LoadBalancer {
             self.add_claims(job);
             self.take_from_dismissed(job);
         }
-        let mut missing: BTreeMap<NodeId, BootNonce> =
-            self.workers.iter().map(|(node, it)| (*node, it.registered)).collect();
+        let mut missing: BTreeMap<NodeId, BootNonce> = self
+            .workers
+            .iter()
+            .map(|(node, it)| (*node, it.registered))
+            .collect();
         for event in events {
             if let LogEvent::NodeRegistered { node } = event {
                 missing.remove(&node.node);
                 self.on_node_registered(node, keeps_epoch);
             }
         }
-        for (node, boot) in missing.into_iter().filter(|(_, boot)| *boot != BootNonce::NONE) {
+        for (node, boot) in missing
+            .into_iter()
+            .filter(|(_, boot)| *boot != BootNonce::NONE)
+        {
             self.on_worker_left(node, boot);
         }
         if let Some(grant) = grant {
@@ -321,7 +443,10 @@ impl LoadBalancer {
             worker.next_inventory_request_at = self.now;
         }
         self.reset_indexes();
-        self.note(format!("applied a snapshot of the log at index {index} with {} live jobs", self.log.jobs.len()));
+        self.note(format!(
+            "applied a snapshot of the log at index {index} with {} live jobs",
+            self.log.jobs.len()
+        ));
     }
 
     /// Adds the jobs of a snapshot to the view. A job that is too large for one event is sent as its submission,
@@ -334,32 +459,56 @@ impl LoadBalancer {
     ) {
         for event in events {
             match event {
-                LogEvent::JobSnapshot { number, submitted_at: _, owner, frame, ended, attempts, blocked, control } => {
-                    match JobView::new(*number, owner.clone(), frame) {
-                        Ok((job, mut view)) => {
-                            restore_chunks(&mut view, ended, blocked, attempts);
-                            view.set_control(*control);
-                            view.accepted_in_epoch = accepted_in_epoch;
-                            if let Some(known) = before.get(&job) {
-                                view.accepted_in_epoch = known.accepted_in_epoch;
-                                view.has_body = known.has_body.clone();
-                                view.holders = known.holders.clone();
-                            }
-                            self.log.jobs.insert(job, view);
+                LogEvent::JobSnapshot {
+                    number,
+                    submitted_at: _,
+                    owner,
+                    frame,
+                    ended,
+                    attempts,
+                    blocked,
+                    control,
+                } => match JobView::new(*number, owner.clone(), frame) {
+                    Ok((job, mut view)) => {
+                        restore_chunks(&mut view, ended, blocked, attempts);
+                        view.set_control(*control);
+                        view.accepted_in_epoch = accepted_in_epoch;
+                        if let Some(known) = before.get(&job) {
+                            view.accepted_in_epoch = known.accepted_in_epoch;
+                            view.has_body = known.has_body.clone();
+                            view.holders = known.holders.clone();
                         }
-                        Err(error) => self.note_malformed(&error),
+                        self.log.jobs.insert(job, view);
                     }
-                }
-                LogEvent::ChunksWaiting { job, attempt, wait_ms: _, ranges } => {
-                    let Some(view) = self.log.jobs.get_mut(job) else { continue };
-                    ranges.iter().for_each(|range| view.set_attempt(*range, *attempt));
+                    Err(error) => self.note_malformed(&error),
+                },
+                LogEvent::ChunksWaiting {
+                    job,
+                    attempt,
+                    wait_ms: _,
+                    ranges,
+                } => {
+                    let Some(view) = self.log.jobs.get_mut(job) else {
+                        continue;
+                    };
+                    ranges
+                        .iter()
+                        .for_each(|range| view.set_attempt(*range, *attempt));
                 }
                 LogEvent::ChunksReleased { job, ranges } => {
-                    let Some(view) = self.log.jobs.get_mut(job) else { continue };
+                    let Some(view) = self.log.jobs.get_mut(job) else {
+                        continue;
+                    };
                     ranges.iter().for_each(|range| view.release(*range));
                 }
-                LogEvent::ChunksEnded { job, state: _, ranges } => {
-                    let Some(view) = self.log.jobs.get_mut(job) else { continue };
+                LogEvent::ChunksEnded {
+                    job,
+                    state: _,
+                    ranges,
+                } => {
+                    let Some(view) = self.log.jobs.get_mut(job) else {
+                        continue;
+                    };
                     for range in ranges {
                         // Its holders are still needed, to kill the chunks.
                         view.pending.remove(*range);
@@ -368,11 +517,22 @@ impl LoadBalancer {
                     }
                 }
                 LogEvent::QuotasChanged { quotas } => self.log.quotas = quotas.clone(),
-                LogEvent::JobPlaced { job, nodes, is_exclusive, admitted } => {
-                    let Some(view) = self.log.jobs.get_mut(job) else { continue };
+                LogEvent::JobPlaced {
+                    job,
+                    nodes,
+                    is_exclusive,
+                    admitted,
+                } => {
+                    let Some(view) = self.log.jobs.get_mut(job) else {
+                        continue;
+                    };
                     view.place(nodes, *is_exclusive, admitted);
                 }
-                LogEvent::JobEnded { job, state: _, at: _ } => drop(self.log.jobs.remove(job)),
+                LogEvent::JobEnded {
+                    job,
+                    state: _,
+                    at: _,
+                } => drop(self.log.jobs.remove(job)),
                 LogEvent::JobAccepted { .. }
                 | LogEvent::GraphAccepted { .. }
                 | LogEvent::JobChanged { .. }
@@ -386,17 +546,39 @@ impl LoadBalancer {
     /// Updates a job after a snapshot: ended chunks no longer count as held and are killed, and chunks that workers
     /// still hold are removed from `unheld`.
     fn reconcile_with_snapshot(&mut self, job: JobId) {
-        let view = self.log.jobs.get_mut(&job).expect("the job is in the snapshot");
+        let view = self
+            .log
+            .jobs
+            .get_mut(&job)
+            .expect("the job is in the snapshot");
         let whole = ChunkRange::new(0, view.chunk_count);
         let mut kills = Vec::new();
         for node in std::mem::take(&mut view.holders).of(whole) {
-            let Some(worker) = self.workers.get_mut(&node) else { continue };
-            for (piece, state) in worker.held.job(job).map(|map| map.iter().collect::<Vec<_>>()).unwrap_or_default() {
+            let Some(worker) = self.workers.get_mut(&node) else {
+                continue;
+            };
+            for (piece, state) in worker
+                .held
+                .job(job)
+                .map(|map| map.iter().collect::<Vec<_>>())
+                .unwrap_or_default()
+            {
                 let pending: Vec<_> = view.pending.ranges_in(piece).collect();
-                if pending.iter().map(|range| u64::from(range.count)).sum::<u64>() < u64::from(piece.count) {
+                if pending
+                    .iter()
+                    .map(|range| u64::from(range.count))
+                    .sum::<u64>()
+                    < u64::from(piece.count)
+                {
                     worker.held.remove(job, piece);
-                    pending.iter().for_each(|range| worker.held.set(job, *range, state));
-                    kills.extend(complement(piece, pending).into_iter().map(|range| (node, range)));
+                    pending
+                        .iter()
+                        .for_each(|range| worker.held.set(job, *range, state));
+                    kills.extend(
+                        complement(piece, pending)
+                            .into_iter()
+                            .map(|range| (node, range)),
+                    );
                 }
             }
             for held in worker.former.values_mut() {
@@ -419,13 +601,24 @@ impl LoadBalancer {
                 }
             }
         }
-        kills.into_iter().for_each(|(node, range)| self.kill(node, job, range));
+        kills
+            .into_iter()
+            .for_each(|(node, range)| self.kill(node, job, range));
     }
 }
 
 fn grant_of(event: &LogEvent<'_>) -> Option<KnownEpoch> {
-    if let LogEvent::EpochGranted { load_balancer, boot, epoch } = *event {
-        Some(KnownEpoch { load_balancer, boot, epoch })
+    if let LogEvent::EpochGranted {
+        load_balancer,
+        boot,
+        epoch,
+    } = *event
+    {
+        Some(KnownEpoch {
+            load_balancer,
+            boot,
+            epoch,
+        })
     } else {
         None
     }
@@ -456,5 +649,8 @@ fn restore_chunks(
 fn hull(ranges: &[ChunkRange]) -> Option<ChunkRange> {
     let first = ranges.iter().map(|range| range.first).min()?;
     let end = ranges.iter().map(|range| range.end()).max()?;
-    Some(ChunkRange::new(first, u32::try_from(end - u64::from(first)).unwrap_or(u32::MAX)))
+    Some(ChunkRange::new(
+        first,
+        u32::try_from(end - u64::from(first)).unwrap_or(u32::MAX),
+    ))
 }

@@ -11,7 +11,10 @@ use wire::event::JobOwner;
 use wire::job::{JobBody, JobControl, JobShape, WorkerKind};
 use wire::quota::Quotas;
 use wire::range_map::RangeMap;
-use wire::{AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message, NodeId};
+use wire::{
+    AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message,
+    NodeId,
+};
 
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
@@ -44,19 +47,33 @@ pub struct LogView {
 
 impl LogView {
     fn claims_on(&self, node: NodeId) -> impl Iterator<Item = (JobId, &JobView)> {
-        self.claims.get(&node).into_iter().flatten().map(|job| (*job, &self.jobs[job]))
+        self.claims
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .map(|job| (*job, &self.jobs[job]))
     }
 
     /// The reserved containers that are placed on a worker, and that it can run.
-    pub fn services_on<'a>(&'a self, worker: &'a WorkerView) -> impl Iterator<Item = (JobId, &'a JobView)> {
+    pub fn services_on<'a>(
+        &'a self,
+        worker: &'a WorkerView,
+    ) -> impl Iterator<Item = (JobId, &'a JobView)> {
         let kind = &worker.kind;
-        let fits = move |view: &JobView| kind.runs_containers && kind.total.covers(&view.shape.resources());
-        self.claims_on(worker.node).filter(move |(_, view)| view.is_service && fits(view))
+        let fits = move |view: &JobView| {
+            kind.runs_containers && kind.total.covers(&view.shape.resources())
+        };
+        self.claims_on(worker.node)
+            .filter(move |(_, view)| view.is_service && fits(view))
     }
 
     /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it alone.
     pub fn admits(&self, node: NodeId, shape: &JobShape) -> bool {
-        let is_for_it = shape.placement.as_ref().is_some_and(|nodes| nodes.len() == 1) && shape.admitted.is_empty();
+        let is_for_it = shape
+            .placement
+            .as_ref()
+            .is_some_and(|nodes| nodes.len() == 1)
+            && shape.admitted.is_empty();
         is_for_it || !self.claims_on(node).any(|(_, view)| view.is_exclusive)
     }
 }
@@ -119,16 +136,26 @@ pub struct JobView {
 
 impl JobView {
     /// A new job from the `submit_job` in `frame`.
-    pub fn new(number: u64, owner: JobOwner, frame: &[u8]) -> Result<(JobId, JobView), DecodeError> {
+    pub fn new(
+        number: u64,
+        owner: JobOwner,
+        frame: &[u8],
+    ) -> Result<(JobId, JobView), DecodeError> {
         let Ok(Message::SubmitJob(fixed, body)) = Message::decode(frame) else {
-            return Err(DecodeError::Body { what: "a job in the log is not a submit_job" });
+            return Err(DecodeError::Body {
+                what: "a job in the log is not a submit_job",
+            });
         };
         let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
         let decoded = JobBody::decode(body, program_length, num_input_files)?;
         let (spec, additions) = decoded.read()?;
         let chunk_count = fixed.chunk_count;
         // With dependencies, the masters release chunks later.
-        let pending = ChunkSet::full(if spec.start.after.is_empty() { chunk_count } else { 0 });
+        let pending = ChunkSet::full(if spec.start.after.is_empty() {
+            chunk_count
+        } else {
+            0
+        });
         let view = JobView {
             number,
             owner: owner.of_job(spec.uses_machine()),
@@ -178,7 +205,8 @@ impl JobView {
 
     /// The time by which a chunk that starts at `start` has ended. `None` = it has no time limit.
     pub fn end_after(&self, start: Instant) -> Option<Instant> {
-        self.time_limit().map(|limit| start + limit + self.shape.grace)
+        self.time_limit()
+            .map(|limit| start + limit + self.shape.grace)
     }
 
     pub fn need_on(&self, kind: &WorkerKind) -> ChunkNeed {
@@ -201,7 +229,13 @@ impl JobView {
 
     /// The nodes that hold something back for this job. See `LogView::claims`.
     pub fn claimed_nodes(&self) -> Vec<NodeId> {
-        self.shape.placement.iter().flatten().copied().filter(|_| self.is_exclusive || self.is_service).collect()
+        self.shape
+            .placement
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|_| self.is_exclusive || self.is_service)
+            .collect()
     }
 
     /// The pending parts of `range`, each with its current attempt, in any order.
@@ -259,10 +293,20 @@ impl JobView {
 
     /// Records that the chunks of `range` have failed on a worker, or were lost with it.
     pub fn on_failed(&mut self, range: ChunkRange, node: NodeId) {
-        let first = self.failed_on.gaps(range).into_iter().map(|gap| (gap, [None; 3]));
-        for (piece, before) in self.failed_on.pieces(range).chain(first).collect::<Vec<_>>() {
+        let first = self
+            .failed_on
+            .gaps(range)
+            .into_iter()
+            .map(|gap| (gap, [None; 3]));
+        for (piece, before) in self
+            .failed_on
+            .pieces(range)
+            .chain(first)
+            .collect::<Vec<_>>()
+        {
             if !before.contains(&Some(node)) {
-                self.failed_on.insert(piece, [Some(node), before[0], before[1]]);
+                self.failed_on
+                    .insert(piece, [Some(node), before[0], before[1]]);
             }
         }
     }
@@ -274,7 +318,10 @@ impl JobView {
 
     /// True if the lowest unheld chunk has failed on this worker.
     pub fn has_next_failed_on(&self, node: NodeId) -> bool {
-        let failed_on = self.unheld.first().and_then(|chunk| self.failed_on.with(chunk));
+        let failed_on = self
+            .unheld
+            .first()
+            .and_then(|chunk| self.failed_on.with(chunk));
         failed_on.is_some_and(|(_, nodes)| nodes.contains(&Some(node)))
     }
 
@@ -282,8 +329,12 @@ impl JobView {
     fn unheld_ranges(&self) -> impl Iterator<Item = (ChunkRange, Option<FailedOn>)> {
         self.unheld.ranges().flat_map(move |mut rest| {
             std::iter::from_fn(move || {
-                let (failed_on, end) = Some(self.failed_on.run_at(rest.first)).filter(|_| rest.count > 0)?;
-                let range = ChunkRange::new(rest.first, (end.min(rest.end()) - u64::from(rest.first)) as u32);
+                let (failed_on, end) =
+                    Some(self.failed_on.run_at(rest.first)).filter(|_| rest.count > 0)?;
+                let range = ChunkRange::new(
+                    rest.first,
+                    (end.min(rest.end()) - u64::from(rest.first)) as u32,
+                );
                 rest = ChunkRange::new(rest.first + range.count, rest.count - range.count);
                 Some((range, failed_on))
             })
@@ -293,21 +344,30 @@ impl JobView {
     /// The lowest unheld chunks that have not failed on this worker.
     pub fn untried_range(&self, node: NodeId) -> Option<ChunkRange> {
         let mut ranges = self.unheld_ranges().take(UNTRIED_LOOKS_MAX);
-        ranges.find(|(_, nodes)| nodes.is_none_or(|nodes| !nodes.contains(&Some(node)))).map(|(range, _)| range)
+        ranges
+            .find(|(_, nodes)| nodes.is_none_or(|nodes| !nodes.contains(&Some(node))))
+            .map(|(range, _)| range)
     }
 
     /// The lowest unheld chunks for a worker. `holding` of the job's chunks are there already. If others are elsewhere,
     /// they are left the chunks that have failed on this worker.
     pub fn next_in_order(&self, node: NodeId, holding: u32) -> Option<ChunkRange> {
-        let is_choosy = self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
-        let untried = if is_choosy { self.untried_range(node) } else { None };
+        let is_choosy =
+            self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
+        let untried = if is_choosy {
+            self.untried_range(node)
+        } else {
+            None
+        };
         untried.or_else(|| Some(self.unheld_ranges().next()?.0))
     }
 
     /// Removes and returns the beginning of an unheld range: at most `count_max` chunks of one attempt.
     pub fn take_unheld(&mut self, run: ChunkRange, count_max: u64) -> (ChunkRange, u32) {
         let (attempt, end) = self.attempts.run_at(run.first);
-        let count = count_max.min(end - u64::from(run.first)).min(run.count.into());
+        let count = count_max
+            .min(end - u64::from(run.first))
+            .min(run.count.into());
         let range = ChunkRange::new(run.first, count as u32);
         self.unheld.remove(range);
         (range, attempt.unwrap_or(1))
@@ -317,9 +377,15 @@ impl JobView {
     pub fn set_attempt(&mut self, range: ChunkRange, attempt: u32) {
         // Only the primary ends retry delays. If this is a standby, the primary may already have started chunks that
         // are still delayed here.
-        let started: Vec<ChunkRange> = self.delayed.values().flat_map(|delayed| delayed.ranges_in(range)).collect();
+        let started: Vec<ChunkRange> = self
+            .delayed
+            .values()
+            .flat_map(|delayed| delayed.ranges_in(range))
+            .collect();
         for run in started {
-            self.delayed.values_mut().for_each(|delayed| delayed.remove(run));
+            self.delayed
+                .values_mut()
+                .for_each(|delayed| delayed.remove(run));
             self.release(run);
         }
         for run in self.pending.ranges_in(range) {
@@ -329,7 +395,9 @@ impl JobView {
 
     /// Removes the chunks of `range`, which have ended.
     pub fn end_chunks(&mut self, range: ChunkRange) {
-        self.delayed.values_mut().for_each(|delayed| delayed.remove(range));
+        self.delayed
+            .values_mut()
+            .for_each(|delayed| delayed.remove(range));
         self.pending.remove(range);
         self.unheld.remove(range);
         self.attempts.remove(range);

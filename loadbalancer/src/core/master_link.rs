@@ -1,8 +1,8 @@
 //! Registration with the masters, and heartbeats to all of them.
 
 use wire::{
-    FixedPart, Instant, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId, NodeNames, NodeWelcome, PeerId, Role,
-    Writer,
+    FixedPart, Instant, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId, NodeNames,
+    NodeWelcome, PeerId, Role, Writer,
 };
 
 use super::{Action, CoreConfig, LoadBalancer, Timer};
@@ -19,7 +19,11 @@ pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
         subject: config.node,
         ..NodeHello::DEFAULT
     };
-    let names = NodeNames { name: config.name.clone(), endpoint: config.endpoint.clone(), ..NodeNames::default() };
+    let names = NodeNames {
+        name: config.name.clone(),
+        endpoint: config.endpoint.clone(),
+        ..NodeNames::default()
+    };
     MasterLink::new(&config.masters, config.generation, hello, &names, now)
 }
 
@@ -36,9 +40,14 @@ impl LoadBalancer {
 
     pub(super) fn on_node_welcome(&mut self, from: PeerId, welcome: &NodeWelcome, body: &[u8]) {
         let was_registered = self.masters.is_registered();
-        let listed = self.masters.on_welcome(from, welcome, body, self.now, &mut self.actions);
+        let listed = self
+            .masters
+            .on_welcome(from, welcome, body, self.now, &mut self.actions);
         if listed.is_some() && !was_registered {
-            self.note(format!("registered with the masters at log index {}", welcome.index));
+            self.note(format!(
+                "registered with the masters at log index {}",
+                welcome.index
+            ));
             self.dispatch_soon();
         }
     }
@@ -56,8 +65,14 @@ impl LoadBalancer {
             ..LoadBalancerHeartbeat::DEFAULT
         };
         let frame = heartbeat.frame(self.config.node, &Writer::new().plain(&suspects[..]).bytes);
-        let send = |to| Action::Send { to, frame: frame.clone() };
+        let send = |to| Action::Send {
+            to,
+            frame: frame.clone(),
+        };
         self.actions.extend(self.masters.peers().map(send));
-        self.timers.set(Timer::Heartbeat, self.now + self.config.timings.heartbeat_interval);
+        self.timers.set(
+            Timer::Heartbeat,
+            self.now + self.config.timings.heartbeat_interval,
+        );
     }
 }

@@ -26,7 +26,8 @@ impl LoadBalancer {
     pub(super) fn register_boot(&mut self, node: NodeId, boot: BootNonce) -> bool {
         let resend_wait = self.config.timings.resend_wait;
         if !self.workers.contains_key(&node) {
-            self.workers.insert(node, WorkerView::new(node, self.now, resend_wait));
+            self.workers
+                .insert(node, WorkerView::new(node, self.now, resend_wait));
             self.touch_worker(node);
         }
         let worker = self.workers.get_mut(&node).expect("it was added above");
@@ -42,7 +43,9 @@ impl LoadBalancer {
         if !held.is_empty() {
             worker.former.insert(former_boot, held);
         }
-        worker.stopped.retain(|boot| worker.former.contains_key(boot));
+        worker
+            .stopped
+            .retain(|boot| worker.former.contains_key(boot));
         worker.reset_epoch(resend_wait);
         worker.bodies.clear();
         worker.kills.clear();
@@ -61,7 +64,10 @@ impl LoadBalancer {
         if !self.register_boot(node, boot) {
             return false;
         }
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         worker.last_received = self.now;
         // A worker that has stopped sends nothing more, so this message was delayed.
         let peer = Some(peer).filter(|_| !worker.has_stopped());
@@ -80,14 +86,26 @@ impl LoadBalancer {
     }
 
     pub(super) fn on_peer_gone(&mut self, peer: PeerId) {
-        while let Some((_, node)) = self.peers.range((peer, NodeId::NIL)..).next().copied().filter(|it| it.0 == peer) {
+        while let Some((_, node)) = self
+            .peers
+            .range((peer, NodeId::NIL)..)
+            .next()
+            .copied()
+            .filter(|it| it.0 == peer)
+        {
             self.set_peer(node, None);
         }
     }
 
     /// The log shows that this boot of a worker has shut down, or that the worker was removed.
     pub(super) fn on_worker_left(&mut self, node: NodeId, boot: BootNonce) {
-        let Some(worker) = self.workers.get_mut(&node).filter(|worker| worker.registered <= boot) else { return };
+        let Some(worker) = self
+            .workers
+            .get_mut(&node)
+            .filter(|worker| worker.registered <= boot)
+        else {
+            return;
+        };
         worker.registered = BootNonce::NONE;
         self.unknown.remove(&node);
         if worker.boot == boot {
@@ -108,7 +126,9 @@ impl LoadBalancer {
 
     /// Requests an inventory if the worker has sent none in this epoch, or if a newer one is needed.
     pub(super) fn request_inventory_if_unknown(&mut self, node: NodeId) {
-        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else { return };
+        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else {
+            return;
+        };
         if worker.inventory_epoch != epoch || worker.inventory_wanted.is_some() {
             self.request_inventory(node, epoch);
         }
@@ -117,16 +137,24 @@ impl LoadBalancer {
     /// Requests an inventory if the view shows the worker holding chunks at an outdated attempt. The worker may have
     /// discarded these chunks already, after their results were confirmed.
     fn request_inventory_if_stale(&mut self, node: NodeId) {
-        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else { return };
+        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else {
+            return;
+        };
         if !worker.may_hold_outdated {
             return;
         }
         // This includes our own assignments: a snapshot may have skipped the entry that released them.
         let is_stale = worker.held.jobs().any(|(job, map)| {
-            let view = self.log.jobs.get(&job).filter(|view| !view.attempts.is_empty());
+            let view = self
+                .log
+                .jobs
+                .get(&job)
+                .filter(|view| !view.attempts.is_empty());
             view.is_some_and(|view| {
-                map.iter()
-                    .any(|(range, held)| view.pending_by_attempt(range).any(|(_, attempt)| attempt > held.attempt))
+                map.iter().any(|(range, held)| {
+                    view.pending_by_attempt(range)
+                        .any(|(_, attempt)| attempt > held.attempt)
+                })
             })
         });
         self.worker(node).may_hold_outdated = is_stale;
@@ -138,23 +166,42 @@ impl LoadBalancer {
     /// Requests an inventory, at most once per interval, and not while an earlier one is deferred until our view of the
     /// log catches up.
     pub(super) fn request_inventory(&mut self, node: NodeId, epoch: u64) {
-        let Some(worker) = self.workers.get_mut(&node) else { return };
+        let Some(worker) = self.workers.get_mut(&node) else {
+            return;
+        };
         let Some(to) = worker.peer else { return };
         if self.now < worker.next_inventory_request_at || worker.deferred_inventory.is_some() {
             return;
         }
         worker.next_inventory_request_at = self.now + REPEAT_INTERVAL;
-        let request = InventoryRequest { epoch, boot: self.config.boot, ..InventoryRequest::DEFAULT };
-        self.actions.push(Action::Send { to, frame: request.frame(self.config.node, &[]) });
+        let request = InventoryRequest {
+            epoch,
+            boot: self.config.boot,
+            ..InventoryRequest::DEFAULT
+        };
+        self.actions.push(Action::Send {
+            to,
+            frame: request.frame(self.config.node, &[]),
+        });
     }
 
     /// Checks the workers whose time has come for silence, overdue answers and chunks to take back.
     pub(super) fn check_workers(&mut self) {
         for _ in 0..CHECKS_MAX {
-            let Some((_, node)) = self.checks.first().copied().filter(|(at, _)| *at <= self.now) else { break };
+            let Some((_, node)) = self
+                .checks
+                .first()
+                .copied()
+                .filter(|(at, _)| *at <= self.now)
+            else {
+                break;
+            };
             self.check_silence(node);
             if self.primary.is_some() {
-                if self.workers[&node].resend_at.is_some_and(|at| at <= self.now) {
+                if self.workers[&node]
+                    .resend_at
+                    .is_some_and(|at| at <= self.now)
+                {
                     self.resend(node);
                 }
                 self.request_inventory_if_unknown(node);
@@ -167,13 +214,18 @@ impl LoadBalancer {
             self.set_check(node, at.map(|at| at.max(self.now + CHECK_INTERVAL_MIN)));
         }
         match self.checks.first() {
-            Some((at, _)) => self.timers.set(Timer::Check, (*at).max(self.now + Duration::from_micros(1))),
+            Some((at, _)) => self
+                .timers
+                .set(Timer::Check, (*at).max(self.now + Duration::from_micros(1))),
             None => self.timers.stop(Timer::Check),
         }
     }
 
     fn check_silence(&mut self, node: NodeId) {
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         let silence = match self.now.since(worker.last_received) {
             time if time >= self.config.timings.grace => Silence::Lost,
             time if time >= self.config.timings.quiet_after() => Silence::Quiet,
@@ -192,18 +244,38 @@ impl LoadBalancer {
             Silence::Quiet => Some(worker.last_received + grace),
             Silence::Lost => None,
         };
-        let Some(own) = &self.primary else { return silence };
-        let wants_inventory =
-            worker.inventory_epoch != own.number || worker.inventory_wanted.is_some() || worker.may_hold_outdated;
+        let Some(own) = &self.primary else {
+            return silence;
+        };
+        let wants_inventory = worker.inventory_epoch != own.number
+            || worker.inventory_wanted.is_some()
+            || worker.may_hold_outdated;
         let is_reachable = worker.peer.is_some();
         let inventory = wants_inventory && is_reachable && worker.deferred_inventory.is_none();
-        let kills = worker.kills.values().map(|kill| kill.resend_at).min().filter(|_| is_reachable);
+        let kills = worker
+            .kills
+            .values()
+            .map(|kill| kill.resend_at)
+            .min()
+            .filter(|_| is_reachable);
         let loss = match self.lost_at(worker) {
             _ if !worker.former.is_empty() => Some(worker.next_loss_at),
-            at => at.filter(|_| !worker.held.is_empty()).map(|at| at.max(worker.next_loss_at)),
+            at => at
+                .filter(|_| !worker.held.is_empty())
+                .map(|at| at.max(worker.next_loss_at)),
         };
         let inventory = inventory.then_some(worker.next_inventory_request_at);
-        [silence, worker.resend_at, inventory, kills, loss, self.take_back_at(worker)].into_iter().flatten().min()
+        [
+            silence,
+            worker.resend_at,
+            inventory,
+            kills,
+            loss,
+            self.take_back_at(worker),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// The time from which the chunks of the worker's current boot count as lost.
@@ -214,14 +286,24 @@ impl LoadBalancer {
         }
         // In a new epoch, the worker's silence is measured from the start of the epoch until its first inventory
         // arrives.
-        let received_at = if worker.inventory_epoch == own.number { worker.last_received } else { own.since };
-        worker.deferred_inventory.is_none().then(|| received_at + self.config.timings.grace)
+        let received_at = if worker.inventory_epoch == own.number {
+            worker.last_received
+        } else {
+            own.since
+        };
+        worker
+            .deferred_inventory
+            .is_none()
+            .then(|| received_at + self.config.timings.grace)
     }
 
     /// Makes the worker's next check earlier, if it has something to do before then.
     pub(super) fn schedule_check(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
-        if let Some(at) = self.next_check(worker).filter(|at| worker.check_at.is_none_or(|known| *at < known)) {
+        if let Some(at) = self
+            .next_check(worker)
+            .filter(|at| worker.check_at.is_none_or(|known| *at < known))
+        {
             self.set_check(node, Some(at));
             self.timers.set_earlier(Timer::Check, at);
         }
@@ -238,7 +320,10 @@ impl LoadBalancer {
     pub(super) fn drop_or_schedule(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         let is_gone = worker.has_stopped() || worker.silence == Silence::Lost;
-        if !is_gone || worker.registered != BootNonce::NONE || worker.all_held().any(|held| !held.is_empty()) {
+        if !is_gone
+            || worker.registered != BootNonce::NONE
+            || worker.all_held().any(|held| !held.is_empty())
+        {
             return self.schedule_check(node);
         }
         self.set_peer(node, None);
@@ -251,7 +336,9 @@ impl LoadBalancer {
     /// Asks the leader to record the chunks of the worker's earlier boots as lost. If the worker is silent or has
     /// stopped, does the same for the chunks of its current boot.
     pub(super) fn propose_loss(&mut self, node: NodeId) {
-        let (Some(own), Some(worker)) = (&self.primary, self.workers.get(&node)) else { return };
+        let (Some(own), Some(worker)) = (&self.primary, self.workers.get(&node)) else {
+            return;
+        };
         if self.now < worker.next_loss_at {
             return;
         }
@@ -268,7 +355,10 @@ impl LoadBalancer {
             let has_newer_boot = boot != self.workers[&node].boot;
             let was_stopped = self.workers[&node].stopped.contains(&boot);
             let chunks: u64 = items.iter().map(|item| u64::from(item.count)).sum();
-            self.note(format!("worker {node}: proposing the loss of {chunks} chunks of boot {:x}", boot.0));
+            self.note(format!(
+                "worker {node}: proposing the loss of {chunks} chunks of boot {:x}",
+                boot.0
+            ));
             for part in items.chunks(LOST_ITEMS_MAX) {
                 let lost = Lost {
                     request: self.number_request(),
@@ -289,5 +379,7 @@ impl LoadBalancer {
 }
 
 fn items_of(held: &HeldChunks) -> Vec<ChunkItem> {
-    held.ranges().map(|(job, range, held)| ChunkItem::new(job, range, held.attempt, 0)).collect()
+    held.ranges()
+        .map(|(job, range, held)| ChunkItem::new(job, range, held.attempt, 0))
+        .collect()
 }

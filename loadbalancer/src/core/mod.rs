@@ -7,7 +7,10 @@
 //! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both views. `placement`
 //! prefers the workers that have the data of a chunk.
 
-#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 
 mod data_table;
 mod dispatch;
@@ -39,8 +42,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::credit::Credit;
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ClientKey, Contacts, DecodeError, Duration, ErrorCode, FixedPart, Instant, JobId,
-    Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToLoadBalancer, error_frame, refusal,
+    BootNonce, ChunkRange, ChunkSet, ClientKey, Contacts, DecodeError, Duration, ErrorCode,
+    FixedPart, Instant, JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId,
+    TimerTable, ToLoadBalancer, error_frame, refusal,
 };
 
 use data_table::DataTable;
@@ -78,7 +82,10 @@ pub enum Event<'a> {
     /// A connection has closed. Its id is never used again.
     PeerGone { peer: PeerId },
     /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
-    Connecting { peer: PeerId, address: &'a MasterAddress },
+    Connecting {
+        peer: PeerId,
+        address: &'a MasterAddress,
+    },
     /// A deadline has passed, or the shell has delivered all pending messages.
     Tick,
 }
@@ -234,7 +241,10 @@ impl LoadBalancer {
         match event {
             Event::Received { from, frame } => self.on_frame(from, frame),
             Event::PeerGone { peer } => self.on_peer_gone(peer),
-            Event::Connecting { peer, address } => self.masters.on_connecting(peer, address.clone(), &mut self.actions),
+            Event::Connecting { peer, address } => {
+                self.masters
+                    .on_connecting(peer, address.clone(), &mut self.actions)
+            }
             Event::Tick => {
                 while let Some(timer) = self.timers.pop_due(now) {
                     self.on_timer(timer);
@@ -251,7 +261,11 @@ impl LoadBalancer {
 
     /// When `step` needs the next `Event::Tick`.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next_deadline().into_iter().chain(self.masters.next_deadline()).min()
+        self.timers
+            .next_deadline()
+            .into_iter()
+            .chain(self.masters.next_deadline())
+            .min()
     }
 
     /// The current epoch, if this load balancer is primary.
@@ -267,19 +281,31 @@ impl LoadBalancer {
     pub fn totals(&self) -> StateSize {
         let (jobs, workers) = (self.log.jobs.len(), self.workers.len());
         let sum = |count: fn(&log_view::JobView) -> u64| self.log.jobs.values().map(count).sum();
-        StateSize { workers, jobs, waiting: sum(|job| job.unheld.len()), held: sum(|job| job.held()) }
+        StateSize {
+            workers,
+            jobs,
+            waiting: sum(|job| job.unheld.len()),
+            held: sum(|job| job.held()),
+        }
     }
 
     /// Chunks that count as held by any boot of the worker. For tests and the simulator.
     pub fn held_by(&self, worker: NodeId, job: JobId) -> ChunkSet {
-        let held = self.workers.get(&worker).into_iter().flat_map(|view| view.all_held());
-        held.filter_map(|held| held.job(job)).flat_map(|map| map.iter().map(|(range, _)| range)).collect()
+        let held = self
+            .workers
+            .get(&worker)
+            .into_iter()
+            .flat_map(|view| view.all_held());
+        held.filter_map(|held| held.job(job))
+            .flat_map(|map| map.iter().map(|(range, _)| range))
+            .collect()
     }
 
     /// The reservation on a worker, unless its job has reached a limit since. For tests and the simulator.
     pub fn kept_for(&self, worker: NodeId) -> Option<KeptFor> {
         let kept = self.indexes.reservations.on(worker)?;
-        self.opening(self.workers.get(&worker)?, self.log.jobs.get(&kept.job)?).map(|_| kept)
+        self.opening(self.workers.get(&worker)?, self.log.jobs.get(&kept.job)?)
+            .map(|_| kept)
     }
 
     /// The last credit of a worker, and the sequence number that it reflects. For the simulator.
@@ -315,17 +341,27 @@ impl LoadBalancer {
             Ok(message) => message,
             Err(error) => {
                 let refusal = refusal(self.config.node, frame, error);
-                return self.actions.extend(refusal.map(|frame| Action::Send { to: from, frame }));
+                return self
+                    .actions
+                    .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
         let sender = message.header().sender();
         match message {
-            ToLoadBalancer::WorkerStatus(status, body) => self.on_worker_status(from, sender, &status, body),
-            ToLoadBalancer::Inventory(inventory, body) => self.on_inventory(from, sender, &inventory, body),
-            ToLoadBalancer::RetractAnswer(answer, body) => self.on_retract_answer(from, sender, &answer, body),
+            ToLoadBalancer::WorkerStatus(status, body) => {
+                self.on_worker_status(from, sender, &status, body)
+            }
+            ToLoadBalancer::Inventory(inventory, body) => {
+                self.on_inventory(from, sender, &inventory, body)
+            }
+            ToLoadBalancer::RetractAnswer(answer, body) => {
+                self.on_retract_answer(from, sender, &answer, body)
+            }
             ToLoadBalancer::Killed(killed, _) => self.on_killed(from, sender, &killed),
             ToLoadBalancer::Error(error, detail) => self.on_error(from, sender, &error, detail),
-            ToLoadBalancer::NodeWelcome(welcome, body) => self.on_node_welcome(from, &welcome, body),
+            ToLoadBalancer::NodeWelcome(welcome, body) => {
+                self.on_node_welcome(from, &welcome, body)
+            }
             ToLoadBalancer::LeaderHeartbeat(heartbeat, _) => {
                 self.masters.on_leader_heartbeat(from, &heartbeat, self.now)
             }
@@ -338,7 +374,10 @@ impl LoadBalancer {
     }
 
     fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
-        self.actions.push(Action::Send { to, frame: message.frame(self.config.node, body) });
+        self.actions.push(Action::Send {
+            to,
+            frame: message.frame(self.config.node, body),
+        });
     }
 
     fn note(&mut self, line: String) {
@@ -368,22 +407,33 @@ impl LoadBalancer {
 
     /// The view of a worker whose boot has been registered.
     fn worker(&mut self, node: NodeId) -> &mut WorkerView {
-        self.workers.get_mut(&node).expect("the worker is registered")
+        self.workers
+            .get_mut(&node)
+            .expect("the worker is registered")
     }
 
     /// A worker no longer holds these ranges. Makes the pending chunks that no other worker holds available again.
     fn release(&mut self, job: JobId, ranges: &[ChunkRange]) {
-        let Some(view) = self.log.jobs.get_mut(&job) else { return };
+        let Some(view) = self.log.jobs.get_mut(&job) else {
+            return;
+        };
         for range in ranges {
             let mut free = ChunkSet::new();
             free.insert(*range);
-            let holders = view.holders.of(*range).into_iter().filter_map(|node| self.workers.get(&node));
+            let holders = view
+                .holders
+                .of(*range)
+                .into_iter()
+                .filter_map(|node| self.workers.get(&node));
             for held in holders.flat_map(|worker| worker.all_held()) {
-                held.pieces(job, *range).for_each(|(piece, _)| free.remove(piece));
+                held.pieces(job, *range)
+                    .for_each(|(piece, _)| free.remove(piece));
             }
             for range in free.ranges() {
                 view.holders.remove(range);
-                view.pending.ranges_in(range).for_each(|pending| view.unheld.insert(pending));
+                view.pending
+                    .ranges_in(range)
+                    .for_each(|pending| view.unheld.insert(pending));
             }
         }
         self.touch_job(job);
@@ -391,8 +441,16 @@ impl LoadBalancer {
 
     /// The workers whose current boot holds chunks of the job.
     fn holders_of(&self, job: JobId) -> Vec<NodeId> {
-        let nodes = self.log.jobs.get(&job).map(|view| view.holders.of(ChunkRange::new(0, view.chunk_count)));
-        let holds = |node: &NodeId| self.workers.get(node).is_some_and(|worker| worker.held.job(job).is_some());
+        let nodes = self
+            .log
+            .jobs
+            .get(&job)
+            .map(|view| view.holders.of(ChunkRange::new(0, view.chunk_count)));
+        let holds = |node: &NodeId| {
+            self.workers
+                .get(node)
+                .is_some_and(|worker| worker.held.job(job).is_some())
+        };
         nodes.into_iter().flatten().filter(holds).collect()
     }
 }

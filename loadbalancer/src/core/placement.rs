@@ -37,29 +37,58 @@ impl LoadBalancer {
     pub(super) fn record_data(&mut self, node: NodeId, job: JobId, range: ChunkRange) {
         let data = &self.log.jobs[&job].data;
         for input in &data.shared {
-            self.data.add_whole(input.key, node, |node| self.workers.contains_key(node));
+            self.data
+                .add_whole(input.key, node, |node| self.workers.contains_key(node));
         }
-        for key in data.per_chunk.map(|input| input.key).into_iter().chain(data.results) {
+        for key in data
+            .per_chunk
+            .map(|input| input.key)
+            .into_iter()
+            .chain(data.results)
+        {
             self.data.add_range(key, data.place_of(range), node);
         }
     }
 
     /// The bytes that a worker would have to fetch for the job's next chunk, as far as the table shows.
     pub(super) fn missing_bytes(&self, view: &JobView, node: NodeId) -> u64 {
-        let has_whole = |key| self.data.holders(key).is_some_and(|holders| holders.has_whole(node));
-        let shared = view.data.shared.iter().filter(|input| !has_whole(&input.key));
-        let has_own = || self.range_holders(view).is_some_and(|it| self.search_own(view, it, node).found.is_some());
+        let has_whole = |key| {
+            self.data
+                .holders(key)
+                .is_some_and(|holders| holders.has_whole(node))
+        };
+        let shared = view
+            .data
+            .shared
+            .iter()
+            .filter(|input| !has_whole(&input.key));
+        let has_own = || {
+            self.range_holders(view)
+                .is_some_and(|it| self.search_own(view, it, node).found.is_some())
+        };
         let per_chunk = view.data.per_chunk.iter().filter(|_| !has_own());
-        shared.chain(per_chunk).fold(0, |sum, input| sum.saturating_add(input.bytes))
+        shared
+            .chain(per_chunk)
+            .fold(0, |sum, input| sum.saturating_add(input.bytes))
     }
 
     /// Some of the workers that have data of the job. Those with shared data are taken from `from` on, so that
     /// searches for different workers see different ones.
     pub(super) fn workers_with_data(&self, view: &JobView, from: NodeId) -> Vec<NodeId> {
-        let shared = view.data.shared.iter().filter_map(|input| self.data.holders(&input.key));
-        let mut nodes: Vec<NodeId> = shared.flat_map(|holders| holders.some_with_whole(from)).collect();
+        let shared = view
+            .data
+            .shared
+            .iter()
+            .filter_map(|input| self.data.holders(&input.key));
+        let mut nodes: Vec<NodeId> = shared
+            .flat_map(|holders| holders.some_with_whole(from))
+            .collect();
         if let Some(holders) = self.range_holders(view) {
-            let places = view.unheld.ranges().take(HOLDER_LOOKS_MAX).map(|range| view.data.place_of(range));
+            let places = view
+                .unheld
+                .ranges()
+                .take(HOLDER_LOOKS_MAX)
+                .map(|range| view.data.place_of(range));
             let pieces = places.flat_map(|place| holders.by_range.pieces(place));
             nodes.extend(pieces.take(HOLDER_LOOKS_MAX).map(|(_, node)| node));
         }
@@ -73,17 +102,33 @@ impl LoadBalancer {
         let view = &self.log.jobs[&job];
         let holders = self.range_holders(view)?;
         // A retry must not wait for the worker on which it has failed, nor for the end of the array.
-        let lowest = view.unheld.ranges().next().filter(|lowest| !view.has_failed(lowest.first))?;
+        let lowest = view
+            .unheld
+            .ranges()
+            .next()
+            .filter(|lowest| !view.has_failed(lowest.first))?;
         let OwnSearch { found, cursor } = self.search_own(view, holders, node);
-        let chosen = found.map_or_else(|| chunks_of_others(view, holders, lowest), ChosenChunks::Own);
+        let chosen = found.map_or_else(
+            || chunks_of_others(view, holders, lowest),
+            ChosenChunks::Own,
+        );
         let is_retry = view.has_failed(chosen.range().first);
-        self.log.jobs.get_mut(&job).expect("found above").data.cursors.insert(node, cursor);
+        self.log
+            .jobs
+            .get_mut(&job)
+            .expect("found above")
+            .data
+            .cursors
+            .insert(node, cursor);
         Some(chosen).filter(|_| !is_retry)
     }
 
     /// True if the next chunks of the job for this worker are those of another worker.
     pub(super) fn would_move_data(&mut self, job: JobId, node: NodeId) -> bool {
-        matches!(self.choose_chunks(job, node), Some(ChosenChunks::Foreign(_)))
+        matches!(
+            self.choose_chunks(job, node),
+            Some(ChosenChunks::Foreign(_))
+        )
     }
 
     /// Chooses the stage of a pipeline that a worker runs when it is the turn of `job`.
@@ -95,7 +140,9 @@ impl LoadBalancer {
         while let Some(child) = self.child_with_own_chunks(job, node) {
             job = child;
         }
-        while let Some(parent) = self.parent_of(job).filter(|parent| self.may_take_turn(*parent, job, node))
+        while let Some(parent) = self
+            .parent_of(job)
+            .filter(|parent| self.may_take_turn(*parent, job, node))
             && self.would_move_data(job, node)
         {
             job = parent;
@@ -106,12 +153,25 @@ impl LoadBalancer {
     /// The live job whose results this one reads chunk by chunk. It is older, so no job is its own ancestor.
     fn parent_of(&self, job: JobId) -> Option<JobId> {
         let child = &self.log.jobs[&job];
-        child.data.parent().filter(|parent| self.log.jobs.get(parent).is_some_and(|it| it.number < child.number))
+        child.data.parent().filter(|parent| {
+            self.log
+                .jobs
+                .get(parent)
+                .is_some_and(|it| it.number < child.number)
+        })
     }
 
     fn list_as_child(&mut self, job: JobId) {
-        let Some(parent) = self.parent_of(job) else { return };
-        let children = &mut self.log.jobs.get_mut(&parent).expect("it is live").data.children;
+        let Some(parent) = self.parent_of(job) else {
+            return;
+        };
+        let children = &mut self
+            .log
+            .jobs
+            .get_mut(&parent)
+            .expect("it is live")
+            .data
+            .children;
         if !children.contains(&job) {
             children.insert(0, job);
             children.truncate(CHILDREN_MAX);
@@ -119,10 +179,15 @@ impl LoadBalancer {
     }
 
     fn child_with_own_chunks(&mut self, job: JobId, node: NodeId) -> Option<JobId> {
-        self.log.jobs[&job].data.children.clone().into_iter().find(|child| {
-            self.may_take_turn(*child, job, node)
-                && matches!(self.choose_chunks(*child, node), Some(ChosenChunks::Own(_)))
-        })
+        self.log.jobs[&job]
+            .data
+            .children
+            .clone()
+            .into_iter()
+            .find(|child| {
+                self.may_take_turn(*child, job, node)
+                    && matches!(self.choose_chunks(*child, node), Some(ChosenChunks::Own(_)))
+            })
     }
 
     /// True if `other` can start on the worker, and has the same account and priority as `job`.
@@ -132,7 +197,9 @@ impl LoadBalancer {
             Some((listed.account, listed.rank.tier, listed.rank.priority))
         };
         let fits = |vacancy| self.count_for(&vacancy, &self.log.jobs[&other], other) > 0;
-        standing(other).is_some() && standing(other) == standing(job) && self.vacancy(node).is_some_and(fits)
+        standing(other).is_some()
+            && standing(other) == standing(job)
+            && self.vacancy(node).is_some_and(fits)
     }
 
     fn range_holders(&self, view: &JobView) -> Option<&DataHolders> {
@@ -142,14 +209,20 @@ impl LoadBalancer {
     /// Finds unheld chunks whose data the worker has. The search starts at the worker's cursor and wraps around,
     /// because chunks may be released in any order.
     fn search_own(&self, view: &JobView, holders: &DataHolders, node: NodeId) -> OwnSearch {
-        let Some(own) = holders.ranges_of(node) else { return OwnSearch { found: None, cursor: 0 } };
+        let Some(own) = holders.ranges_of(node) else {
+            return OwnSearch {
+                found: None,
+                cursor: 0,
+            };
+        };
         let rest_from = |first: u32| ChunkRange::new(first, view.chunk_count - first);
         let mut cursor = view.data.cursors.get(&node).copied().unwrap_or(0);
         let mut may_wrap = cursor > 0;
         for _ in 0..RANGE_LOOKS_MAX {
             self.count_step();
             let unheld = view.unheld.iter_from(cursor).next();
-            let next = unheld.and_then(|chunk| own.pieces(view.data.place_of(rest_from(chunk))).next());
+            let next =
+                unheld.and_then(|chunk| own.pieces(view.data.place_of(rest_from(chunk))).next());
             let Some(range) = next.map(|(place, ())| view.data.chunks_at(place)) else {
                 cursor = 0;
                 if std::mem::take(&mut may_wrap) {
@@ -158,11 +231,17 @@ impl LoadBalancer {
                 break;
             };
             if let Some(found) = view.unheld.ranges_in(range).next() {
-                return OwnSearch { found: Some(found), cursor: found.first };
+                return OwnSearch {
+                    found: Some(found),
+                    cursor: found.first,
+                };
             }
             cursor = range.first + range.count;
         }
-        OwnSearch { found: None, cursor }
+        OwnSearch {
+            found: None,
+            cursor,
+        }
     }
 }
 
@@ -181,11 +260,18 @@ impl ChosenChunks {
 fn chunks_of_others(view: &JobView, holders: &DataHolders, lowest: ChunkRange) -> ChosenChunks {
     let place = view.data.place_of(lowest);
     let (holder, end) = holders.by_range.run_at(place.first);
-    let range = ChunkRange::new(lowest.first, (end.min(place.end()) - u64::from(place.first)) as u32);
+    let range = ChunkRange::new(
+        lowest.first,
+        (end.min(place.end()) - u64::from(place.first)) as u32,
+    );
     if holder.is_none() {
         return ChosenChunks::New(range);
     }
-    let (highest, _) = holders.by_range.iter().next_back().expect("one range has a holder");
+    let (highest, _) = holders
+        .by_range
+        .iter()
+        .next_back()
+        .expect("one range has a holder");
     let known_end = highest.first + highest.count;
     let all = view.data.place_of(ChunkRange::new(0, view.chunk_count));
     let beyond = all.within(ChunkRange::new(known_end, u32::MAX - known_end));

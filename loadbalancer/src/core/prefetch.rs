@@ -23,9 +23,15 @@ const FOREIGN_BACKLOG_MIN: u64 = 256;
 impl LoadBalancer {
     /// Fills the queues of a worker on which nothing more can start.
     pub(super) fn prefetch(&mut self, node: NodeId) {
-        let credit = self.workers.get(&node).and_then(|worker| worker.credit.as_ref());
+        let credit = self
+            .workers
+            .get(&node)
+            .and_then(|worker| worker.credit.as_ref());
         let jobs = credit.into_iter().flat_map(|credit| &credit.jobs);
-        let short: Vec<JobCredit> = jobs.filter(|job| job.prefetch_window(1) > 0).cloned().collect();
+        let short: Vec<JobCredit> = jobs
+            .filter(|job| job.prefetch_window(1) > 0)
+            .cloned()
+            .collect();
         for job in short {
             if let Some(count) = self.count_to_prefetch(node, &job) {
                 self.refill(node, job.job, count);
@@ -34,7 +40,11 @@ impl LoadBalancer {
     }
 
     fn refill(&mut self, node: NodeId, job: JobId, mut count: u64) {
-        let ranges_max = if self.log.jobs[&job].data.per_chunk.is_some() { REFILL_RANGES_MAX } else { 1 };
+        let ranges_max = if self.log.jobs[&job].data.per_chunk.is_some() {
+            REFILL_RANGES_MAX
+        } else {
+            1
+        };
         for _ in 0..ranges_max {
             let load = &self.workers[&node].load;
             count = count.min(load.chunks);
@@ -44,7 +54,9 @@ impl LoadBalancer {
                 return;
             }
             count -= self.assign(node, job, count, Some(behind));
-            self.indexes.order.on_served(self.log.jobs[&job].owner.account);
+            self.indexes
+                .order
+                .on_served(self.log.jobs[&job].owner.account);
             self.refresh();
         }
     }
@@ -52,7 +64,10 @@ impl LoadBalancer {
     fn count_to_prefetch(&self, node: NodeId, credit: &JobCredit) -> Option<u64> {
         let view = self.log.jobs.get(&credit.job)?;
         let rank = view.listed.as_ref()?.rank;
-        let worker = self.vacancy(node).filter(|vacancy| vacancy.opening.is_none())?.worker;
+        let worker = self
+            .vacancy(node)
+            .filter(|vacancy| vacancy.opening.is_none())?
+            .worker;
         let load = worker.load.jobs.get(&credit.job)?;
         let window = credit.prefetch_window(load.holding);
         let missing = window.saturating_sub(load.prefetched);
@@ -71,17 +86,30 @@ impl LoadBalancer {
         {
             return None;
         }
-        let empty = Vacancy { worker, assumed_room: Some(WorkerRoom::unused(&worker.kind.total, 1)), opening: None };
+        let empty = Vacancy {
+            worker,
+            assumed_room: Some(WorkerRoom::unused(&worker.kind.total, 1)),
+            opening: None,
+        };
         let own = order.place(account, rank).account;
-        let rival = self.first_job(&empty, Some(account)).map(|rival| rival.account);
+        let rival = self
+            .first_job(&empty, Some(account))
+            .map(|rival| rival.account);
         if rival.is_some_and(|rival| rival < own) {
             return None;
         }
         // Towards the end of the job, all queues become empty at about the same time.
         let rest = u128::from(view.unheld.len()) + u128::from(view.prefetched);
         let part = (rest * u128::from(load.holding)).div_ceil(view.holding.max(1).into());
-        let part = u64::try_from(part).unwrap_or(u64::MAX).saturating_sub(load.prefetched);
-        Some(missing.min(part).min(view.allowance()).min(worker.load.chunks))
+        let part = u64::try_from(part)
+            .unwrap_or(u64::MAX)
+            .saturating_sub(load.prefetched);
+        Some(
+            missing
+                .min(part)
+                .min(view.allowance())
+                .min(worker.load.chunks),
+        )
     }
 
     /// When `take_back` has something to do.
@@ -89,8 +117,20 @@ impl LoadBalancer {
         if worker.retract.is_some() || !self.is_responsive(worker) {
             return None;
         }
-        let overdue = || worker.credit.as_ref()?.jobs.iter().filter_map(overdue_at).min();
-        let at = if worker.may_hold_unwanted { Some(self.now) } else { overdue() };
+        let overdue = || {
+            worker
+                .credit
+                .as_ref()?
+                .jobs
+                .iter()
+                .filter_map(overdue_at)
+                .min()
+        };
+        let at = if worker.may_hold_unwanted {
+            Some(self.now)
+        } else {
+            overdue()
+        };
         at.map(|at| at.max(worker.retract_not_before))
     }
 
@@ -106,8 +146,12 @@ impl LoadBalancer {
         };
         let unwanted = worker.held.jobs().map(|(job, _)| job).filter(is_unwanted);
         let credits = worker.credit.iter().flat_map(|credit| &credit.jobs);
-        let overdue = credits.filter(|job| overdue_at(job).is_some_and(|at| at <= self.now)).map(|job| job.job);
-        let found = unwanted.chain(overdue).find_map(|job| Some((job, unstarted(worker, job)?)));
+        let overdue = credits
+            .filter(|job| overdue_at(job).is_some_and(|at| at <= self.now))
+            .map(|job| job.job);
+        let found = unwanted
+            .chain(overdue)
+            .find_map(|job| Some((job, unstarted(worker, job)?)));
         if let Some((job, range)) = found {
             return self.retract(node, job, range);
         }
@@ -126,7 +170,17 @@ fn overdue_at(job: &JobCredit) -> Option<Instant> {
 
 /// The smallest range with all chunks of the job that the worker may not have started.
 fn unstarted(worker: &WorkerView, job: JobId) -> Option<ChunkRange> {
-    let ranges = || worker.held.job(job).into_iter().flat_map(|map| map.iter()).filter(|(_, held)| !held.is_started);
+    let ranges = || {
+        worker
+            .held
+            .job(job)
+            .into_iter()
+            .flat_map(|map| map.iter())
+            .filter(|(_, held)| !held.is_started)
+    };
     let (first, last) = (ranges().next()?.0, ranges().next_back()?.0);
-    Some(ChunkRange::new(first.first, (last.end() - u64::from(first.first)) as u32))
+    Some(ChunkRange::new(
+        first.first,
+        (last.end() - u64::from(first.first)) as u32,
+    ))
 }

@@ -10,12 +10,14 @@ use wire::credit::{CreditReport, UNREADABLE_MAX};
 use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
-    BootNonce, ChunkRange, Error, ErrorCode, Inventory, JobId, Killed, Kind, NodeId, PeerId, RetractAnswer,
-    StatusState, WorkerStatus,
+    BootNonce, ChunkRange, Error, ErrorCode, Inventory, JobId, Killed, Kind, NodeId, PeerId,
+    RetractAnswer, StatusState, WorkerStatus,
 };
 
 use super::LoadBalancer;
-use super::worker_view::{Claim, DeferredList, HeldChunks, HeldState, NumberedCommand, NumberedCredit};
+use super::worker_view::{
+    Claim, DeferredList, HeldChunks, HeldState, NumberedCommand, NumberedCredit,
+};
 
 /// Maximum number of running ranges in a heartbeat that are compared with the view.
 const RUNNING_ITEMS_MAX: usize = 1024;
@@ -23,7 +25,13 @@ const RUNNING_ITEMS_MAX: usize = 1024;
 const SEQUENCE_MAX: u64 = u64::MAX / 4;
 
 impl LoadBalancer {
-    pub(super) fn on_worker_status(&mut self, from: PeerId, node: NodeId, status: &WorkerStatus, body: &[u8]) {
+    pub(super) fn on_worker_status(
+        &mut self,
+        from: PeerId,
+        node: NodeId,
+        status: &WorkerStatus,
+        body: &[u8],
+    ) {
         let boot = status.boot;
         if !self.on_message_from(from, node, boot) {
             return;
@@ -34,7 +42,9 @@ impl LoadBalancer {
             worker.may_hold_unwanted = true;
             self.touch_worker(node);
         }
-        let Some((credit, body)) = self.read_credit(from, node, Kind::WorkerStatus, status.credit_length, body) else {
+        let Some((credit, body)) =
+            self.read_credit(from, node, Kind::WorkerStatus, status.credit_length, body)
+        else {
             return;
         };
         if job.is_nil() {
@@ -43,10 +53,15 @@ impl LoadBalancer {
             let items = records_of::<ChunkItem>(body, status.num_items).unwrap_or_default();
             let held = &self.workers[&node].held;
             let is_held = |item: &ChunkItem| held.pieces(item.job(), item.range()).next().is_some();
-            if let (false, Some(epoch)) = (items.iter().take(RUNNING_ITEMS_MAX).all(is_held), self.epoch()) {
+            if let (false, Some(epoch)) = (
+                items.iter().take(RUNNING_ITEMS_MAX).all(is_held),
+                self.epoch(),
+            ) {
                 self.request_inventory(node, epoch);
             }
-        } else if status.state == StatusState::Accepted as u8 && Some(epoch) != self.epoch() && boot != BootNonce::NONE
+        } else if status.state == StatusState::Accepted as u8
+            && Some(epoch) != self.epoch()
+            && boot != BootNonce::NONE
         {
             let range = ChunkRange::new(status.first, status.count);
             self.on_accepted_in_other_epoch(node, epoch, job, range, status.attempt);
@@ -68,22 +83,40 @@ impl LoadBalancer {
     ) -> Option<(Option<NumberedCredit>, &'a [u8])> {
         // Most heartbeats repeat the last credit, and only a primary needs it.
         let is_needed = |report: &CreditReport<'_>| {
-            let worker = self.workers.get(&node).filter(|worker| worker.credit.is_some());
+            let worker = self
+                .workers
+                .get(&node)
+                .filter(|worker| worker.credit.is_some());
             kind != Kind::WorkerStatus
-                || self.primary.is_some() && worker.is_none_or(|worker| report.number > worker.credit_number)
+                || self.primary.is_some()
+                    && worker.is_none_or(|worker| report.number > worker.credit_number)
         };
         let read = CreditReport::split(body, length).and_then(|(report, rest)| {
-            let Some(report) = report else { return Ok((None, rest)) };
-            let credit = is_needed(&report).then(|| report.read(self.now)).transpose()?;
-            Ok((Some(NumberedCredit { number: report.number, credit }), rest))
+            let Some(report) = report else {
+                return Ok((None, rest));
+            };
+            let credit = is_needed(&report)
+                .then(|| report.read(self.now))
+                .transpose()?;
+            Ok((
+                Some(NumberedCredit {
+                    number: report.number,
+                    credit,
+                }),
+                rest,
+            ))
         });
-        read.map_err(|error| self.refuse(from, kind, ErrorCode::Malformed, &error.to_string())).ok()
+        read.map_err(|error| self.refuse(from, kind, ErrorCode::Malformed, &error.to_string()))
+            .ok()
     }
 
     /// The worker has processed our commands up to `seen`, and then had this credit.
     fn on_acknowledged(&mut self, node: NodeId, epoch: u64, seen: u64, credit: NumberedCredit) {
         let is_ours = Some(epoch) == self.epoch();
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         if !is_ours || worker.inventory_epoch != epoch {
             return;
         }
@@ -105,15 +138,28 @@ impl LoadBalancer {
 
     /// Releases the chunks of the jobs that the worker cannot decode, without using an attempt.
     fn take_back_unreadable(&mut self, node: NodeId) {
-        let listed = self.workers[&node].credit.iter().flat_map(|credit| &credit.unreadable).take(UNREADABLE_MAX);
+        let listed = self.workers[&node]
+            .credit
+            .iter()
+            .flat_map(|credit| &credit.unreadable)
+            .take(UNREADABLE_MAX);
         for job in listed.copied().collect::<Vec<JobId>>() {
-            let worker = self.workers.get_mut(&node).expect("the worker is registered");
-            let Some(view) = self.log.jobs.get_mut(&job) else { continue };
-            let held = worker.held.remove(job, ChunkRange::new(0, view.chunk_count));
+            let worker = self
+                .workers
+                .get_mut(&node)
+                .expect("the worker is registered");
+            let Some(view) = self.log.jobs.get_mut(&job) else {
+                continue;
+            };
+            let held = worker
+                .held
+                .remove(job, ChunkRange::new(0, view.chunk_count));
             let ranges: Vec<ChunkRange> = held.into_iter().map(|(range, _)| range).collect();
             if view.unreadable_on.insert(node, worker.boot) != Some(worker.boot) {
-                let line =
-                    format!("worker {} cannot decode job {}, and gets none of its chunks", worker.name, view.number);
+                let line = format!(
+                    "worker {} cannot decode job {}, and gets none of its chunks",
+                    worker.name, view.number
+                );
                 self.note(line);
             } else if ranges.is_empty() {
                 continue;
@@ -123,17 +169,42 @@ impl LoadBalancer {
     }
 
     /// The worker has accepted chunks from another load balancer or in another epoch: they count as held.
-    fn on_accepted_in_other_epoch(&mut self, node: NodeId, epoch: u64, job: JobId, range: ChunkRange, attempt: u32) {
+    fn on_accepted_in_other_epoch(
+        &mut self,
+        node: NodeId,
+        epoch: u64,
+        job: JobId,
+        range: ChunkRange,
+        attempt: u32,
+    ) {
         let own = self.epoch();
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         // This report is older than the inventory of our epoch, which was complete.
         if own.is_some_and(|own| worker.inventory_epoch == own && epoch < own) {
             return;
         }
-        let Some(view) = self.log.jobs.get_mut(&job).filter(|view| worker.serves(view)) else { return };
+        let Some(view) = self
+            .log
+            .jobs
+            .get_mut(&job)
+            .filter(|view| worker.serves(view))
+        else {
+            return;
+        };
         for piece in view.pending.ranges_in(range).collect::<Vec<_>>() {
             view.unheld.remove(piece);
-            worker.held.set(job, piece, HeldState { claim: Claim::Reported, attempt, is_started: false });
+            worker.held.set(
+                job,
+                piece,
+                HeldState {
+                    claim: Claim::Reported,
+                    attempt,
+                    is_started: false,
+                },
+            );
             view.holders.insert(piece, node);
         }
         worker.may_hold_outdated = true;
@@ -141,8 +212,16 @@ impl LoadBalancer {
         self.touch_job(job);
     }
 
-    pub(super) fn on_inventory(&mut self, from: PeerId, node: NodeId, inventory: &Inventory, body: &[u8]) {
-        let Some((credit, body)) = self.read_credit(from, node, Kind::Inventory, inventory.credit_length, body) else {
+    pub(super) fn on_inventory(
+        &mut self,
+        from: PeerId,
+        node: NodeId,
+        inventory: &Inventory,
+        body: &[u8],
+    ) {
+        let Some((credit, body)) =
+            self.read_credit(from, node, Kind::Inventory, inventory.credit_length, body)
+        else {
             return;
         };
         let Ok(items) = records_of::<ChunkItem>(body, inventory.num_items) else {
@@ -154,7 +233,9 @@ impl LoadBalancer {
             return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, detail);
         }
         if inventory.seen_sequence > SEQUENCE_MAX {
-            let detail = format!("seen_sequence {} is beyond any that was sent", { inventory.seen_sequence });
+            let detail = format!("seen_sequence {} is beyond any that was sent", {
+                inventory.seen_sequence
+            });
             return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, &detail);
         }
         let is_stopped = inventory.has_stopped;
@@ -177,14 +258,27 @@ impl LoadBalancer {
             return self.propose_loss(node);
         }
         let Some(credit) = credit else {
-            return self.refuse(from, Kind::Inventory, ErrorCode::Malformed, "an inventory needs a credit");
+            return self.refuse(
+                from,
+                Kind::Inventory,
+                ErrorCode::Malformed,
+                "an inventory needs a credit",
+            );
         };
-        worker.deferred_inventory.take_if(|older| age_of(&older.fixed) <= age_of(inventory));
+        worker
+            .deferred_inventory
+            .take_if(|older| age_of(&older.fixed) <= age_of(inventory));
         // The worker has discarded results that we have not read in the log yet. Defer the inventory, or we would run
         // their chunks again.
         if self.log.index < inventory.confirmed_index {
-            let deferred = || DeferredList { fixed: *inventory, credit, items: items.to_vec() };
-            self.worker(node).deferred_inventory.get_or_insert_with(deferred);
+            let deferred = || DeferredList {
+                fixed: *inventory,
+                credit,
+                items: items.to_vec(),
+            };
+            self.worker(node)
+                .deferred_inventory
+                .get_or_insert_with(deferred);
             self.deferring.insert(node);
             return;
         }
@@ -192,7 +286,13 @@ impl LoadBalancer {
         self.request_inventory_if_unknown(node);
     }
 
-    fn apply_inventory(&mut self, node: NodeId, inventory: &Inventory, credit: NumberedCredit, items: &[ChunkItem]) {
+    fn apply_inventory(
+        &mut self,
+        node: NodeId,
+        inventory: &Inventory,
+        credit: NumberedCredit,
+        items: &[ChunkItem],
+    ) {
         let (epoch, seen) = (inventory.epoch, inventory.seen_sequence);
         self.touch_worker(node);
         let own = self.epoch();
@@ -202,7 +302,9 @@ impl LoadBalancer {
         let is_outdated = match own {
             None => false,
             Some(_) if epoch < worker.inventory_epoch => true,
-            Some(_) if is_own_epoch && !is_first_of_epoch => seen < worker.acked || seen >= worker.next,
+            Some(_) if is_own_epoch && !is_first_of_epoch => {
+                seen < worker.acked || seen >= worker.next
+            }
             Some(_) => false,
         };
         if is_outdated {
@@ -238,7 +340,10 @@ impl LoadBalancer {
             view.is_some_and(|view| view.control.time_limit_ms != view.submitted_time_limit_ms)
         };
         let held = self.workers[&node].held.jobs().map(|(job, _)| job);
-        held.filter(has_changed).collect::<Vec<JobId>>().into_iter().for_each(|job| self.send_time_limit_to(node, job));
+        held.filter(has_changed)
+            .collect::<Vec<JobId>>()
+            .into_iter()
+            .for_each(|job| self.send_time_limit_to(node, job));
     }
 
     /// Updates our view of the worker's held chunks from its inventory, which reflects the commands up to `seen`.
@@ -258,42 +363,85 @@ impl LoadBalancer {
             // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Jobs that the
             // worker does not serve are treated the same way.
             let view = self.log.jobs.get(&job).filter(|view| sender.serves(view));
-            let pending: Vec<ChunkRange> = view.map(|view| view.pending.ranges_in(range).collect()).unwrap_or_default();
+            let pending: Vec<ChunkRange> = view
+                .map(|view| view.pending.ranges_in(range).collect())
+                .unwrap_or_default();
             if item.state == holding::QUEUED || item.state == holding::RUNNING {
-                ended.extend(complement(range, pending.iter().copied()).into_iter().map(|range| (job, range)));
+                ended.extend(
+                    complement(range, pending.iter().copied())
+                        .into_iter()
+                        .map(|range| (job, range)),
+                );
             }
             let listed = listed.entry(job).or_default();
-            pending.into_iter().for_each(|range| listed.insert(range, ListedState::of(item)));
+            pending
+                .into_iter()
+                .for_each(|range| listed.insert(range, ListedState::of(item)));
         }
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         let mut released = Vec::new();
         if is_complete {
             let none = RangeMap::default();
             for (job, map) in worker.held.jobs() {
-                released.push((job, unlisted(map.iter(), listed.get(&job).unwrap_or(&none), seen)));
+                released.push((
+                    job,
+                    unlisted(map.iter(), listed.get(&job).unwrap_or(&none), seen),
+                ));
             }
             for (job, ranges) in &released {
-                ranges.iter().for_each(|range| drop(worker.held.remove(*job, *range)));
+                ranges
+                    .iter()
+                    .for_each(|range| drop(worker.held.remove(*job, *range)));
             }
         }
         worker.may_hold_outdated = true;
         released.extend(listed.keys().map(|job| (*job, Vec::new())));
         for (job, map) in listed {
-            let Some(view) = self.log.jobs.get_mut(&job) else { continue };
-            for (range, ListedState { attempt, is_started }) in map.iter() {
+            let Some(view) = self.log.jobs.get_mut(&job) else {
+                continue;
+            };
+            for (
+                range,
+                ListedState {
+                    attempt,
+                    is_started,
+                },
+            ) in map.iter()
+            {
                 for piece in unassigned(&worker.held, job, range) {
-                    worker.held.set(job, piece, HeldState { claim: Claim::Reported, attempt, is_started });
+                    worker.held.set(
+                        job,
+                        piece,
+                        HeldState {
+                            claim: Claim::Reported,
+                            attempt,
+                            is_started,
+                        },
+                    );
                     view.unheld.remove(piece);
                     view.holders.insert(piece, node);
                 }
             }
         }
-        released.into_iter().for_each(|(job, ranges)| self.release(job, &ranges));
+        released
+            .into_iter()
+            .for_each(|(job, ranges)| self.release(job, &ranges));
         ended
     }
 
-    pub(super) fn on_retract_answer(&mut self, from: PeerId, node: NodeId, answer: &RetractAnswer, body: &[u8]) {
-        let Some((credit, body)) = self.read_credit(from, node, Kind::RetractAnswer, answer.credit_length, body) else {
+    pub(super) fn on_retract_answer(
+        &mut self,
+        from: PeerId,
+        node: NodeId,
+        answer: &RetractAnswer,
+        body: &[u8],
+    ) {
+        let Some((credit, body)) =
+            self.read_credit(from, node, Kind::RetractAnswer, answer.credit_length, body)
+        else {
             return;
         };
         let (Some(credit), Ok(items)) = (credit, records::<ChunkItem>(body)) else {
@@ -303,12 +451,20 @@ impl LoadBalancer {
         if !self.on_message_from(from, node, answer.boot) {
             return;
         }
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        if worker.boot != answer.boot || worker.inventory_epoch != answer.epoch || answer.epoch == 0 {
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
+        if worker.boot != answer.boot || worker.inventory_epoch != answer.epoch || answer.epoch == 0
+        {
             return;
         }
         if self.log.index < answer.confirmed_index {
-            worker.deferred_retract_answer = Some(DeferredList { fixed: *answer, credit, items: items.to_vec() });
+            worker.deferred_retract_answer = Some(DeferredList {
+                fixed: *answer,
+                credit,
+                items: items.to_vec(),
+            });
             self.deferring.insert(node);
             return;
         }
@@ -326,15 +482,29 @@ impl LoadBalancer {
         if Some(epoch) != self.epoch() {
             return;
         }
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        let is_answered = worker.retract.is_some_and(|it| it.sequence == answer.sequence && seen >= it.sequence);
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
+        let is_answered = worker
+            .retract
+            .is_some_and(|it| it.sequence == answer.sequence && seen >= it.sequence);
         if let Some(retract) = worker.retract.take_if(|_| is_answered) {
             let mut listed = RangeMap::default();
-            for item in items.iter().filter(|item| item.job() == retract.job && item.range().is_within(u32::MAX)) {
+            for item in items
+                .iter()
+                .filter(|item| item.job() == retract.job && item.range().is_within(u32::MAX))
+            {
                 listed.insert(item.range(), ListedState::of(item));
             }
-            let returned = unlisted(worker.held.pieces(retract.job, retract.range), &listed, seen);
-            returned.iter().for_each(|range| drop(worker.held.remove(retract.job, *range)));
+            let returned = unlisted(
+                worker.held.pieces(retract.job, retract.range),
+                &listed,
+                seen,
+            );
+            returned
+                .iter()
+                .for_each(|range| drop(worker.held.remove(retract.job, *range)));
             if returned.is_empty() {
                 worker.retract_not_before = self.now + self.config.timings.resend_wait;
             }
@@ -355,7 +525,12 @@ impl LoadBalancer {
         let acked = worker.acked;
         // A command that is still in flight could assign the range again. In that case, keep the kill so that it is
         // repeated.
-        if worker.boot == killed.boot && worker.kills.get(&killed.request).is_some_and(|kill| acked >= kill.after) {
+        if worker.boot == killed.boot
+            && worker
+                .kills
+                .get(&killed.request)
+                .is_some_and(|kill| acked >= kill.after)
+        {
             worker.kills.remove(&killed.request);
         }
     }
@@ -363,7 +538,9 @@ impl LoadBalancer {
     pub(super) fn on_error(&mut self, from: PeerId, node: NodeId, error: &Error, detail: &[u8]) {
         let code = ErrorCode::from_number(error.code);
         if self.masters.contains(from) {
-            return self.masters.on_error(from, code, detail, self.now, &mut self.actions);
+            return self
+                .masters
+                .on_error(from, code, detail, self.now, &mut self.actions);
         }
         if code == Some(ErrorCode::UnknownJob) && error.regarding == Kind::WorkerRequest as u8 {
             self.resend_with_body(node, error.job_uuid, error.request);
@@ -372,7 +549,9 @@ impl LoadBalancer {
 
     /// Resends an assignment with the job's body, after the worker has reported that it lacks the body.
     fn resend_with_body(&mut self, node: NodeId, job: JobId, sequence: u64) {
-        let Some(worker) = self.workers.get_mut(&node) else { return };
+        let Some(worker) = self.workers.get_mut(&node) else {
+            return;
+        };
         let is_assignment = matches!(
             worker.unanswered.get(&sequence),
             Some(NumberedCommand::Assign(sent)) if sent.job == job
@@ -390,16 +569,30 @@ impl LoadBalancer {
         let reached = self.log.index;
         for node in std::mem::take(&mut self.deferring) {
             let worker = self.worker(node);
-            let inventory = worker.deferred_inventory.take_if(|it| it.fixed.confirmed_index <= reached);
-            let answer = worker.deferred_retract_answer.take_if(|it| it.fixed.confirmed_index <= reached);
+            let inventory = worker
+                .deferred_inventory
+                .take_if(|it| it.fixed.confirmed_index <= reached);
+            let answer = worker
+                .deferred_retract_answer
+                .take_if(|it| it.fixed.confirmed_index <= reached);
             if worker.deferred_inventory.is_some() || worker.deferred_retract_answer.is_some() {
                 self.deferring.insert(node);
             }
-            if let Some(DeferredList { fixed, credit, items }) = inventory {
+            if let Some(DeferredList {
+                fixed,
+                credit,
+                items,
+            }) = inventory
+            {
                 self.apply_inventory(node, &fixed, credit, &items);
                 self.request_inventory_if_unknown(node);
             }
-            if let Some(DeferredList { fixed, credit, items }) = answer {
+            if let Some(DeferredList {
+                fixed,
+                credit,
+                items,
+            }) = answer
+            {
                 self.apply_retract_answer(node, &fixed, credit, &items);
             }
         }
@@ -415,13 +608,22 @@ struct ListedState {
 
 impl ListedState {
     fn of(item: &ChunkItem) -> Self {
-        Self { attempt: item.attempt, is_started: item.state != holding::QUEUED }
+        Self {
+            attempt: item.attempt,
+            is_started: item.state != holding::QUEUED,
+        }
     }
 }
 
 /// Orders inventories by the time at which the worker composed them.
 fn age_of(inventory: &Inventory) -> (BootNonce, u64, u64, u64) {
-    let Inventory { boot, epoch, seen_sequence, confirmed_index, .. } = *inventory;
+    let Inventory {
+        boot,
+        epoch,
+        seen_sequence,
+        confirmed_index,
+        ..
+    } = *inventory;
     (boot, epoch, seen_sequence, confirmed_index)
 }
 
@@ -445,6 +647,8 @@ fn unassigned(held: &HeldChunks, job: JobId, range: ChunkRange) -> Vec<ChunkRang
         Claim::Reported => false,
         Claim::Assigned { .. } => true,
     };
-    let assigned = held.pieces(job, range).filter(|(_, held)| is_assigned(held));
+    let assigned = held
+        .pieces(job, range)
+        .filter(|(_, held)| is_assigned(held));
     complement(range, assigned.map(|(piece, _)| piece))
 }

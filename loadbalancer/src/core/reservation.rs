@@ -75,7 +75,10 @@ impl KeptWorkers {
     }
 
     pub fn workers_of(&self, job: JobId) -> impl Iterator<Item = NodeId> {
-        self.kept.iter().filter(move |(_, kept)| kept.job == job).map(|(node, _)| *node)
+        self.kept
+            .iter()
+            .filter(move |(_, kept)| kept.job == job)
+            .map(|(node, _)| *node)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -97,14 +100,33 @@ impl Opening {
 
 /// A fraction of a GPU may need a device of its own.
 fn in_whole_gpus(need: &ChunkNeed) -> Resources {
-    Resources { gpus_milli: need.resources.gpus_milli.div_ceil(WHOLE).saturating_mul(WHOLE), ..need.resources.clone() }
+    Resources {
+        gpus_milli: need
+            .resources
+            .gpus_milli
+            .div_ceil(WHOLE)
+            .saturating_mul(WHOLE),
+        ..need.resources.clone()
+    }
 }
 
 impl LoadBalancer {
     /// Ends all reservations. Their workers become fresh, because their room may go to other chunks now.
     pub(super) fn release_reservations(&mut self) {
-        let changed = self.indexes.fresh_workers.iter().take(CHANGED_MAX).copied().collect();
-        let before = std::mem::replace(&mut self.indexes.reservations, KeptWorkers { changed, ..Default::default() });
+        let changed = self
+            .indexes
+            .fresh_workers
+            .iter()
+            .take(CHANGED_MAX)
+            .copied()
+            .collect();
+        let before = std::mem::replace(
+            &mut self.indexes.reservations,
+            KeptWorkers {
+                changed,
+                ..Default::default()
+            },
+        );
         for (node, kept) in before.kept {
             self.indexes.order.stop_keeping(kept.account);
             self.indexes.fresh_workers.insert(node);
@@ -113,23 +135,39 @@ impl LoadBalancer {
 
     /// The first job in order that may make a further reservation.
     pub(super) fn next_reserver(&self) -> Option<PlaceInLine> {
-        let KeptWorkers { kept, served, hopeless, .. } = &self.indexes.reservations;
+        let KeptWorkers {
+            kept,
+            served,
+            hopeless,
+            ..
+        } = &self.indexes.reservations;
         if kept.len() >= RESERVATIONS_MAX || served.len() + hopeless.len() >= 2 * RESERVATIONS_MAX {
             return None;
         }
         let order = &self.indexes.order;
-        order.line().filter(|rank| !served.contains(&(rank.tier, rank.account))).find_map(|rank| {
-            self.count_step();
-            let (job, _) = order.heads(rank).find(|(job, _)| !hopeless.contains(&job.job))?;
-            Some(PlaceInLine { account: *rank, job: *job })
-        })
+        order
+            .line()
+            .filter(|rank| !served.contains(&(rank.tier, rank.account)))
+            .find_map(|rank| {
+                self.count_step();
+                let (job, _) = order
+                    .heads(rank)
+                    .find(|(job, _)| !hopeless.contains(&job.job))?;
+                Some(PlaceInLine {
+                    account: *rank,
+                    job: *job,
+                })
+            })
     }
 
     /// Keeps a worker for the next chunk of a job that fits nowhere.
     pub(super) fn reserve(&mut self, place: PlaceInLine) {
         let (job, account) = (place.job.job, place.account.account);
         if self.log.jobs[&job].shortlist.search_at <= self.now {
-            let shortlist = Shortlist { nodes: self.soonest_workers(job), search_at: self.now + SEARCH_INTERVAL };
+            let shortlist = Shortlist {
+                nodes: self.soonest_workers(job),
+                search_at: self.now + SEARCH_INTERVAL,
+            };
             self.log.jobs.get_mut(&job).expect("it waits").shortlist = shortlist;
         }
         let view = &self.log.jobs[&job];
@@ -138,33 +176,64 @@ impl LoadBalancer {
             true => u64::MAX,
             false => order.count_within_limits(account, &view.shape.resources()),
         };
-        let wanted = view.allowance().min(within_limits).min(order.count_within_pools(&view.shape));
+        let wanted = view
+            .allowance()
+            .min(within_limits)
+            .min(order.count_within_pools(&view.shape));
         let count = reservations.workers_of(job).count() as u64;
         let judge = |node: &NodeId| {
-            let worker = self.workers.get(node).filter(|_| !reservations.kept.contains_key(node))?;
+            let worker = self
+                .workers
+                .get(node)
+                .filter(|_| !reservations.kept.contains_key(node))?;
             Some((self.opening(worker, view)?.key(), *node))
         };
         // Among equals the worker stays the same, or none would ever become empty.
         let incumbent = view.shortlist.nodes.iter().find_map(judge);
-        let best = incumbent.into_iter().chain(reservations.changed.iter().filter_map(judge)).min_by_key(|it| it.0);
+        let best = incumbent
+            .into_iter()
+            .chain(reservations.changed.iter().filter_map(judge))
+            .min_by_key(|it| it.0);
         let Some((_, node)) = best.filter(|_| count < wanted) else {
             let is_hopeless = wanted == 0 || count == 0 && view.shortlist.nodes.is_empty();
             match is_hopeless {
                 true => self.indexes.reservations.hopeless.insert(job),
-                false => self.indexes.reservations.served.insert((place.job.tier, account)),
+                false => self
+                    .indexes
+                    .reservations
+                    .served
+                    .insert((place.job.tier, account)),
             };
             return;
         };
         let kind = &self.workers[&node].kind;
         if kind.account.is_none() {
-            self.indexes.order.keep(account, &view.need_on(kind).resources);
+            self.indexes
+                .order
+                .keep(account, &view.need_on(kind).resources);
         }
-        self.indexes.reservations.kept.insert(node, KeptFor { job, account, first_sequence: self.workers[&node].next });
+        self.indexes.reservations.kept.insert(
+            node,
+            KeptFor {
+                job,
+                account,
+                first_sequence: self.workers[&node].next,
+            },
+        );
         if count + 1 == wanted {
-            self.indexes.reservations.served.insert((place.job.tier, account));
+            self.indexes
+                .reservations
+                .served
+                .insert((place.job.tier, account));
         }
         if best != incumbent {
-            let nodes = &mut self.log.jobs.get_mut(&job).expect("it waits").shortlist.nodes;
+            let nodes = &mut self
+                .log
+                .jobs
+                .get_mut(&job)
+                .expect("it waits")
+                .shortlist
+                .nodes;
             nodes.retain(|other| *other != node);
             nodes.insert(0, node);
             nodes.truncate(RESERVATIONS_MAX);
@@ -177,19 +246,38 @@ impl LoadBalancer {
         let mut nodes = view.shortlist.nodes.clone();
         let demand = self.demand(view);
         let kinds = self.indexes.rooms.serving(view.owner.account);
-        let kinds: Vec<_> = kinds.filter(|(kind, _)| demand.misfits_of(kind).next().is_none()).collect();
+        let kinds: Vec<_> = kinds
+            .filter(|(kind, _)| demand.misfits_of(kind).next().is_none())
+            .collect();
         // The workers that a job names may be anywhere in the index.
         let is_named = !view.shape.requirements.nodes.is_empty();
-        let looks = if is_named { usize::MAX } else { (LOOKS_MAX / 2).div_ceil(kinds.len().max(1)) };
+        let looks = if is_named {
+            usize::MAX
+        } else {
+            (LOOKS_MAX / 2).div_ceil(kinds.len().max(1))
+        };
         match &view.shape.placement {
             Some(placed) => nodes.extend(placed.iter().take(LOOKS_MAX)),
-            None => nodes.extend(kinds.iter().flat_map(|(_, workers)| workers.most_promising(looks))),
+            None => nodes.extend(
+                kinds
+                    .iter()
+                    .flat_map(|(_, workers)| workers.most_promising(looks)),
+            ),
         }
         let mut seen = BTreeSet::new();
-        let judge = |node: NodeId| Some((self.opening(self.workers.get(&node)?, view)?.key(), node));
-        let mut judged: Vec<_> = nodes.into_iter().filter(|node| seen.insert(*node)).filter_map(judge).collect();
+        let judge =
+            |node: NodeId| Some((self.opening(self.workers.get(&node)?, view)?.key(), node));
+        let mut judged: Vec<_> = nodes
+            .into_iter()
+            .filter(|node| seen.insert(*node))
+            .filter_map(judge)
+            .collect();
         judged.sort_by_key(|(key, _)| *key);
-        judged.into_iter().map(|(_, node)| node).take(RESERVATIONS_MAX).collect()
+        judged
+            .into_iter()
+            .map(|(_, node)| node)
+            .take(RESERVATIONS_MAX)
+            .collect()
     }
 
     /// When this worker has room for a chunk of the job, if it gets no others. `None` = it cannot be kept for the job.
@@ -208,14 +296,23 @@ impl LoadBalancer {
         for (_, service) in self.log.services_on(worker).filter(|_| !view.is_service) {
             total.subtract(&service.need_on(&worker.kind).resources, 1);
         }
-        let is_within_limits =
-            view.is_service || self.indexes.order.count_within_limits(chunk.account, &chunk.resources) > 0;
+        let is_within_limits = view.is_service
+            || self
+                .indexes
+                .order
+                .count_within_limits(chunk.account, &chunk.resources)
+                > 0;
         if !total.covers(&need) || !is_within_limits {
             return None;
         }
         let room = worker.load.room_for(view.is_service);
         let mut free = room.free.clone();
-        free.gpus_milli = room.devices.iter().filter(|device| device.free_milli >= WHOLE).count() as u64 * WHOLE;
+        free.gpus_milli = room
+            .devices
+            .iter()
+            .filter(|device| device.free_milli >= WHOLE)
+            .count() as u64
+            * WHOLE;
         if chunk.is_memory_reserved {
             free.memory = free.memory.saturating_sub(room.memory_in_use);
         }
@@ -235,11 +332,18 @@ impl LoadBalancer {
         }
         let at = Some(at).filter(|_| later.covers(&need));
         let start = at.unwrap_or(self.now);
-        if worker.ends_at().is_some_and(|end| end <= start + view.time_limit().unwrap_or_default()) {
+        if worker
+            .ends_at()
+            .is_some_and(|end| end <= start + view.time_limit().unwrap_or_default())
+        {
             return None;
         }
         let mut spare = if at.is_some() { later } else { free };
         spare.subtract(&need, 1);
-        Some(Opening { at, lack: missing.dominant_share(&worker.kind.total), spare })
+        Some(Opening {
+            at,
+            lack: missing.dominant_share(&worker.kind.total),
+            spare,
+        })
     }
 }

@@ -40,7 +40,12 @@ pub struct Rooms {
 
 impl RoomKey {
     pub fn new(free: &Resources, node: NodeId) -> Self {
-        Self { gpus_milli: free.gpus_milli, cpus_milli: free.cpus_milli, memory: free.memory, node }
+        Self {
+            gpus_milli: free.gpus_milli,
+            cpus_milli: free.cpus_milli,
+            memory: free.memory,
+            node,
+        }
     }
 }
 
@@ -48,14 +53,24 @@ impl Rooms {
     pub fn insert(&mut self, room: &ListedRoom) {
         let kind = self.kinds.entry(room.kind.clone()).or_default();
         kind.by_room.insert(room.key);
-        kind.by_drain.extend(room.drained_at.map(|at| (at, room.key.node)));
+        kind.by_drain
+            .extend(room.drained_at.map(|at| (at, room.key.node)));
         if room.kind.account.is_none() {
-            self.capacity.add(&Resources { named: BTreeMap::new(), ..room.kind.total }, 1);
+            self.capacity.add(
+                &Resources {
+                    named: BTreeMap::new(),
+                    ..room.kind.total
+                },
+                1,
+            );
         }
     }
 
     pub fn remove(&mut self, room: &ListedRoom) {
-        let kind = self.kinds.get_mut(&room.kind).expect("a listed worker has a kind");
+        let kind = self
+            .kinds
+            .get_mut(&room.kind)
+            .expect("a listed worker has a kind");
         kind.by_room.remove(&room.key);
         if let Some(at) = room.drained_at {
             kind.by_drain.remove(&(at, room.key.node));
@@ -69,9 +84,18 @@ impl Rooms {
     }
 
     /// The kinds that serve an account.
-    pub fn serving(&self, account: AccountId) -> impl Iterator<Item = (&Rc<WorkerKind>, &KindView)> {
-        let shared = self.kinds.iter().take_while(|(kind, _)| kind.account.is_none());
-        let first_own = WorkerKind { account: Some(account), ..WorkerKind::default() };
+    pub fn serving(
+        &self,
+        account: AccountId,
+    ) -> impl Iterator<Item = (&Rc<WorkerKind>, &KindView)> {
+        let shared = self
+            .kinds
+            .iter()
+            .take_while(|(kind, _)| kind.account.is_none());
+        let first_own = WorkerKind {
+            account: Some(account),
+            ..WorkerKind::default()
+        };
         let own = self.kinds.range::<WorkerKind, _>(first_own..);
         shared.chain(own.take_while(move |(kind, _)| kind.account == Some(account)))
     }
@@ -91,9 +115,16 @@ impl KindView {
             loop {
                 let key = *rest.next()?;
                 let next = if key.cpus_milli < least.cpus_milli {
-                    RoomKey { gpus_milli: key.gpus_milli, ..least }
+                    RoomKey {
+                        gpus_milli: key.gpus_milli,
+                        ..least
+                    }
                 } else if key.memory < least.memory {
-                    RoomKey { memory: least.memory, node: NodeId::NIL, ..key }
+                    RoomKey {
+                        memory: least.memory,
+                        node: NodeId::NIL,
+                        ..key
+                    }
                 } else {
                     return Some(key.node);
                 };

@@ -11,7 +11,8 @@ use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, 
 use super::log_view::JobView;
 use super::placement::ChosenChunks;
 use super::worker_view::{
-    Claim, HeldState, KILLS_MAX, NumberedCommand, SentRange, UnansweredKill, UnansweredRetract, WorkerView,
+    Claim, HeldState, KILLS_MAX, NumberedCommand, SentRange, UnansweredKill, UnansweredRetract,
+    WorkerView,
 };
 use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 
@@ -21,21 +22,58 @@ const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 impl LoadBalancer {
     /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns their number. See
     /// `SentRange::behind`.
-    pub(super) fn assign(&mut self, node: NodeId, job: JobId, count_max: u64, behind: Option<u32>) -> u64 {
+    pub(super) fn assign(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        count_max: u64,
+        behind: Option<u32>,
+    ) -> u64 {
         let chosen = self.choose_chunks(job, node).map(ChosenChunks::range);
         let epoch = self.epoch().expect("only a primary assigns");
         let sealer = self.sealer(node);
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         let to = worker.peer.expect("the chosen worker is connected");
-        let view = self.log.jobs.get_mut(&job).expect("the chosen job has not ended");
-        let run = chosen.or_else(|| view.next_in_order(node, worker.load.holding(job))).expect("the job waits");
+        let view = self
+            .log
+            .jobs
+            .get_mut(&job)
+            .expect("the chosen job has not ended");
+        let run = chosen
+            .or_else(|| view.next_in_order(node, worker.load.holding(job)))
+            .expect("the job waits");
         let (range, attempt) = view.take_unheld(run, count_max);
         let need = view.need_on(&worker.kind);
-        let room = if behind.is_some() { u64::MAX } else { worker.load.room.count_of(&need) };
-        assert!((1..=room.min(worker.load.chunks)).contains(&range.count.into()), "{node} has no room for {range:?}");
-        let sent = SentRange { job, range, attempt, need, behind, ends_at: view.end_after(self.now) };
+        let room = if behind.is_some() {
+            u64::MAX
+        } else {
+            worker.load.room.count_of(&need)
+        };
+        assert!(
+            (1..=room.min(worker.load.chunks)).contains(&range.count.into()),
+            "{node} has no room for {range:?}"
+        );
+        let sent = SentRange {
+            job,
+            range,
+            attempt,
+            need,
+            behind,
+            ends_at: view.end_after(self.now),
+        };
         let sequence = worker.number(NumberedCommand::Assign(sent.clone()));
-        worker.held.set(job, range, HeldState { claim: Claim::Assigned { sequence }, attempt, is_started: false });
+        worker.held.set(
+            job,
+            range,
+            HeldState {
+                claim: Claim::Assigned { sequence },
+                attempt,
+                is_started: false,
+            },
+        );
         view.holders.insert(range, node);
         view.has_body.insert(node);
         worker.bodies.entry(job).or_insert(sequence);
@@ -48,16 +86,27 @@ impl LoadBalancer {
     }
 
     fn sealer(&self, worker: NodeId) -> Sealer {
-        Sealer { node: self.config.node, worker, key: self.masters.seal_key() }
+        Sealer {
+            node: self.config.node,
+            worker,
+            key: self.masters.seal_key(),
+        }
     }
 
     /// Retracts the chunks of `range` that have not started.
     pub(super) fn retract(&mut self, node: NodeId, job: JobId, range: ChunkRange) {
         let epoch = self.epoch().expect("only a primary retracts");
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         assert!(worker.retract.is_none(), "{node} has an unanswered retract");
         let sequence = worker.number(NumberedCommand::Retract { job, range });
-        let retract = UnansweredRetract { sequence, job, range };
+        let retract = UnansweredRetract {
+            sequence,
+            job,
+            range,
+        };
         worker.retract = Some(retract);
         if let Some(to) = worker.peer {
             let frame = retract_frame(self.config.node, worker, epoch, &retract);
@@ -67,15 +116,22 @@ impl LoadBalancer {
     }
 
     fn schedule_resend(&mut self, node: NodeId) {
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        worker.resend_at.get_or_insert(self.now + worker.resend_wait);
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
+        worker
+            .resend_at
+            .get_or_insert(self.now + worker.resend_wait);
         self.touch_worker(node);
     }
 
     /// Sends all unanswered commands again, and the retract if only its `retract_answer` is missing.
     pub(super) fn resend(&mut self, node: NodeId) {
         let (us, sealer) = (self.config.node, self.sealer(node));
-        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get_mut(&node)) else { return };
+        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get_mut(&node)) else {
+            return;
+        };
         if worker.unanswered.is_empty() && worker.retract.is_none() {
             worker.resend_at = None;
             return;
@@ -89,22 +145,49 @@ impl LoadBalancer {
             match *command {
                 NumberedCommand::Assign(ref sent @ SentRange { job, range, .. }) => {
                     let own = Claim::Assigned { sequence };
-                    let held = worker.held.pieces(job, range).find(|(_, held)| held.claim == own);
-                    let view = self.log.jobs.get(&job).filter(|_| held.is_some_and(|(piece, _)| piece == range));
+                    let held = worker
+                        .held
+                        .pieces(job, range)
+                        .find(|(_, held)| held.claim == own);
+                    let view = self
+                        .log
+                        .jobs
+                        .get(&job)
+                        .filter(|_| held.is_some_and(|(piece, _)| piece == range));
                     if held.is_some() && view.is_none() {
                         partly_gone = Some(sequence);
                     }
                     send(request_frame(sealer, worker, epoch, sequence, sent, view));
                 }
                 NumberedCommand::Retract { job, range } => {
-                    send(retract_frame(us, worker, epoch, &UnansweredRetract { sequence, job, range }));
+                    send(retract_frame(
+                        us,
+                        worker,
+                        epoch,
+                        &UnansweredRetract {
+                            sequence,
+                            job,
+                            range,
+                        },
+                    ));
                 }
                 NumberedCommand::Limit { job } => {
-                    send(limit_frame(us, worker, epoch, sequence, job, self.log.jobs.get(&job)));
+                    send(limit_frame(
+                        us,
+                        worker,
+                        epoch,
+                        sequence,
+                        job,
+                        self.log.jobs.get(&job),
+                    ));
                 }
             }
         }
-        if let Some(retract) = worker.retract.as_ref().filter(|retract| retract.sequence <= worker.acked) {
+        if let Some(retract) = worker
+            .retract
+            .as_ref()
+            .filter(|retract| retract.sequence <= worker.acked)
+        {
             send(retract_frame(us, worker, epoch, retract));
         }
         worker.inventory_wanted = worker.inventory_wanted.max(partly_gone);
@@ -120,9 +203,14 @@ impl LoadBalancer {
     /// Sends a worker the time limit of a job. The limit also applies to running chunks.
     pub(super) fn send_time_limit_to(&mut self, node: NodeId, job: JobId) {
         let (epoch, us) = (self.epoch(), self.config.node);
-        let worker = self.workers.get_mut(&node).expect("the worker is registered");
+        let worker = self
+            .workers
+            .get_mut(&node)
+            .expect("the worker is registered");
         // If the worker has sent no inventory in this epoch yet, the limit is sent when the first one arrives.
-        let Some(epoch) = epoch.filter(|epoch| worker.inventory_epoch == *epoch) else { return };
+        let Some(epoch) = epoch.filter(|epoch| worker.inventory_epoch == *epoch) else {
+            return;
+        };
         let sequence = worker.number(NumberedCommand::Limit { job });
         if let Some(to) = worker.peer {
             let frame = limit_frame(us, worker, epoch, sequence, job, self.log.jobs.get(&job));
@@ -133,8 +221,12 @@ impl LoadBalancer {
 
     /// Stops chunks that have ended in the log. The kill is repeated until the worker answers.
     pub(super) fn kill(&mut self, node: NodeId, job: JobId, range: ChunkRange) {
-        let (Some(epoch), request) = (self.epoch(), self.number_request()) else { return };
-        let Some(worker) = self.workers.get_mut(&node) else { return };
+        let (Some(epoch), request) = (self.epoch(), self.number_request()) else {
+            return;
+        };
+        let Some(worker) = self.workers.get_mut(&node) else {
+            return;
+        };
         let includes = |kill: &UnansweredKill| {
             kill.job == job && kill.range.first <= range.first && range.end() <= kill.range.end()
         };
@@ -146,21 +238,40 @@ impl LoadBalancer {
             worker.inventory_wanted = Some(worker.next - 1);
             return self.schedule_check(node);
         }
-        let (index, after, resend_at) = (self.log.index, worker.next - 1, self.now + REPEAT_INTERVAL);
-        let kill = UnansweredKill { job, range, index, after, resend_at };
+        let (index, after, resend_at) =
+            (self.log.index, worker.next - 1, self.now + REPEAT_INTERVAL);
+        let kill = UnansweredKill {
+            job,
+            range,
+            index,
+            after,
+            resend_at,
+        };
         worker.kills.insert(request, kill);
         if let Some(to) = worker.peer {
-            self.actions.push(Action::Send { to, frame: kill_frame(self.config.node, epoch, request, &kill) });
+            self.actions.push(Action::Send {
+                to,
+                frame: kill_frame(self.config.node, epoch, request, &kill),
+            });
         }
         self.schedule_check(node);
     }
 
     pub(super) fn resend_kills(&mut self, node: NodeId) {
-        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get_mut(&node)) else { return };
+        let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get_mut(&node)) else {
+            return;
+        };
         let Some(to) = worker.peer else { return };
-        for (request, kill) in worker.kills.iter_mut().filter(|(_, kill)| kill.resend_at <= self.now) {
+        for (request, kill) in worker
+            .kills
+            .iter_mut()
+            .filter(|(_, kill)| kill.resend_at <= self.now)
+        {
             kill.resend_at = self.now + REPEAT_INTERVAL;
-            self.actions.push(Action::Send { to, frame: kill_frame(self.config.node, epoch, *request, kill) });
+            self.actions.push(Action::Send {
+                to,
+                frame: kill_frame(self.config.node, epoch, *request, kill),
+            });
         }
     }
 }
@@ -183,7 +294,13 @@ fn request_frame(
     sent: &SentRange,
     view: Option<&JobView>,
 ) -> Vec<u8> {
-    let SentRange { job, range, attempt, behind, .. } = *sent;
+    let SentRange {
+        job,
+        range,
+        attempt,
+        behind,
+        ..
+    } = *sent;
     let empty = WorkerRequest {
         job_uuid: job,
         first: range.first,
@@ -195,25 +312,65 @@ fn request_frame(
         ..WorkerRequest::DEFAULT
     };
     let us = sealer.node;
-    let Some(view) = view else { return empty.frame(us, &[]) };
+    let Some(view) = view else {
+        return empty.frame(us, &[]);
+    };
     let (count, chunk_count, job_number) = (range.count, view.chunk_count, view.number);
     let (memory, time_limit_ms) = (view.control.memory.unwrap_or(0), view.time_limit_ms());
-    let sealed = SealedRange { job, range, attempt, epoch, worker: sealer.worker };
+    let sealed = SealedRange {
+        job,
+        range,
+        attempt,
+        epoch,
+        worker: sealer.worker,
+    };
     let seal = content::seal(sealer.key, &sealed).mac;
     let mut user_name = [0; 32];
-    let is_foreign = worker.kind.account.is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
+    let is_foreign = worker
+        .kind
+        .account
+        .is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
     // On somebody else's machine, a user of this name is another person.
-    let name = view.owner.user_name.as_deref().filter(|_| !is_foreign).unwrap_or_default().as_bytes();
+    let name = view
+        .owner
+        .user_name
+        .as_deref()
+        .filter(|_| !is_foreign)
+        .unwrap_or_default()
+        .as_bytes();
     user_name[..name.len().min(32)].copy_from_slice(&name[..name.len().min(32)]);
-    let limits = WorkerRequest { memory, time_limit_ms, account: view.owner.account.padded(), is_foreign, ..empty };
-    let of_job =
-        WorkerRequest { chunk_count, job_number, user_id: view.owner.user_id.unwrap_or(0), user_name, ..limits };
-    let known = WorkerRequest { count, attempt, seal, behind: behind.unwrap_or(0), ..of_job };
+    let limits = WorkerRequest {
+        memory,
+        time_limit_ms,
+        account: view.owner.account.padded(),
+        is_foreign,
+        ..empty
+    };
+    let of_job = WorkerRequest {
+        chunk_count,
+        job_number,
+        user_id: view.owner.user_id.unwrap_or(0),
+        user_name,
+        ..limits
+    };
+    let known = WorkerRequest {
+        count,
+        attempt,
+        seal,
+        behind: behind.unwrap_or(0),
+        ..of_job
+    };
     if worker.bodies.get(&job) != Some(&sequence) {
         return known.frame(us, &[]);
     }
     let (program_length, num_input_files) = (view.program_length, view.num_input_files);
-    WorkerRequest { program_length, num_input_files, is_known: false, ..known }.frame(us, view.body())
+    WorkerRequest {
+        program_length,
+        num_input_files,
+        is_known: false,
+        ..known
+    }
+    .frame(us, view.body())
 }
 
 /// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is `None`, the request
@@ -239,7 +396,12 @@ fn limit_frame(
     fixed.frame(us, &[])
 }
 
-fn retract_frame(us: NodeId, worker: &WorkerView, epoch: u64, retract: &UnansweredRetract) -> Vec<u8> {
+fn retract_frame(
+    us: NodeId,
+    worker: &WorkerView,
+    epoch: u64,
+    retract: &UnansweredRetract,
+) -> Vec<u8> {
     let fixed = Retract {
         job_uuid: retract.job,
         first: retract.range.first,

@@ -56,7 +56,14 @@ impl Trial {
 
 impl Trials {
     /// Records the job's load on a worker; `None` = it has none any more. `holding` counts its chunks on all workers.
-    pub fn on_load(&mut self, node: NodeId, load: Option<&JobLoad>, holding: u64, pause_max: Duration, now: Instant) {
+    pub fn on_load(
+        &mut self,
+        node: NodeId,
+        load: Option<&JobLoad>,
+        holding: u64,
+        pause_max: Duration,
+        now: Instant,
+    ) {
         let has_ended_some = load.is_some_and(|load| load.failures > 0 || load.has_succeeded);
         if has_ended_some || self.by_worker.contains_key(&node) {
             let trial = self.by_worker.entry(node).or_default();
@@ -66,13 +73,17 @@ impl Trials {
             }
             trial.holding = load.map_or(0, |load| load.holding);
             if let Some(load) = load.filter(|_| has_ended_some) {
-                let new = load.failures.checked_sub(trial.reported).unwrap_or(load.failures);
+                let new = load
+                    .failures
+                    .checked_sub(trial.reported)
+                    .unwrap_or(load.failures);
                 trial.failures = trial.failures.saturating_add(new);
                 trial.reported = load.failures;
                 trial.has_succeeded |= load.has_succeeded;
                 if new > 0 && trial.is_troubled() {
-                    trial.paused_until =
-                        now + pause_max.min(PAUSE_MIN * 2u32.saturating_pow(trial.failures - FAILURES_MAX));
+                    trial.paused_until = now
+                        + pause_max
+                            .min(PAUSE_MIN * 2u32.saturating_pow(trial.failures - FAILURES_MAX));
                 }
             }
             if trial.is_troubled() {
@@ -80,9 +91,12 @@ impl Trials {
                 self.holding_troubled += u64::from(trial.holding);
             }
         }
-        let have_enough_tried = self.troubled >= TROUBLED_MAX || self.troubled == self.by_worker.len();
-        self.is_at_fault |=
-            !self.has_succeeded && self.troubled > 0 && have_enough_tried && holding == self.holding_troubled;
+        let have_enough_tried =
+            self.troubled >= TROUBLED_MAX || self.troubled == self.by_worker.len();
+        self.is_at_fault |= !self.has_succeeded
+            && self.troubled > 0
+            && have_enough_tried
+            && holding == self.holding_troubled;
     }
 
     /// Records that a chunk has succeeded somewhere. Returns false if that was known.
@@ -101,18 +115,27 @@ impl Trials {
 
     /// The end of the pause, if the job gets one chunk at a time on this worker.
     pub fn paused_until(&self, node: NodeId) -> Option<Instant> {
-        let trial = self.by_worker.get(&node).filter(|trial| trial.is_troubled() && !self.is_at_fault)?;
+        let trial = self
+            .by_worker
+            .get(&node)
+            .filter(|trial| trial.is_troubled() && !self.is_at_fault)?;
         Some(trial.paused_until)
     }
 
     /// The number of failures on this worker, unless the job has succeeded there.
     pub fn failures(&self, node: NodeId) -> u32 {
-        self.by_worker.get(&node).filter(|trial| !trial.has_succeeded).map_or(0, |trial| trial.failures)
+        self.by_worker
+            .get(&node)
+            .filter(|trial| !trial.has_succeeded)
+            .map_or(0, |trial| trial.failures)
     }
 
     /// The workers on which the job has only failed.
     pub fn failing(&self) -> impl Iterator<Item = NodeId> {
-        self.by_worker.keys().copied().filter(|node| self.failures(*node) > 0)
+        self.by_worker
+            .keys()
+            .copied()
+            .filter(|node| self.failures(*node) > 0)
     }
 }
 
@@ -128,7 +151,11 @@ struct Blame {
 
 impl Blames {
     pub fn add(&mut self, node: NodeId, job: JobId, failures: u32, now: Instant) {
-        let weight = if failures >= FAILURES_MAX { BLAME_OF_TROUBLE } else { BLAME_OF_FAILURE };
+        let weight = if failures >= FAILURES_MAX {
+            BLAME_OF_TROUBLE
+        } else {
+            BLAME_OF_FAILURE
+        };
         let jobs = self.0.entry(node).or_default();
         jobs.insert(job, Blame { weight, at: now });
         if jobs.len() > BLAMES_MAX {
@@ -156,7 +183,9 @@ impl Blames {
     }
 
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|jobs| jobs.values().map(|blame| blame.weight).sum::<u32>() >= BLAME_MAX)
+        self.0
+            .get(&node)
+            .is_some_and(|jobs| jobs.values().map(|blame| blame.weight).sum::<u32>() >= BLAME_MAX)
     }
 
     pub fn suspects(&self) -> impl Iterator<Item = NodeId> {

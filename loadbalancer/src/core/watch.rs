@@ -28,7 +28,12 @@ pub(super) struct LogWatch {
 
 impl Default for LogWatch {
     fn default() -> Self {
-        Self { request: None, to: None, parts: Vec::new(), wants_snapshot: true }
+        Self {
+            request: None,
+            to: None,
+            parts: Vec::new(),
+            wants_snapshot: true,
+        }
     }
 }
 
@@ -38,7 +43,12 @@ impl LoadBalancer {
         let request = self.number_request();
         self.watch.request = Some(request);
         self.watch.parts.clear();
-        let watch = Watch { request, after: self.log.index, is_fresh: self.watch.wants_snapshot, ..Watch::DEFAULT };
+        let watch = Watch {
+            request,
+            after: self.log.index,
+            is_fresh: self.watch.wants_snapshot,
+            ..Watch::DEFAULT
+        };
         self.send(self.leader(), &watch, &[]);
         self.watch.to = Some(self.leader());
         self.timers.set(Timer::Watch, self.now + WATCH_TIMEOUT);
@@ -82,7 +92,9 @@ fn decode_events(frames: &[Vec<u8>]) -> Result<Vec<LogEvent<'_>>, DecodeError> {
     let mut events = Vec::new();
     for frame in frames {
         let Message::WatchBatch(batch, body) = Message::decode(frame)? else {
-            return Err(DecodeError::Body { what: "a part is not a watch_batch" });
+            return Err(DecodeError::Body {
+                what: "a part is not a watch_batch",
+            });
         };
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {

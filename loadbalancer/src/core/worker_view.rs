@@ -11,7 +11,9 @@ use wire::credit::{ChunkNeed, Credit};
 use wire::job::{WorkerFacts, WorkerKind};
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
-use wire::{BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
+use wire::{
+    BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer,
+};
 
 use super::load::{Freeing, WorkerLoad};
 use super::log_view::JobView;
@@ -69,12 +71,20 @@ impl HeldChunks {
 
     /// All held ranges, by job.
     pub fn ranges(&self) -> impl Iterator<Item = (JobId, ChunkRange, HeldState)> {
-        self.jobs().flat_map(|(job, map)| map.iter().map(move |(range, state)| (job, range, state)))
+        self.jobs()
+            .flat_map(|(job, map)| map.iter().map(move |(range, state)| (job, range, state)))
     }
 
     /// The held parts of `range`.
-    pub fn pieces(&self, job: JobId, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, HeldState)> + '_ {
-        self.jobs.get(&job).into_iter().flat_map(move |map| map.pieces(range))
+    pub fn pieces(
+        &self,
+        job: JobId,
+        range: ChunkRange,
+    ) -> impl Iterator<Item = (ChunkRange, HeldState)> + '_ {
+        self.jobs
+            .get(&job)
+            .into_iter()
+            .flat_map(move |map| map.pieces(range))
     }
 
     pub fn set(&mut self, job: JobId, range: ChunkRange, state: HeldState) {
@@ -85,18 +95,30 @@ impl HeldChunks {
 
     /// Removes `range` and returns the parts that were held.
     pub fn remove(&mut self, job: JobId, range: ChunkRange) -> Vec<(ChunkRange, HeldState)> {
-        let Some(map) = self.jobs.get_mut(&job) else { return Vec::new() };
+        let Some(map) = self.jobs.get_mut(&job) else {
+            return Vec::new();
+        };
         let removed = map.remove(range);
         if map.is_empty() {
             self.jobs.remove(&job);
         }
-        self.count -= removed.iter().map(|(piece, _)| u64::from(piece.count)).sum::<u64>();
+        self.count -= removed
+            .iter()
+            .map(|(piece, _)| u64::from(piece.count))
+            .sum::<u64>();
         removed
     }
 
     /// Removes the held parts of `range` up to `attempt_max`, and returns them.
-    pub fn remove_attempts(&mut self, job: JobId, range: ChunkRange, attempt_max: u32) -> Vec<ChunkRange> {
-        let old = self.pieces(job, range).filter(|(_, state)| state.attempt <= attempt_max);
+    pub fn remove_attempts(
+        &mut self,
+        job: JobId,
+        range: ChunkRange,
+        attempt_max: u32,
+    ) -> Vec<ChunkRange> {
+        let old = self
+            .pieces(job, range)
+            .filter(|(_, state)| state.attempt <= attempt_max);
         let old: Vec<ChunkRange> = old.map(|(piece, _)| piece).collect();
         old.iter().for_each(|piece| drop(self.remove(job, *piece)));
         old
@@ -104,15 +126,28 @@ impl HeldChunks {
 
     /// Removes all chunks of a job. Returns false if there were none.
     pub fn remove_job(&mut self, job: JobId) -> bool {
-        let Some(map) = self.jobs.remove(&job) else { return false };
-        self.count -= map.iter().map(|(range, _)| u64::from(range.count)).sum::<u64>();
+        let Some(map) = self.jobs.remove(&job) else {
+            return false;
+        };
+        self.count -= map
+            .iter()
+            .map(|(range, _)| u64::from(range.count))
+            .sum::<u64>();
         true
     }
 
     pub fn mark_started(&mut self, job: JobId, range: ChunkRange) {
-        let Some(map) = self.jobs.get_mut(&job) else { return };
+        let Some(map) = self.jobs.get_mut(&job) else {
+            return;
+        };
         for (piece, state) in map.pieces(range).collect::<Vec<_>>() {
-            map.insert(piece, HeldState { is_started: true, ..state });
+            map.insert(
+                piece,
+                HeldState {
+                    is_started: true,
+                    ..state
+                },
+            );
         }
     }
 
@@ -120,7 +155,13 @@ impl HeldChunks {
     pub fn forget_sequences(&mut self) {
         for map in self.jobs.values_mut() {
             for (range, state) in map.iter().collect::<Vec<_>>() {
-                map.insert(range, HeldState { claim: Claim::Reported, ..state });
+                map.insert(
+                    range,
+                    HeldState {
+                        claim: Claim::Reported,
+                        ..state
+                    },
+                );
             }
         }
     }
@@ -272,7 +313,13 @@ pub struct WorkerView {
 
 impl WorkerView {
     pub fn new(node: NodeId, now: Instant, resend_wait: Duration) -> Self {
-        Self { node, last_received: now, next: 1, resend_wait, ..Self::default() }
+        Self {
+            node,
+            last_received: now,
+            next: 1,
+            resend_wait,
+            ..Self::default()
+        }
     }
 
     /// True if the worker gets no new chunks, and its unstarted chunks are reassigned.
@@ -290,7 +337,12 @@ impl WorkerView {
 
     pub fn facts(&self, now: Instant) -> WorkerFacts<'_> {
         let time_left = self.ends_at().map(|end| end.since(now));
-        WorkerFacts { node: self.node, name: &self.name, kind: &self.kind, time_left }
+        WorkerFacts {
+            node: self.node,
+            name: &self.name,
+            kind: &self.kind,
+            time_left,
+        }
     }
 
     /// The chunks of all its boots.
@@ -303,7 +355,10 @@ impl WorkerView {
     pub fn serves(&self, job: &JobView) -> bool {
         let is_allowed = match &job.shape.placement {
             Some(nodes) => nodes.contains(&self.node),
-            None => self.kind.account.is_none_or(|only| only == job.owner.account),
+            None => self
+                .kind
+                .account
+                .is_none_or(|only| only == job.owner.account),
         };
         self.registered != BootNonce::NONE && is_allowed
     }
@@ -326,7 +381,11 @@ impl WorkerView {
     pub fn acknowledge(&mut self, seen: u64, report: NumberedCredit) -> bool {
         let is_outdated = seen < self.acked || report.number < self.credit_number;
         let is_new = report.number > self.credit_number || self.credit.is_none();
-        if is_outdated || seen >= self.next || is_new && report.credit.is_none() || !is_new && seen == self.acked {
+        if is_outdated
+            || seen >= self.next
+            || is_new && report.credit.is_none()
+            || !is_new && seen == self.acked
+        {
             return false;
         }
         self.unanswered = self.unanswered.split_off(&(seen + 1));

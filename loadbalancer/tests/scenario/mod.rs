@@ -36,10 +36,20 @@ pub fn ms(milliseconds: u64) -> Duration {
 
 /// A `submit_job` message, as the log contains it.
 pub fn submit(job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<u8> {
-    let spec =
-        JobSpec { command: Invocation { arguments: vec![b"true".to_vec()], ..spec.command.clone() }, ..spec.clone() };
+    let spec = JobSpec {
+        command: Invocation {
+            arguments: vec![b"true".to_vec()],
+            ..spec.command.clone()
+        },
+        ..spec.clone()
+    };
     let body = JobBody::encode(b"", &[], &spec);
-    SubmitJob { job_uuid: job, chunk_count, ..SubmitJob::DEFAULT }.frame(US, &body)
+    SubmitJob {
+        job_uuid: job,
+        chunk_count,
+        ..SubmitJob::DEFAULT
+    }
+    .frame(US, &body)
 }
 
 /// A job in a snapshot of the log, without any ended chunk.
@@ -109,17 +119,36 @@ impl Worker {
 
     /// A body that starts with the credit, and the length of the credit.
     fn with_credit(&self, items: &[ChunkItem]) -> (Vec<u8>, u32) {
-        let free = Resources { cpus_milli: u64::from(self.credit) * 1_000, memory: 1 << 30, ..Resources::default() };
+        let free = Resources {
+            cpus_milli: u64::from(self.credit) * 1_000,
+            memory: 1 << 30,
+            ..Resources::default()
+        };
         let room = WorkerRoom::unused(&free, u32::MAX);
-        let record = Credit { room, chunks: u32::MAX, jobs: self.jobs.clone(), ..Credit::default() }.to_record();
+        let record = Credit {
+            room,
+            chunks: u32::MAX,
+            jobs: self.jobs.clone(),
+            ..Credit::default()
+        }
+        .to_record();
         self.credit_number.set(self.credit_number.get() + 1);
-        let report = CreditReport { number: self.credit_number.get(), clock: Instant(0), record: &record };
+        let report = CreditReport {
+            number: self.credit_number.get(),
+            clock: Instant(0),
+            record: &record,
+        };
         report.before(records_bytes(items))
     }
 
     pub fn heartbeat_running(&self, items: &[ChunkItem]) -> Vec<u8> {
         let (body, credit_length) = self.with_credit(items);
-        WorkerStatus { num_items: items.len() as u32, credit_length, ..self.status() }.frame(self.node, &body)
+        WorkerStatus {
+            num_items: items.len() as u32,
+            credit_length,
+            ..self.status()
+        }
+        .frame(self.node, &body)
     }
 
     pub fn accepted(&self, job: JobId, range: ChunkRange, attempt: u32) -> Vec<u8> {
@@ -149,7 +178,13 @@ impl Worker {
         inventory.frame(self.node, &body)
     }
 
-    pub fn retract_answer(&self, sequence: u64, job: JobId, range: ChunkRange, items: &[ChunkItem]) -> Vec<u8> {
+    pub fn retract_answer(
+        &self,
+        sequence: u64,
+        job: JobId,
+        range: ChunkRange,
+        items: &[ChunkItem],
+    ) -> Vec<u8> {
         let (body, credit_length) = self.with_credit(items);
         let answer = RetractAnswer {
             job_uuid: job,
@@ -167,12 +202,24 @@ impl Worker {
     }
 
     pub fn killed(&self, request: u64) -> Vec<u8> {
-        Killed { request, boot: self.boot, ..Killed::DEFAULT }.frame(self.node, &[])
+        Killed {
+            request,
+            boot: self.boot,
+            ..Killed::DEFAULT
+        }
+        .frame(self.node, &[])
     }
 
     /// The refusal of an assignment whose job body the worker does not have.
     pub fn unknown_job(&self, sequence: u64, job: JobId) -> Vec<u8> {
-        error_frame(self.node, ErrorCode::UnknownJob, Some(Kind::WorkerRequest), sequence, job, "no body")
+        error_frame(
+            self.node,
+            ErrorCode::UnknownJob,
+            Some(Kind::WorkerRequest),
+            sequence,
+            job,
+            "no body",
+        )
     }
 
     pub fn record(&self) -> NodeRecord {
@@ -184,17 +231,27 @@ impl Worker {
             memory: 1 << 30,
             account: self.account,
             name: "w".into(),
-            offer: WorkerOffer { runs_containers: !self.lacks_containers, ..WorkerOffer::default() },
+            offer: WorkerOffer {
+                runs_containers: !self.lacks_containers,
+                ..WorkerOffer::default()
+            },
             ..NodeRecord::new(self.node, Role::Worker)
         }
     }
 
     pub fn registered(&self) -> LogEvent<'static> {
-        LogEvent::NodeRegistered { node: self.record() }
+        LogEvent::NodeRegistered {
+            node: self.record(),
+        }
     }
 
     pub fn draining(&self) -> LogEvent<'static> {
-        LogEvent::NodeRegistered { node: NodeRecord { state: NodeState::Draining, ..self.record() } }
+        LogEvent::NodeRegistered {
+            node: NodeRecord {
+                state: NodeState::Draining,
+                ..self.record()
+            },
+        }
     }
 }
 
@@ -207,7 +264,10 @@ pub fn running(job: JobId, range: ChunkRange, attempt: u32) -> ChunkItem {
 }
 
 pub fn address_of(master: PeerId) -> MasterAddress {
-    MasterAddress { endpoint: format!("tcp://m{}", master.0), key: ClientKey([master.0 as u8; 32]) }
+    MasterAddress {
+        endpoint: format!("tcp://m{}", master.0),
+        key: ClientKey([master.0 as u8; 32]),
+    }
 }
 
 pub fn config(masters: &[PeerId]) -> CoreConfig {
@@ -219,7 +279,10 @@ pub fn config(masters: &[PeerId]) -> CoreConfig {
         endpoint: "tcp://l1".into(),
         public_key: ClientKey([9; 32]),
         pid: 5,
-        masters: masters.iter().map(|master| (*master, address_of(*master))).collect(),
+        masters: masters
+            .iter()
+            .map(|master| (*master, address_of(*master)))
+            .collect(),
         timings: Timings::default(),
     }
 }
@@ -296,8 +359,10 @@ impl Scenario {
                         Message::Watch(watch, _) => self.watch = Some(watch),
                         _ => {}
                     }
-                    let is_routine =
-                        matches!(message.kind(), Kind::NodeHello | Kind::LoadBalancerHeartbeat | Kind::Watch);
+                    let is_routine = matches!(
+                        message.kind(),
+                        Kind::NodeHello | Kind::LoadBalancerHeartbeat | Kind::Watch
+                    );
                     if self.shows_routine || !is_routine {
                         lines.push(format!("{}: {}", who(to), message_text(message)));
                     }
@@ -341,7 +406,13 @@ impl Scenario {
         let mut heartbeat_at = self.now + ms(1000);
         let mut lines = Vec::new();
         loop {
-            let next = self.core.next_deadline().unwrap_or(end).max(self.now).min(heartbeat_at).min(end);
+            let next = self
+                .core
+                .next_deadline()
+                .unwrap_or(end)
+                .max(self.now)
+                .min(heartbeat_at)
+                .min(end);
             self.now = next;
             lines.extend(self.tick());
             if next == heartbeat_at {
@@ -353,7 +424,11 @@ impl Scenario {
                 return lines;
             }
             // A timer set to the current time is due at once, so advance the clock or the loop would never end.
-            if self.core.next_deadline().is_some_and(|deadline| deadline <= self.now) {
+            if self
+                .core
+                .next_deadline()
+                .is_some_and(|deadline| deadline <= self.now)
+            {
                 self.now = self.now + Duration::from_micros(1);
             }
         }
@@ -380,43 +455,81 @@ impl Scenario {
     /// Answers the watch if there are new entries.
     pub fn answer_watch(&mut self) -> Vec<String> {
         let index = self.index();
-        let is_due = |watch: &mut Watch| self.answers_watches && !watch.is_fresh && watch.after < index;
-        let Some(watch) = self.watch.take_if(is_due) else { return Vec::new() };
+        let is_due =
+            |watch: &mut Watch| self.answers_watches && !watch.is_fresh && watch.after < index;
+        let Some(watch) = self.watch.take_if(is_due) else {
+            return Vec::new();
+        };
         let entries = &self.log[watch.after as usize..];
         let num_events = entries.iter().map(|(count, _)| count).sum();
-        let body: Vec<u8> = entries.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+        let body: Vec<u8> = entries
+            .iter()
+            .flat_map(|(_, bytes)| bytes.clone())
+            .collect();
         let (request, after) = (watch.request, watch.after);
-        let batch = WatchBatch { request, after, index, num_events, ..WatchBatch::DEFAULT };
+        let batch = WatchBatch {
+            request,
+            after,
+            index,
+            num_events,
+            ..WatchBatch::DEFAULT
+        };
         self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body))
     }
 
     /// Answers the last query with the current index.
     pub fn answer_query(&mut self) -> Vec<String> {
-        let answer = Answer { request: self.query_request, index: self.index(), ..Answer::DEFAULT };
+        let answer = Answer {
+            request: self.query_request,
+            index: self.index(),
+            ..Answer::DEFAULT
+        };
         self.receives(MASTER, &answer.frame(NODE_OF_MASTER, &[]))
     }
 
     /// Answers the last hello, and then the watch with a snapshot at the current index.
     pub fn snapshot(&mut self, events: &[LogEvent<'_>]) -> Vec<String> {
-        let welcome = NodeWelcome { request: self.hello_request, ..NodeWelcome::DEFAULT };
+        let welcome = NodeWelcome {
+            request: self.hello_request,
+            ..NodeWelcome::DEFAULT
+        };
         let welcomed = self.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[]));
         let Watch { request, after, .. } = self.watch.take().expect("a watch");
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
         let (index, num_events) = (self.index(), events.len() as u32);
-        let batch = WatchBatch { request, after, index, is_snapshot: true, num_events, ..WatchBatch::DEFAULT };
-        [welcomed, self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes))].concat()
+        let batch = WatchBatch {
+            request,
+            after,
+            index,
+            is_snapshot: true,
+            num_events,
+            ..WatchBatch::DEFAULT
+        };
+        [
+            welcomed,
+            self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes)),
+        ]
+        .concat()
     }
 
     /// Makes the load balancer primary.
     pub fn grant(&mut self, epoch: u64) -> Vec<String> {
         self.epoch = epoch;
-        self.log(&[LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch }])
+        self.log(&[LogEvent::EpochGranted {
+            load_balancer: US,
+            boot: OUR_BOOT,
+            epoch,
+        }])
     }
 
     /// Makes another load balancer primary.
     pub fn grant_other(&mut self, epoch: u64) -> Vec<String> {
-        self.log(&[LogEvent::EpochGranted { load_balancer: OTHER_LOAD_BALANCER, boot: BootNonce(1), epoch }])
+        self.log(&[LogEvent::EpochGranted {
+            load_balancer: OTHER_LOAD_BALANCER,
+            boot: BootNonce(1),
+            epoch,
+        }])
     }
 
     pub fn submit(&mut self, job: JobId, chunk_count: u32) -> Vec<String> {
@@ -424,21 +537,44 @@ impl Scenario {
     }
 
     pub fn submit_with(&mut self, job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<String> {
-        let (number, owner, frame) = (self.index(), JobOwner::default(), submit(job, chunk_count, spec));
-        self.log(&[LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame: (&frame[..]).into() }])
+        let (number, owner, frame) = (
+            self.index(),
+            JobOwner::default(),
+            submit(job, chunk_count, spec),
+        );
+        self.log(&[LogEvent::JobAccepted {
+            number,
+            submitted_at: WallTime(0),
+            owner,
+            frame: (&frame[..]).into(),
+        }])
     }
 
     /// Logs the job of a reserved container.
     pub fn submit_service(&mut self, job: JobId, spec: &JobSpec, service: Service) -> Vec<String> {
-        let additions = JobAdditions { service: Some(service), copy: None };
-        let frame = [submit(job, 1, spec), additions.to_record()].concat().into();
+        let additions = JobAdditions {
+            service: Some(service),
+            copy: None,
+        };
+        let frame = [submit(job, 1, spec), additions.to_record()]
+            .concat()
+            .into();
         let (number, owner) = (self.index(), JobOwner::default());
-        self.log(&[LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame }])
+        self.log(&[LogEvent::JobAccepted {
+            number,
+            submitted_at: WallTime(0),
+            owner,
+            frame,
+        }])
     }
 
     /// Logs the end of these chunks.
     pub fn end(&mut self, job: JobId, range: ChunkRange, state: ChunkState) -> Vec<String> {
-        self.log(&[LogEvent::ChunksEnded { job, state, ranges: vec![range] }])
+        self.log(&[LogEvent::ChunksEnded {
+            job,
+            state,
+            ranges: vec![range],
+        }])
     }
 
     /// Registers and connects the worker, with an empty inventory.
@@ -468,7 +604,10 @@ impl Scenario {
     ) -> Vec<String> {
         (worker.seen, worker.credit) = (seen, credit);
         [
-            self.step(Event::Received { from: worker.peer, frame: &worker.accepted(job, range, 1) }),
+            self.step(Event::Received {
+                from: worker.peer,
+                frame: &worker.accepted(job, range, 1),
+            }),
             self.heartbeat(worker),
         ]
         .concat()
@@ -503,22 +642,47 @@ fn message_text(message: Message<'_>) -> String {
                 (0, 0) => "nothing".into(),
                 (0, u64::MAX) => "nothing, no time limit".into(),
                 (0, limit) => format!("nothing, time limit {limit} ms"),
-                _ => format!("{} attempt {}", chunks(m.job_uuid, m.first, m.count), m.attempt),
+                _ => format!(
+                    "{} attempt {}",
+                    chunks(m.job_uuid, m.first, m.count),
+                    m.attempt
+                ),
             };
-            let behind = if m.behind > 0 { format!(" behind {}", m.behind) } else { String::new() };
+            let behind = if m.behind > 0 {
+                format!(" behind {}", m.behind)
+            } else {
+                String::new()
+            };
             format!("assign #{} {assigned}{behind}{with_body}", m.sequence)
         }
-        Message::Retract(m, _) => format!("retract #{} {}", m.sequence, chunks(m.job_uuid, m.first, m.count)),
-        Message::Kill(m, _) => format!("kill {} index {}", chunks(m.job_uuid, m.first, m.count), m.index),
+        Message::Retract(m, _) => format!(
+            "retract #{} {}",
+            m.sequence,
+            chunks(m.job_uuid, m.first, m.count)
+        ),
+        Message::Kill(m, _) => format!(
+            "kill {} index {}",
+            chunks(m.job_uuid, m.first, m.count),
+            m.index
+        ),
         Message::InventoryRequest(m, _) => format!("request inventory epoch {}", m.epoch),
         Message::Lost(m, body) => {
             let stopped = if m.was_stopped { " stopped" } else { "" };
             let restarted = if m.has_newer_boot { " restarted" } else { "" };
-            let items = records_of::<ChunkItem>(body, m.num_items).expect("whole items").iter();
-            let text =
-                |it: &ChunkItem| format!(", {} attempt {}", chunks(it.job(), it.first, it.count), { it.attempt });
+            let items = records_of::<ChunkItem>(body, m.num_items)
+                .expect("whole items")
+                .iter();
+            let text = |it: &ChunkItem| {
+                format!(", {} attempt {}", chunks(it.job(), it.first, it.count), {
+                    it.attempt
+                })
+            };
             let items: String = items.map(text).collect();
-            format!("lost w{} boot {}{stopped}{restarted}{items}", m.worker_uuid.0[0] - 0x10, m.worker_boot.0)
+            format!(
+                "lost w{} boot {}{stopped}{restarted}{items}",
+                m.worker_uuid.0[0] - 0x10,
+                m.worker_boot.0
+            )
         }
         Message::Query(..) => "query".into(),
         Message::NodeHello(m, body) => {
@@ -526,12 +690,22 @@ fn message_text(message: Message<'_>) -> String {
             format!("hello {name} boot {}", m.boot.0)
         }
         Message::LoadBalancerHeartbeat(m, _) => {
-            format!("heartbeat epoch {} index {} workers {}", m.epoch, m.index, m.workers_seen)
+            format!(
+                "heartbeat epoch {} index {} workers {}",
+                m.epoch, m.index, m.workers_seen
+            )
         }
         Message::Watch(m, _) => {
-            format!("watch after {}{}", m.after, if m.is_fresh { " fresh" } else { "" })
+            format!(
+                "watch after {}{}",
+                m.after,
+                if m.is_fresh { " fresh" } else { "" }
+            )
         }
-        Message::Error(m, _) => format!("error {}", ErrorCode::from_number(m.code).expect("a known code")),
+        Message::Error(m, _) => format!(
+            "error {}",
+            ErrorCode::from_number(m.code).expect("a known code")
+        ),
         other => panic!("unexpected {:?}", other.kind()),
     }
 }

@@ -12,16 +12,16 @@ use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
 use wire::quota::LimitKind;
 use wire::record::{NodeRecord, Receipt, StoredFile};
 use wire::{
-    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, StatusState, ToMaster, WallTime,
-    bytes_text,
+    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, StatusState,
+    ToMaster, WallTime, bytes_text,
 };
 
 use wire::change::{AccessChange, JobStep, MasterStep, NodeStep};
 
 use super::backlog::{PendingReply, ReplyKind, RequestKey};
 use super::entry::{
-    CANCEL_RUNNING_MAX, Cancel, JobChange, LogRequest, MasterChange, NodeChange, RecordedFile, ResultBatch, Submit,
-    SubmittedGraph, from_account,
+    CANCEL_RUNNING_MAX, Cancel, JobChange, LogRequest, MasterChange, NodeChange, RecordedFile,
+    ResultBatch, Submit, SubmittedGraph, from_account,
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::raft::raft_id;
@@ -43,13 +43,33 @@ fn refuse(code: ErrorCode, detail: impl Into<String>) -> Check {
 impl Core {
     /// Handles a message that may need a log entry. `is_current` is true if this master has confirmed, after the
     /// message arrived, that it still leads.
-    pub(super) fn on_request(&mut self, received: Received<'_>, is_current: bool, turn: &mut Turn<'_>) {
-        let Received { from, role, key: sender, message, frame } = received;
+    pub(super) fn on_request(
+        &mut self,
+        received: Received<'_>,
+        is_current: bool,
+        turn: &mut Turn<'_>,
+    ) {
+        let Received {
+            from,
+            role,
+            key: sender,
+            message,
+            frame,
+        } = received;
         let MessageSender { by, scope, .. } = received.sender(&self.state, turn.wall);
         let (kind, request) = (message.kind(), message.request());
-        let key = RequestKey::Numbered { from, kind, request };
+        let key = RequestKey::Numbered {
+            from,
+            kind,
+            request,
+        };
         let common = PendingReply::none(key, kind, frame.len());
-        let mut reply = PendingReply { to: Some(from), owner: by.into(), request, ..common };
+        let mut reply = PendingReply {
+            to: Some(from),
+            owner: by.into(),
+            request,
+            ..common
+        };
         let parsed = match LogRequest::decode(frame) {
             Ok(parsed) => parsed,
             Err(error) => return self.refuse(&reply, error.into(), turn),
@@ -59,8 +79,11 @@ impl Core {
         let check = match &parsed {
             _ if let Err(refused) = access::check(&self.state, by, scope, &parsed) => {
                 // The request is checked again once leadership is confirmed. Record the refusal only then.
-                if let (RequestOutcome::Refused(why), Caller::Account(account), true) = (&refused, by, is_current) {
-                    self.refused.push(turn.wall, account, format!("refused: {why}"));
+                if let (RequestOutcome::Refused(why), Caller::Account(account), true) =
+                    (&refused, by, is_current)
+                {
+                    self.refused
+                        .push(turn.wall, account, format!("refused: {why}"));
                 }
                 Ok(Some(refused))
             }
@@ -79,22 +102,34 @@ impl Core {
             LogRequest::RecordFile(recorded) => self.check_file(recorded, by.account()),
             LogRequest::Results(results) => {
                 (reply.job, reply.reply) = (results.job, ReplyKind::ResultConfirmed);
-                reply.key = RequestKey::Batch { worker: results.worker, boot: results.boot, batch: results.batch };
-                self.presence.on_contact(&self.state, results.worker, results.boot, turn.now);
+                reply.key = RequestKey::Batch {
+                    worker: results.worker,
+                    boot: results.boot,
+                    batch: results.batch,
+                };
+                self.presence
+                    .on_contact(&self.state, results.worker, results.boot, turn.now);
                 self.outputs.on_contact(results.worker, from);
                 if let ToMaster::WorkerStatus(status, _) = message {
                     self.presence.on_inputs(&self.state, &status);
                 }
                 // A peer without a role uses a local socket, and is trusted.
                 match role.is_some() && results.has_ended() && !self.is_sealed(results) {
-                    true => refuse(ErrorCode::NotAllowed, "these chunks were not assigned to this worker"),
+                    true => refuse(
+                        ErrorCode::NotAllowed,
+                        "these chunks were not assigned to this worker",
+                    ),
                     false => self.check_results(results),
                 }
             }
             LogRequest::Register(record) => {
-                reply.reply = ReplyKind::NodeWelcome { node: record.node, boot: record.boot };
+                reply.reply = ReplyKind::NodeWelcome {
+                    node: record.node,
+                    boot: record.boot,
+                };
                 let check = self.check_registration(record);
-                self.presence.on_contact(&self.state, record.node, record.boot, turn.now);
+                self.presence
+                    .on_contact(&self.state, record.node, record.boot, turn.now);
                 check
             }
             LogRequest::Lost(lost, _) => self.check_lost(lost, turn.now),
@@ -103,7 +138,9 @@ impl Core {
                 self.check_master_change(change)
             }
             LogRequest::SwitchBuild(build) if *build == self.config.build => UNCHANGED,
-            LogRequest::SwitchBuild(_) if self.switch.is_some() => refuse(ErrorCode::Busy, "a switch is in progress"),
+            LogRequest::SwitchBuild(_) if self.switch.is_some() => {
+                refuse(ErrorCode::Busy, "a switch is in progress")
+            }
             LogRequest::SwitchBuild(build) => self.check_voters_have(build).and(PROPOSE),
             LogRequest::DropFiles(..) => PROPOSE,
             LogRequest::Pin(file, _) if self.state.files.get(*file).is_none() => {
@@ -125,14 +162,18 @@ impl Core {
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
             },
             LogRequest::ChangeJob(change) => self.check_job_change(*change, turn),
-            LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => {
-                self.encrypt_secret(by.account(), secret).and_then(|encrypted| {
+            LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => self
+                .encrypt_secret(by.account(), secret)
+                .and_then(|encrypted| {
                     replacement = Some(encrypted);
                     PROPOSE
-                })
-            }
+                }),
             LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
-            LogRequest::Command(command) if self.state.authorized_key(command, sender).is_some() => PROPOSE,
+            LogRequest::Command(command)
+                if self.state.authorized_key(command, sender).is_some() =>
+            {
+                PROPOSE
+            }
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
             | LogRequest::Survived(_)
@@ -147,7 +188,9 @@ impl Core {
             | LogRequest::ShareKey(_)
             | LogRequest::FoundLedger(_)
             | LogRequest::TickLedger { .. }
-            | LogRequest::RunTask(..) => refuse(ErrorCode::NotAllowed, "only the leader makes this request"),
+            | LogRequest::RunTask(..) => {
+                refuse(ErrorCode::NotAllowed, "only the leader makes this request")
+            }
         };
         match check {
             // Another master may lead by now and have newer state, so confirm leadership before answering. Proposals
@@ -156,7 +199,10 @@ impl Core {
             Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
             Err(error) => {
                 if let LogRequest::Lost(Lost { worker_uuid, .. }, _) = &parsed {
-                    let line = format!("did not declare worker {worker_uuid} lost: {}", error.detail);
+                    let line = format!(
+                        "did not declare worker {worker_uuid} lost: {}",
+                        error.detail
+                    );
                     turn.log(LogLevel::Info, line);
                 }
                 self.refuse(&reply, error, turn)
@@ -168,7 +214,10 @@ impl Core {
                 let extended = if let LogRequest::Cancel(cancel) = &parsed {
                     self.stamp_cancel(cancel)
                 } else if let LogRequest::Command(command) = &parsed {
-                    self.state.ledger.as_ref().and_then(|ledger| task::with_job(ledger, command, turn.node))
+                    self.state
+                        .ledger
+                        .as_ref()
+                        .and_then(|ledger| task::with_job(ledger, command, turn.node))
                 } else {
                     replacement
                 };
@@ -205,20 +254,27 @@ impl Core {
             }
             return;
         }
-        let is_new = matches!(reply.kind, Kind::SubmitJob | Kind::SubmitGraph | Kind::RecordFile);
+        let is_new = matches!(
+            reply.kind,
+            Kind::SubmitJob | Kind::SubmitGraph | Kind::RecordFile
+        );
         // When disk space is low, requests that end or delete something are accepted, because they may free space.
         if self.is_disk_full || (self.is_disk_low && is_new) {
             // `NotReady` makes the client ask again, until it finds the next leader.
             let error = match self.raft.is_handing_over() {
-                true => {
-                    ErrorReply::new(ErrorCode::NotReady, "the disk of the master is full: another master takes over")
-                }
+                true => ErrorReply::new(
+                    ErrorCode::NotReady,
+                    "the disk of the master is full: another master takes over",
+                ),
                 false => ErrorReply::disk_full(),
             };
             return self.refuse(&reply, error, turn);
         }
         let limits = &self.config.limits;
-        if !self.backlog.has_room(&reply, limits.backlog_max, limits.backlog_bytes_max) {
+        if !self
+            .backlog
+            .has_room(&reply, limits.backlog_max, limits.backlog_bytes_max)
+        {
             let error = ErrorReply::new(ErrorCode::Busy, "too many requests are in progress");
             return self.refuse(&reply, error, turn);
         }
@@ -249,16 +305,28 @@ impl Core {
     fn check_job(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
         if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
             let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
-            return refuse(ErrorCode::TooLarge, format!("the job takes {size} bytes, the limit is {max}"));
+            return refuse(
+                ErrorCode::TooLarge,
+                format!("the job takes {size} bytes, the limit is {max}"),
+            );
         }
         for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             let is_held = self.state.may_read(*id, owner);
-            let is_known = self.state.files.get(*id).filter(|_| is_held).is_some_and(|file| {
-                file.length == input.file_length && (input.hash.is_nil() || file.hash == input.hash)
-            });
+            let is_known = self
+                .state
+                .files
+                .get(*id)
+                .filter(|_| is_held)
+                .is_some_and(|file| {
+                    file.length == input.file_length
+                        && (input.hash.is_nil() || file.hash == input.hash)
+                });
             if !is_known {
                 let path = bytes_text(&input.path);
-                let detail = format!("input '{path}': no file {id} of {} bytes is stored", input.file_length);
+                let detail = format!(
+                    "input '{path}': no file {id} of {} bytes is stored",
+                    input.file_length
+                );
                 return refuse(ErrorCode::FileUnknown, detail);
             }
         }
@@ -266,12 +334,23 @@ impl Core {
             Ok(payer) => payer,
             Err(refused) => return Ok(Some(refused)),
         };
-        let time_limit = self.state.time_limit_for(submit, owner).map(Duration::from_millis);
-        let demand =
-            JobDemand { shape: &JobShape::of(&submit.spec), owner, time_limit, pools: &self.state.quotas.pools };
+        let time_limit = self
+            .state
+            .time_limit_for(submit, owner)
+            .map(Duration::from_millis);
+        let demand = JobDemand {
+            shape: &JobShape::of(&submit.spec),
+            owner,
+            time_limit,
+            pools: &self.state.quotas.pools,
+        };
         self.check_gpu_and_cpu_limits(demand)?;
-        let may_wait =
-            || submit.spec.start.waits_for_workers || self.state.fits_admitted(demand, payer, &submit.spec, turn.wall);
+        let may_wait = || {
+            submit.spec.start.waits_for_workers
+                || self
+                    .state
+                    .fits_admitted(demand, payer, &submit.spec, turn.wall)
+        };
         match self.refusal(demand, turn).filter(|_| !may_wait()) {
             Some(why) => refuse(ErrorCode::Impossible, format!("{why}{WAIT_HINT}")),
             None => PROPOSE,
@@ -281,11 +360,21 @@ impl Core {
     /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
     fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
         let (owner, need) = (demand.owner, demand.shape.resources());
-        for (kind, need) in [(LimitKind::Cpus, need.cpus_milli), (LimitKind::Gpus, need.gpus_milli)] {
-            if let Some(limit) = self.state.quotas.limit(owner, kind).filter(|limit| *limit < need) {
+        for (kind, need) in [
+            (LimitKind::Cpus, need.cpus_milli),
+            (LimitKind::Gpus, need.gpus_milli),
+        ] {
+            if let Some(limit) = self
+                .state
+                .quotas
+                .limit(owner, kind)
+                .filter(|limit| *limit < need)
+            {
                 let (limit, need) = (kind.text(limit), kind.text(need));
                 let remedy = "ask for less, or ask an operator (zg user limit)";
-                let detail = format!("the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}");
+                let detail = format!(
+                    "the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
+                );
                 return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
             }
         }
@@ -294,27 +383,60 @@ impl Core {
 
     /// Explains why no worker can run a job, whether connected or planned by an allocator.
     fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
-        let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);
+        let is_alive = |node| {
+            self.presence
+                .is_alive(node, turn.now, self.config.timings.grace_ms)
+        };
         self.refusal_among(is_alive, demand, turn)?;
         // The worker that fits may be the last to find a new leader.
-        self.refusal_among(|node| is_alive(node) || self.awaits_contact(node, turn.now), demand, turn)
+        self.refusal_among(
+            |node| is_alive(node) || self.awaits_contact(node, turn.now),
+            demand,
+            turn,
+        )
     }
 
     /// Looks at one worker of each kind, and at those that the job names. Others are needed only if that one is excluded
     /// or ends too early.
-    fn refusal_among(&self, counts: impl Fn(NodeId) -> bool, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
+    fn refusal_among(
+        &self,
+        counts: impl Fn(NodeId) -> bool,
+        demand: JobDemand<'_>,
+        turn: &Turn<'_>,
+    ) -> Option<String> {
         let is_up = |node: &NodeRecord| !node.has_left && counts(node.node);
         let names = &demand.shape.requirements.nodes;
-        let named = names.iter().flat_map(|name| self.state.workers_named(name)).filter(|(_, node)| is_up(node));
-        let is_settled = |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
+        let named = names
+            .iter()
+            .flat_map(|name| self.state.workers_named(name))
+            .filter(|(_, node)| is_up(node));
+        let is_settled =
+            |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
         let samples = self.state.worker_kinds().flat_map(|(kind, workers)| {
             let count = if is_settled(kind) { 1 } else { usize::MAX };
-            workers.filter(|node| is_up(node)).take(count).map(move |node| (kind, node))
+            workers
+                .filter(|node| is_up(node))
+                .take(count)
+                .map(move |node| (kind, node))
         });
-        let allocators = self.state.directory.allocators.serving(demand.owner, turn.wall);
-        let planned: Vec<_> = allocators.map(|allocator| (allocator, allocator.kind())).collect();
-        let connected = named.chain(samples).map(|(kind, node)| node.facts(kind, turn.wall));
-        demand.refusal(connected.chain(planned.iter().map(|(allocator, kind)| allocator.facts(kind))))
+        let allocators = self
+            .state
+            .directory
+            .allocators
+            .serving(demand.owner, turn.wall);
+        let planned: Vec<_> = allocators
+            .map(|allocator| (allocator, allocator.kind()))
+            .collect();
+        let connected = named
+            .chain(samples)
+            .map(|(kind, node)| node.facts(kind, turn.wall));
+        demand.refusal(
+            connected.chain(
+                planned
+                    .iter()
+                    .map(|(allocator, kind)| allocator.facts(kind)),
+            ),
+        )
     }
 
     fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {
@@ -323,10 +445,27 @@ impl Core {
         };
         match change.step {
             JobStep::SetMemory(memory) => {
-                let shape = &JobShape { memory: Some(memory), ..job.shape() };
-                let demand = JobDemand { shape, owner: job.owner, time_limit: None, pools: &self.state.quotas.pools };
+                let shape = &JobShape {
+                    memory: Some(memory),
+                    ..job.shape()
+                };
+                let demand = JobDemand {
+                    shape,
+                    owner: job.owner,
+                    time_limit: None,
+                    pools: &self.state.quotas.pools,
+                };
                 // A job that waits for a worker anyway may be changed.
-                let fits_now = || self.refusal(JobDemand { shape: &job.shape(), ..demand }, turn).is_none();
+                let fits_now = || {
+                    self.refusal(
+                        JobDemand {
+                            shape: &job.shape(),
+                            ..demand
+                        },
+                        turn,
+                    )
+                    .is_none()
+                };
                 self.refusal(demand, turn)
                     .filter(|_| fits_now())
                     .map_or(PROPOSE, |why| refuse(ErrorCode::Impossible, why))
@@ -355,7 +494,8 @@ impl Core {
         // A known file needs a new entry only if it would expire soon.
         let half = self.config.retention.idle_files_s.as_micros() as u64 / 2;
         let since = WallTime(self.state.stamp.0.saturating_sub(half));
-        let is_new = !self.state.files.is_held(file.file, account) || !self.state.files.is_stored(file, parts, since);
+        let is_new = !self.state.files.is_held(file.file, account)
+            || !self.state.files.is_stored(file, parts, since);
         if is_new { PROPOSE } else { UNCHANGED }
     }
 
@@ -363,68 +503,122 @@ impl Core {
     pub(super) fn check_receipts(&self, file: &StoredFile) -> Result<(), ErrorReply> {
         let is_valid = |receipt: &Receipt| {
             let key = &self.config.receipt_key;
-            content::verify_receipt(key, receipt.node, file.file, file.hash, file.length, &receipt.mac)
+            content::verify_receipt(
+                key,
+                receipt.node,
+                file.file,
+                file.hash,
+                file.length,
+                &receipt.mac,
+            )
         };
         let exists = |receipt: &Receipt| !self.state.files.gone.contains(&receipt.node);
         if file.receipts.iter().any(exists) && file.receipts.iter().all(is_valid) {
             return Ok(());
         }
-        let detail = format!("file {} of {} bytes has no valid receipt", file.file, file.length);
+        let detail = format!(
+            "file {} of {} bytes has no valid receipt",
+            file.file, file.length
+        );
         Err(ErrorReply::new(ErrorCode::ReceiptInvalid, detail))
     }
 
     /// True if a load balancer assigned all chunks of these results to the worker. The proof is the seals: the MACs
     /// that load balancers attach to assignments.
     fn is_sealed(&self, results: &ResultBatch) -> bool {
-        let ResultBatch { job, attempt, epoch, worker, ref seals, ref runs, .. } = *results;
+        let ResultBatch {
+            job,
+            attempt,
+            epoch,
+            worker,
+            ref seals,
+            ref runs,
+            ..
+        } = *results;
         let key = content::seal_key(&self.config.receipt_key);
         let mut assigned = ChunkSet::new();
         for claimed in seals {
             let range = claimed.range();
-            let sealed = SealedRange { job, range, attempt, epoch, worker };
+            let sealed = SealedRange {
+                job,
+                range,
+                attempt,
+                epoch,
+                worker,
+            };
             if range.is_within(u32::MAX) && content::seal(key, &sealed) == *claimed {
                 assigned.insert(range);
             }
         }
-        runs.iter().all(|run| assigned.count_in(run.range()) == u64::from(run.range().count))
+        runs.iter()
+            .all(|run| assigned.count_in(run.range()) == u64::from(run.range().count))
     }
 
     fn check_results(&self, results: &ResultBatch) -> Check {
         let is_metered = self.state.meter.has_news(results);
         let Some(job) = self.state.jobs.get(&results.job) else {
-            return if is_metered { PROPOSE } else { Ok(Some(RequestOutcome::UnknownJob { job: results.job })) };
+            return if is_metered {
+                PROPOSE
+            } else {
+                Ok(Some(RequestOutcome::UnknownJob { job: results.job }))
+            };
         };
         job.check_runs(&results.runs)?;
         if let Err(refused) = self.state.check_reused(job, results) {
             return Ok(Some(refused));
         }
-        let ResultBatch { attempt, state, ref runs, .. } = *results;
+        let ResultBatch {
+            attempt,
+            state,
+            ref runs,
+            ..
+        } = *results;
         let is_closed = runs.iter().all(|run| job.open.count_in(run.range()) == 0);
         let is_success = state == StatusState::Succeeded;
-        if (is_closed || !results.changes_chunks()) && !job.wants_remains(attempt, is_success, runs) && !is_metered {
+        if (is_closed || !results.changes_chunks())
+            && !job.wants_remains(attempt, is_success, runs)
+            && !is_metered
+        {
             return UNCHANGED;
         }
         // The worker keeps the results and sends them again.
         if self.is_full_of_records() {
-            return refuse(ErrorCode::Busy, "too many results are waiting to be archived");
+            return refuse(
+                ErrorCode::Busy,
+                "too many results are waiting to be archived",
+            );
         }
-        results.files.iter().try_for_each(|file| self.check_receipts(file))?;
+        results
+            .files
+            .iter()
+            .try_for_each(|file| self.check_receipts(file))?;
         PROPOSE
     }
 
     fn check_node_change(&self, change: NodeChange, now: Instant) -> Check {
         self.state.check_node_change(change)?;
-        let Some(record) = self.state.nodes.get(&change.node) else { return PROPOSE };
+        let Some(record) = self.state.nodes.get(&change.node) else {
+            return PROPOSE;
+        };
         if !matches!(change.step, NodeStep::Forget { .. }) {
             return PROPOSE;
         }
         // A running node would register again at once.
         let grace = self.config.timings.grace_ms;
         if self.presence.is_alive(change.node, now, grace) {
-            return refuse(ErrorCode::InvalidRequest, format!("{} is running: stop it first", record.name));
+            return refuse(
+                ErrorCode::InvalidRequest,
+                format!("{} is running: stop it first", record.name),
+            );
         }
-        if self.leading_since.is_none_or(|since| now.since(since) < grace) {
-            let detail = format!("this master has just become leader, so {} may be running: try again", record.name);
+        if self
+            .leading_since
+            .is_none_or(|since| now.since(since) < grace)
+        {
+            let detail = format!(
+                "this master has just become leader, so {} may be running: try again",
+                record.name
+            );
             return refuse(ErrorCode::NotReady, detail);
         }
         PROPOSE
@@ -436,15 +630,23 @@ impl Core {
             // After the leadership is confirmed, the command is checked again and gets the same answer.
             Some(ledger) if Mailbox::takes(command) => {
                 let reply = self.mailbox.post(ledger, command).encode();
-                Ok(Some(RequestOutcome::Replied { reply, hash: ledger.hash() }))
+                Ok(Some(RequestOutcome::Replied {
+                    reply,
+                    hash: ledger.hash(),
+                }))
             }
             Some(ledger) => match ledger.admit(command) {
                 Admission::Propose => Ok(self.state.check_secrets_of_order(command).err()),
                 Admission::Answered(reply) | Admission::Refused(reply) => {
-                    Ok(Some(RequestOutcome::Replied { reply: reply.encode(), hash: ledger.hash() }))
+                    Ok(Some(RequestOutcome::Replied {
+                        reply: reply.encode(),
+                        hash: ledger.hash(),
+                    }))
                 }
             },
-            None if self.config.genesis.is_some() => refuse(ErrorCode::NotReady, "the ledger is being created"),
+            None if self.config.genesis.is_some() => {
+                refuse(ErrorCode::NotReady, "the ledger is being created")
+            }
             None => Err(ErrorReply::no_ledger()),
         }
     }
@@ -454,9 +656,13 @@ impl Core {
         match self.state.nodes.get(&record.node) {
             // If a newer boot is registered, the reply reports it.
             Some(known) if known.boot > record.boot || known == record => UNCHANGED,
-            None if self.state.nodes.len() >= self.config.limits.nodes_max => {
-                refuse(ErrorCode::Busy, format!("{} nodes are registered, which is the limit", self.state.nodes.len()))
-            }
+            None if self.state.nodes.len() >= self.config.limits.nodes_max => refuse(
+                ErrorCode::Busy,
+                format!(
+                    "{} nodes are registered, which is the limit",
+                    self.state.nodes.len()
+                ),
+            ),
             Some(_) | None => PROPOSE,
         }
     }
@@ -494,13 +700,23 @@ impl Core {
     fn check_removal(&mut self, node: NodeId) -> Check {
         if node == self.config.node {
             self.raft.transfer_leader(|_| true);
-            return refuse(ErrorCode::NotReady, "this master must transfer leadership first: try again");
+            return refuse(
+                ErrorCode::NotReady,
+                "this master must transfer leadership first: try again",
+            );
         }
-        let is_remaining =
-            |(member, membership): &(&NodeId, &Membership)| **membership == Membership::Voter && **member != node;
-        let remaining: Vec<NodeId> =
-            self.state.members.iter().filter(is_remaining).map(|(member, _)| *member).collect();
-        let is_up = |voter: &&NodeId| **voter == self.config.node || self.raft.is_active(raft_id(**voter));
+        let is_remaining = |(member, membership): &(&NodeId, &Membership)| {
+            **membership == Membership::Voter && **member != node
+        };
+        let remaining: Vec<NodeId> = self
+            .state
+            .members
+            .iter()
+            .filter(is_remaining)
+            .map(|(member, _)| *member)
+            .collect();
+        let is_up =
+            |voter: &&NodeId| **voter == self.config.node || self.raft.is_active(raft_id(**voter));
         let up = remaining.iter().filter(is_up).count();
         if up * 2 <= remaining.len() {
             let detail = format!(
@@ -517,7 +733,11 @@ impl Core {
             return Ok(Some(outcome));
         }
         let worker = lost.worker_uuid;
-        let registered = self.state.nodes.get(&worker).map_or(BootNonce::NONE, |record| record.boot);
+        let registered = self
+            .state
+            .nodes
+            .get(&worker)
+            .map_or(BootNonce::NONE, |record| record.boot);
         let newest = self.presence.boot(worker);
         if registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped {
             return PROPOSE;
@@ -526,10 +746,16 @@ impl Core {
         let leading_since = self.leading_since.expect("only a leader checks requests");
         // The worker must be silent towards this master too. Otherwise a load balancer that is cut off from the workers
         // would make all running jobs fail.
-        let contact = self.presence.last_contact(worker).filter(|_| newest == lost.worker_boot);
+        let contact = self
+            .presence
+            .last_contact(worker)
+            .filter(|_| newest == lost.worker_boot);
         let silence = now.since(contact.unwrap_or(leading_since).max(leading_since));
         if silence < grace {
-            let detail = format!("the worker may be alive: it has been silent for only {} ms", silence.as_millis());
+            let detail = format!(
+                "the worker may be alive: it has been silent for only {} ms",
+                silence.as_millis()
+            );
             return refuse(ErrorCode::Busy, detail);
         }
         PROPOSE

@@ -80,12 +80,21 @@ impl Archiver {
     }
 
     /// Looks for data to archive among the chunks that a log entry has ended.
-    pub(super) fn on_events(&mut self, events: &[LogEvent<'_>], state: &State, segment_chunks: u32) {
+    pub(super) fn on_events(
+        &mut self,
+        events: &[LogEvent<'_>],
+        state: &State,
+        segment_chunks: u32,
+    ) {
         for event in events {
             if let LogEvent::ChunksEnded { job, ranges, .. } = event {
                 // The same entry may have deleted the job.
-                let Some(job) = state.jobs.get(job) else { continue };
-                ranges.iter().for_each(|range| self.examine(job, *range, segment_chunks));
+                let Some(job) = state.jobs.get(job) else {
+                    continue;
+                };
+                ranges
+                    .iter()
+                    .for_each(|range| self.examine(job, *range, segment_chunks));
             }
             // The outputs of a copy that has ended are no longer hidden.
             if let LogEvent::JobChanged { job, .. } = event
@@ -105,10 +114,15 @@ impl Archiver {
             }
             return;
         }
-        let blocks = kept_blocks(job, within.first / segment_chunks * segment_chunks, segment_chunks);
+        let blocks = kept_blocks(
+            job,
+            within.first / segment_chunks * segment_chunks,
+            segment_chunks,
+        );
         for block in blocks.take_while(|block| u64::from(block.first) < within.end()) {
             if job.open.count_in(block) == 0 {
-                self.ready.extend(kept_gaps(job, block).map(|range| (job.job, range)));
+                self.ready
+                    .extend(kept_gaps(job, block).map(|range| (job.job, range)));
             }
         }
     }
@@ -129,7 +143,8 @@ impl Archiver {
         now: Instant,
     ) -> Option<Vec<u8>> {
         // An entry that was proposed but never applied is lost, so the item is stored again.
-        self.upload.take_if(|upload| upload.is_stored && !is_proposed);
+        self.upload
+            .take_if(|upload| upload.is_stored && !is_proposed);
         if self.upload.is_some() || now < self.pause_until {
             return None;
         }
@@ -138,26 +153,50 @@ impl Archiver {
             Some((job, range)) => ArchiveItem::Segment { job, range },
             None => match state.definitions.surplus(limits.definition_bytes_max) {
                 Some(job) => ArchiveItem::Definition(job),
-                None if state.journal.tail.len() >= limits.journal_bytes_max => ArchiveItem::Journal,
+                None if state.journal.tail.len() >= limits.journal_bytes_max => {
+                    ArchiveItem::Journal
+                }
                 None => ArchiveItem::Shard(self.next_shard(state, limits, now)?),
             },
         };
         let bytes = match item {
-            ArchiveItem::Segment { job, range } => {
-                state.jobs[&job].segment(range).expect("the chunks have ended and are not archived").encode()
-            }
-            ArchiveItem::Definition(job) => state.jobs[&job].definition().expect("it is in memory").to_vec(),
-            ArchiveItem::Shard(shard) => state.ledger.as_ref().expect("shards are in the ledger").shard_content(shard),
+            ArchiveItem::Segment { job, range } => state.jobs[&job]
+                .segment(range)
+                .expect("the chunks have ended and are not archived")
+                .encode(),
+            ArchiveItem::Definition(job) => state.jobs[&job]
+                .definition()
+                .expect("it is in memory")
+                .to_vec(),
+            ArchiveItem::Shard(shard) => state
+                .ledger
+                .as_ref()
+                .expect("shards are in the ledger")
+                .shard_content(shard),
             ArchiveItem::Journal => state.journal.tail.clone(),
         };
-        self.upload = Some(PendingUpload { ticket, item, hash: content::hash_bytes(&bytes), is_stored: false });
+        self.upload = Some(PendingUpload {
+            ticket,
+            item,
+            hash: content::hash_bytes(&bytes),
+            is_stored: false,
+        });
         Some(bytes)
     }
 
-    fn next_segment(&mut self, state: &State, limits: &Limits, now: Instant) -> Option<(JobId, ChunkRange)> {
+    fn next_segment(
+        &mut self,
+        state: &State,
+        limits: &Limits,
+        now: Instant,
+    ) -> Option<(JobId, ChunkRange)> {
         while let Some((id, range)) = self.ready.first().copied() {
             // Parts of the segment may have been archived before, so the rest can consist of several ranges.
-            if let Some(gap) = state.jobs.get(&id).and_then(|job| kept_gaps(job, range).next()) {
+            if let Some(gap) = state
+                .jobs
+                .get(&id)
+                .and_then(|job| kept_gaps(job, range).next())
+            {
                 return Some((id, gap));
             }
             self.ready.pop_first();
@@ -191,14 +230,20 @@ impl Archiver {
     fn next_shard(&mut self, state: &State, limits: &Limits, now: Instant) -> Option<u16> {
         let long = state.ledger.as_ref()?.long_shards(limits.shard_rows_max);
         let before = std::mem::take(&mut self.long);
-        self.long = long.map(|shard| (shard, before.get(&shard).copied().unwrap_or(now))).collect();
+        self.long = long
+            .map(|shard| (shard, before.get(&shard).copied().unwrap_or(now)))
+            .collect();
         let mut long = self.long.iter();
-        long.find(|(_, since)| now.since(**since) >= SHARD_DELAY).map(|(shard, _)| *shard)
+        long.find(|(_, since)| now.since(**since) >= SHARD_DELAY)
+            .map(|(shard, _)| *shard)
     }
 
     /// Handles a successful upload, and returns the request for the log. `None` if the file is not the expected one.
     pub(super) fn on_stored(&mut self, ticket: Ticket, file: &StoredFile) -> Option<Vec<u8>> {
-        let upload = self.upload.as_mut().filter(|upload| upload.ticket == ticket && upload.hash == file.hash)?;
+        let upload = self
+            .upload
+            .as_mut()
+            .filter(|upload| upload.ticket == ticket && upload.hash == file.hash)?;
         upload.is_stored = true;
         self.failures = 0;
         let file = file.clone();
@@ -212,7 +257,11 @@ impl Archiver {
 
     /// Handles a failed upload.
     pub(super) fn on_not_stored(&mut self, ticket: Ticket, now: Instant) {
-        if self.upload.take_if(|upload| upload.ticket == ticket).is_some() {
+        if self
+            .upload
+            .take_if(|upload| upload.ticket == ticket)
+            .is_some()
+        {
             self.pause(now);
         }
     }
@@ -229,13 +278,21 @@ impl Archiver {
         match item {
             ArchiveItem::Segment { job, range } => {
                 let job = state.jobs.get(&job);
-                if job.is_some_and(|job| job.segments.with(range.first).is_none_or(|(known, _)| known != range)) {
+                if job.is_some_and(|job| {
+                    job.segments
+                        .with(range.first)
+                        .is_none_or(|(known, _)| known != range)
+                }) {
                     self.pause(now);
                     return None;
                 }
             }
             ArchiveItem::Definition(job) => {
-                if state.jobs.get(&job).is_some_and(|job| job.definition().is_some()) {
+                if state
+                    .jobs
+                    .get(&job)
+                    .is_some_and(|job| job.definition().is_some())
+                {
                     self.pause(now);
                     return None;
                 }
@@ -250,19 +307,35 @@ impl Archiver {
 
 /// The ranges of the segments that have records in memory, from chunk `from` on. Segments without records are skipped,
 /// so that scanning a huge canceled job is cheap.
-fn kept_blocks(job: &AcceptedJob, from: u32, segment_chunks: u32) -> impl Iterator<Item = ChunkRange> {
+fn kept_blocks(
+    job: &AcceptedJob,
+    from: u32,
+    segment_chunks: u32,
+) -> impl Iterator<Item = ChunkRange> {
     let block_from = move |from| {
-        let block = ChunkRange::new(job.next_kept(from)? / segment_chunks * segment_chunks, segment_chunks);
+        let block = ChunkRange::new(
+            job.next_kept(from)? / segment_chunks * segment_chunks,
+            segment_chunks,
+        );
         block.within(job.range())
     };
-    std::iter::successors(block_from(from), move |before| block_from(u32::try_from(before.end()).ok()?))
+    std::iter::successors(block_from(from), move |before| {
+        block_from(u32::try_from(before.end()).ok()?)
+    })
 }
 
 /// The parts of `range` that are not archived and have records.
 fn kept_gaps(job: &AcceptedJob, range: ChunkRange) -> impl Iterator<Item = ChunkRange> + '_ {
     // The results of copies are needed until they are compared.
-    let gaps = job.segments.gaps(range).into_iter().filter(|_| !job.is_hidden);
-    gaps.filter(|gap| job.next_kept(gap.first).is_some_and(|chunk| gap.contains(chunk)))
+    let gaps = job
+        .segments
+        .gaps(range)
+        .into_iter()
+        .filter(|_| !job.is_hidden);
+    gaps.filter(|gap| {
+        job.next_kept(gap.first)
+            .is_some_and(|chunk| gap.contains(chunk))
+    })
 }
 
 /// The longest range of ended chunks within a segment of a live job. A single running chunk delays its whole segment,

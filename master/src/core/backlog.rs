@@ -15,9 +15,17 @@ use super::shares::{Owner, Shares};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum RequestKey {
     /// A request with a number from its sender.
-    Numbered { from: PeerId, kind: Kind, request: u64 },
+    Numbered {
+        from: PeerId,
+        kind: Kind,
+        request: u64,
+    },
     /// Results. Batches are numbered per boot of their worker.
-    Batch { worker: NodeId, boot: BootNonce, batch: u64 },
+    Batch {
+        worker: NodeId,
+        boot: BootNonce,
+        batch: u64,
+    },
     /// Any change of the group of masters: only one can be in progress.
     MasterChange,
     /// The registration of a follower.
@@ -120,8 +128,14 @@ impl Backlog {
         self.queued_bytes >= bytes_max
     }
 
-    pub(super) fn has_room(&self, reply: &PendingReply, requests_max: usize, bytes_max: usize) -> bool {
-        self.requests.has_room(reply.owner, 1, requests_max) && self.bytes.has_room(reply.owner, reply.size, bytes_max)
+    pub(super) fn has_room(
+        &self,
+        reply: &PendingReply,
+        requests_max: usize,
+        bytes_max: usize,
+    ) -> bool {
+        self.requests.has_room(reply.owner, 1, requests_max)
+            && self.bytes.has_room(reply.owner, reply.size, bytes_max)
     }
 
     fn add(&mut self, reply: &PendingReply) {
@@ -138,8 +152,16 @@ impl Backlog {
     }
 
     /// Queues a change of the group. No other change may be queued.
-    pub(super) fn push_change(&mut self, reply: PendingReply, change: MasterChange, frame: Vec<u8>) {
-        assert!(self.change.is_none(), "the group changes by one master at a time");
+    pub(super) fn push_change(
+        &mut self,
+        reply: PendingReply,
+        change: MasterChange,
+        frame: Vec<u8>,
+    ) {
+        assert!(
+            self.change.is_none(),
+            "the group changes by one master at a time"
+        );
         self.add(&reply);
         self.change = Some((reply, change, frame));
     }
@@ -222,10 +244,16 @@ impl Backlog {
             "`bytes` is the sum of all requests"
         );
         assert_eq!(
-            self.replies().map(|reply| reply.key).collect::<BTreeSet<_>>(),
+            self.replies()
+                .map(|reply| reply.key)
+                .collect::<BTreeSet<_>>(),
             self.keys,
             "`keys` has all requests"
         );
-        assert_eq!(self.keys.len(), self.requests.total(), "each request has its share");
+        assert_eq!(
+            self.keys.len(),
+            self.requests.total(),
+            "each request has its share"
+        );
     }
 }

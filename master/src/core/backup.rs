@@ -39,7 +39,13 @@ pub struct Backup {
 impl Backup {
     pub fn encode(&self) -> Vec<u8> {
         let record = self.to_record();
-        [MAGIC, &(record.len() as u64).to_le_bytes(), &record, &content::hash_bytes(&record).0].concat()
+        [
+            MAGIC,
+            &(record.len() as u64).to_le_bytes(),
+            &record,
+            &content::hash_bytes(&record).0,
+        ]
+        .concat()
     }
 
     /// True if these are the first bytes of a backup.
@@ -56,9 +62,13 @@ impl Backup {
         }
         let mut take = |length: u64| {
             let mut bytes = Vec::new();
-            from.by_ref().take(length).read_to_end(&mut bytes).map(|_| bytes)
+            from.by_ref()
+                .take(length)
+                .read_to_end(&mut bytes)
+                .map(|_| bytes)
         };
-        let record = take(8).and_then(|length| take(length.try_into().map_or(0, u64::from_le_bytes)))?;
+        let record =
+            take(8).and_then(|length| take(length.try_into().map_or(0, u64::from_le_bytes)))?;
         if take(size_of::<Hash>() as u64)? != content::hash_bytes(&record).0 {
             return Err(invalid("this backup is damaged or incomplete"));
         }
@@ -77,8 +87,17 @@ pub(super) struct OfferedBackup {
 impl Core {
     /// A backup of all entries that this master has applied.
     pub fn backup(&self) -> Backup {
-        let term = self.raft.log().term_of(self.state.index).expect("the log contains the last applied entry");
-        self.backup_of(encode_snapshot(term, &self.state, &self.config.build, &self.config.build))
+        let term = self
+            .raft
+            .log()
+            .term_of(self.state.index)
+            .expect("the log contains the last applied entry");
+        self.backup_of(encode_snapshot(
+            term,
+            &self.state,
+            &self.config.build,
+            &self.config.build,
+        ))
     }
 
     pub(super) fn backup_of(&self, snapshot: Vec<u8>) -> Backup {
@@ -92,21 +111,42 @@ impl Core {
         }
     }
 
-    pub(super) fn read_backup(&mut self, read: &ReadBackup, now: Instant) -> Result<BackupPart, ErrorReply> {
+    pub(super) fn read_backup(
+        &mut self,
+        read: &ReadBackup,
+        now: Instant,
+    ) -> Result<BackupPart, ErrorReply> {
         let ReadBackup { number, position } = *read;
-        if position == 0 && self.offered_backup.as_ref().is_none_or(|offered| offered.number != number) {
-            self.offered_backup = Some(OfferedBackup { number, bytes: self.backup().encode(), read_at: now });
+        if position == 0
+            && self
+                .offered_backup
+                .as_ref()
+                .is_none_or(|offered| offered.number != number)
+        {
+            self.offered_backup = Some(OfferedBackup {
+                number,
+                bytes: self.backup().encode(),
+                read_at: now,
+            });
         }
-        let Some(offered) = self.offered_backup.as_mut().filter(|offered| offered.number == number) else {
+        let Some(offered) = self
+            .offered_backup
+            .as_mut()
+            .filter(|offered| offered.number == number)
+        else {
             let detail = "the leader has changed, or another backup has begun: try again";
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         };
         offered.read_at = now;
         let rest = offered.bytes.get(position as usize..).unwrap_or_default();
-        Ok(BackupPart { bytes: rest[..rest.len().min(BLOCK_SIZE)].to_vec(), length: offered.bytes.len() as u64 })
+        Ok(BackupPart {
+            bytes: rest[..rest.len().min(BLOCK_SIZE)].to_vec(),
+            length: offered.bytes.len() as u64,
+        })
     }
 
     pub(super) fn expire_backup(&mut self, now: Instant) {
-        self.offered_backup.take_if(|offered| now.since(offered.read_at) >= KEPT_FOR);
+        self.offered_backup
+            .take_if(|offered| now.since(offered.read_at) >= KEPT_FOR);
     }
 }

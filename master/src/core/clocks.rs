@@ -25,14 +25,18 @@ impl MasterClocks {
     pub(super) fn read(&mut self, master: NodeId, wall: WallTime, now: Instant) {
         // Masters of earlier versions do not send their time.
         if wall != WallTime(0) {
-            self.offsets.insert(master, (wall.0 as i64).wrapping_sub(now.0 as i64));
+            self.offsets
+                .insert(master, (wall.0 as i64).wrapping_sub(now.0 as i64));
         }
     }
 
     /// The offsets of the voters. Clocks that were never read are missing.
     fn of_voters(&self, state: &State) -> impl Iterator<Item = (NodeId, i64)> {
         let is_voter = |node: &NodeId| state.members.get(node) == Some(&Membership::Voter);
-        self.offsets.iter().filter(move |(node, _)| is_voter(node)).map(|(node, offset)| (*node, *offset))
+        self.offsets
+            .iter()
+            .filter(move |(node, _)| is_voter(node))
+            .map(|(node, offset)| (*node, *offset))
     }
 
     /// The lower median: of two clocks, the earlier one. This errs on the side of deleting data late.
@@ -44,14 +48,21 @@ impl MasterClocks {
 
     /// The time that the voters agree on. Falls back to `own`, this master's clock, if no voter's clock is known.
     pub(super) fn agreed(&self, state: &State, own: WallTime, now: Instant) -> WallTime {
-        self.median(state).map_or(own, |offset| WallTime(now.0.saturating_add_signed(offset)))
+        self.median(state)
+            .map_or(own, |offset| WallTime(now.0.saturating_add_signed(offset)))
     }
 
     /// Masters with a wrong clock, and by how many seconds each is ahead.
     pub(super) fn wrong(&self, state: &State) -> Vec<(NodeId, i32)> {
-        let Some(median) = self.median(state) else { return Vec::new() };
-        let errors = self.of_voters(state).map(|(node, offset)| (node, offset.saturating_sub(median)));
+        let Some(median) = self.median(state) else {
+            return Vec::new();
+        };
+        let errors = self
+            .of_voters(state)
+            .map(|(node, offset)| (node, offset.saturating_sub(median)));
         let wrong = errors.filter(|(_, error)| error.abs() >= ERROR_MIN_US);
-        wrong.map(|(node, error)| (node, i32::try_from(error / 1_000_000).unwrap_or(i32::MAX))).collect()
+        wrong
+            .map(|(node, error)| (node, i32::try_from(error / 1_000_000).unwrap_or(i32::MAX)))
+            .collect()
     }
 }

@@ -23,7 +23,8 @@ impl Core {
     /// Adds a request to the next entry, unless the same one is in progress.
     pub(super) fn propose_own(&mut self, key: RequestKey, kind: Kind, frame: Vec<u8>) {
         if !self.backlog.contains(key) {
-            self.backlog.push(PendingReply::none(key, kind, frame.len()), frame);
+            self.backlog
+                .push(PendingReply::none(key, kind, frame.len()), frame);
         }
     }
 
@@ -31,32 +32,65 @@ impl Core {
     pub(super) fn register_self(&mut self) {
         let record = self.own_record();
         if self.state.nodes.get(&record.node) != Some(&record) {
-            self.propose_own(RequestKey::SelfRegistration, Kind::NodeHello, hello_frame(&record));
+            self.propose_own(
+                RequestKey::SelfRegistration,
+                Kind::NodeHello,
+                hello_frame(&record),
+            );
         }
     }
 
     /// Promotes a learner to a voter once it has caught up.
     pub(super) fn promote_learners(&mut self) {
-        if !self.is_ready() || self.raft.is_changing() || self.backlog.contains(RequestKey::MasterChange) {
+        if !self.is_ready()
+            || self.raft.is_changing()
+            || self.backlog.contains(RequestKey::MasterChange)
+        {
             return;
         }
-        let mut learners = self.state.members.iter().filter(|(_, membership)| **membership == Membership::Learner);
-        let ready = learners.find(|(node, _)| self.raft.has_caught_up(raft_id(**node), LEARNER_LAG_MAX));
-        let Some(node) = ready.map(|(node, _)| *node) else { return };
+        let mut learners = self
+            .state
+            .members
+            .iter()
+            .filter(|(_, membership)| **membership == Membership::Learner);
+        let ready =
+            learners.find(|(node, _)| self.raft.has_caught_up(raft_id(**node), LEARNER_LAG_MAX));
+        let Some(node) = ready.map(|(node, _)| *node) else {
+            return;
+        };
         let frame = MasterChange::promotion(node, self.config.node);
         let reply = PendingReply::none(RequestKey::MasterChange, Kind::ChangeMaster, frame.len());
-        self.backlog.push_change(reply, MasterChange { node, step: MasterStep::Promote }, frame);
+        self.backlog.push_change(
+            reply,
+            MasterChange {
+                node,
+                step: MasterStep::Promote,
+            },
+            frame,
+        );
     }
 
     /// Grants the next epoch, if there is no primary load balancer or a better one is available.
     pub(super) fn consider_epoch(&mut self, now: Instant) {
-        let Some(leading_since) = self.leading_since else { return };
+        let Some(leading_since) = self.leading_since else {
+            return;
+        };
         if self.backlog.contains(RequestKey::Epoch) || self.is_disk_full {
             return;
         }
-        let grant = self.succession.next_epoch(&self.state, &self.presence, &self.config, leading_since, now);
+        let grant = self.succession.next_epoch(
+            &self.state,
+            &self.presence,
+            &self.config,
+            leading_since,
+            now,
+        );
         if let Some(grant) = grant {
-            self.propose_own(RequestKey::Epoch, Kind::LoadBalancerHeartbeat, grant.frame());
+            self.propose_own(
+                RequestKey::Epoch,
+                Kind::LoadBalancerHeartbeat,
+                grant.frame(),
+            );
         }
     }
 
@@ -65,25 +99,41 @@ impl Core {
         if !self.is_ready() || self.is_disk_full {
             return;
         }
-        let is_full = self.presence.is_storage_full(&self.state, now, self.config.timings.grace_ms);
-        if let Some(expiry) = self.retention.expiry(&self.state, &self.config.retention, is_full, now, wall) {
+        let is_full = self
+            .presence
+            .is_storage_full(&self.state, now, self.config.timings.grace_ms);
+        if let Some(expiry) =
+            self.retention
+                .expiry(&self.state, &self.config.retention, is_full, now, wall)
+        {
             self.propose_own(RequestKey::Expiry, Kind::ForgetJob, expiry.frame());
         }
     }
 
     /// Imports the keys in the certificate directory of this master.
     pub(super) fn consider_seeds(&mut self) {
-        self.are_seeds_imported = self.are_seeds_imported || !self.state.directory.lacks(&self.config.seeds);
+        self.are_seeds_imported =
+            self.are_seeds_imported || !self.state.directory.lacks(&self.config.seeds);
         if self.is_ready() && !self.is_disk_full && !self.are_seeds_imported {
-            self.propose_own(RequestKey::Seeds, Kind::ChangeAccess, import_frame(&self.config.seeds));
+            self.propose_own(
+                RequestKey::Seeds,
+                Kind::ChangeAccess,
+                import_frame(&self.config.seeds),
+            );
         }
     }
 
     /// Releases jobs whose start time has been reached.
     pub(super) fn consider_begins(&mut self, wall: WallTime) {
         let due = self.state.begins.first().filter(|(at, _)| *at <= wall);
-        if let Some((_, job)) = due.copied().filter(|_| self.is_ready() && !self.is_disk_full) {
-            let fixed = ChangeJob { job_uuid: job, ..ChangeJob::DEFAULT };
+        if let Some((_, job)) = due
+            .copied()
+            .filter(|_| self.is_ready() && !self.is_disk_full)
+        {
+            let fixed = ChangeJob {
+                job_uuid: job,
+                ..ChangeJob::DEFAULT
+            };
             self.propose_own(
                 RequestKey::Begin,
                 Kind::ChangeJob,
@@ -98,21 +148,30 @@ impl Core {
             return;
         }
         let interval = self.config.timings.ledger_tick_ms;
-        let is_early = |interval| self.ledger_tick_at.is_some_and(|at| now.since(at) < interval);
+        let is_early = |interval| {
+            self.ledger_tick_at
+                .is_some_and(|at| now.since(at) < interval)
+        };
         let frame = match (&self.state.ledger, &self.config.genesis) {
             (None, None) => return,
-            (None, Some(genesis)) => {
-                founding_frame(&ledger::Genesis { cluster: self.state.cluster(), ..genesis.clone() })
-            }
+            (None, Some(genesis)) => founding_frame(&ledger::Genesis {
+                cluster: self.state.cluster(),
+                ..genesis.clone()
+            }),
             (Some(_), _) if is_early(interval) => return,
             (Some(ledger), _)
                 if is_early(IDLE_BLOCK_INTERVAL)
-                    && ledger.is_idle_until(wall.0 / 1_000_000, |node| self.is_worker_up(NodeId(node), now))
+                    && ledger.is_idle_until(wall.0 / 1_000_000, |node| {
+                        self.is_worker_up(NodeId(node), now)
+                    })
                     && !self.mailbox.has_letters(ledger.height()) =>
             {
                 return;
             }
-            (Some(ledger), _) => tick_frame(&self.live_workers(ledger, now), &self.running_services(ledger, now)),
+            (Some(ledger), _) => tick_frame(
+                &self.live_workers(ledger, now),
+                &self.running_services(ledger, now),
+            ),
         };
         self.ledger_tick_at = Some(now);
         self.propose_own(RequestKey::Ledger, Kind::LedgerCommand, frame);
@@ -122,21 +181,42 @@ impl Core {
     fn running_services(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<JobId> {
         let runs = |job: &&AcceptedJob| {
             let mut nodes = job.placement.iter().flat_map(|placement| &placement.nodes);
-            let is_up = |node| self.presence.is_alive(node, now, self.config.timings.grace_ms);
-            nodes.any(|node| is_up(*node) && self.presence.running_on(*node).any(|run| run.job == job.job))
+            let is_up = |node| {
+                self.presence
+                    .is_alive(node, now, self.config.timings.grace_ms)
+            };
+            nodes.any(|node| {
+                is_up(*node)
+                    && self
+                        .presence
+                        .running_on(*node)
+                        .any(|run| run.job == job.job)
+            })
         };
-        let active = ledger.active_workloads().filter_map(|workload| self.state.jobs.get(&JobId(workload.job)));
+        let active = ledger
+            .active_workloads()
+            .filter_map(|workload| self.state.jobs.get(&JobId(workload.job)));
         active.filter(runs).map(|job| job.job).collect()
     }
 
     /// Those of the nodes that the ledger watches that are up.
     fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<NodeId> {
-        ledger.watched_nodes().into_iter().map(NodeId).filter(|node| self.is_worker_up(*node, now)).collect()
+        ledger
+            .watched_nodes()
+            .into_iter()
+            .map(NodeId)
+            .filter(|node| self.is_worker_up(*node, now))
+            .collect()
     }
 
     fn is_worker_up(&self, node: NodeId, now: Instant) -> bool {
-        self.state.nodes.get(&node).is_some_and(|record| !record.has_left)
-            && self.presence.is_alive(node, now, self.config.timings.grace_ms)
+        self.state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| !record.has_left)
+            && self
+                .presence
+                .is_alive(node, now, self.config.timings.grace_ms)
     }
 
     /// True if results must wait until records are archived.
@@ -153,7 +233,13 @@ impl Core {
                 true => (LogLevel::Warn, "refusing results until some are archived"),
                 false => (LogLevel::Info, "accepting results again"),
             };
-            turn.log(level, format!("{} bytes of records of ended chunks: {effect}", self.state.record_bytes));
+            turn.log(
+                level,
+                format!(
+                    "{} bytes of records of ended chunks: {effect}",
+                    self.state.record_bytes
+                ),
+            );
         }
     }
 
@@ -162,22 +248,38 @@ impl Core {
         if !self.is_ready() || self.is_disk_full {
             return;
         }
-        let nodes = self.state.listed_nodes().filter(|node| node.role == Role::Storage && !node.endpoint.is_empty());
-        let nodes: Vec<NodeRecord> = nodes.map(|node| self.with_bulk_token(turn.node, node.clone())).collect();
+        let nodes = self
+            .state
+            .listed_nodes()
+            .filter(|node| node.role == Role::Storage && !node.endpoint.is_empty());
+        let nodes: Vec<NodeRecord> = nodes
+            .map(|node| self.with_bulk_token(turn.node, node.clone()))
+            .collect();
         if nodes.is_empty() {
             return;
         }
         let ticket = turn.next_ticket();
         let is_proposed = self.backlog.contains(RequestKey::Archive);
         let limits = &self.config.limits;
-        if let Some(bytes) = self.archiver.start_upload(&self.state, limits, is_proposed, ticket, turn.now) {
-            turn.actions.push(Action::StoreSegment { ticket, bytes, nodes });
+        if let Some(bytes) =
+            self.archiver
+                .start_upload(&self.state, limits, is_proposed, ticket, turn.now)
+        {
+            turn.actions.push(Action::StoreSegment {
+                ticket,
+                bytes,
+                nodes,
+            });
         }
     }
 
     pub(super) fn on_segment_stored(&mut self, ticket: Ticket, file: &StoredFile, now: Instant) {
         let is_usable = !self.is_disk_full && self.check_receipts(file).is_ok();
-        let request = if is_usable { self.archiver.on_stored(ticket, file) } else { None };
+        let request = if is_usable {
+            self.archiver.on_stored(ticket, file)
+        } else {
+            None
+        };
         match request {
             Some(frame) => self.propose_own(RequestKey::Archive, Kind::RecordFile, frame),
             None => self.archiver.on_not_stored(ticket, now),
@@ -186,13 +288,17 @@ impl Core {
 
     /// Called when the log entry that records an archive file has been applied.
     pub(super) fn on_archived(&mut self, turn: &mut Turn<'_>) {
-        let Some(item) = self.archiver.on_applied(&self.state, turn.now) else { return };
+        let Some(item) = self.archiver.on_applied(&self.state, turn.now) else {
+            return;
+        };
         if let ArchiveItem::Segment { job, range } = item
             && let Some(job) = self.state.jobs.get(&job)
         {
-            let (ChunkRange { first, count }, number, left) = (range, job.number, self.state.record_bytes);
-            let line =
-                format!("archived {count} chunks of job {number} from {first} on, {left} bytes of records remain");
+            let (ChunkRange { first, count }, number, left) =
+                (range, job.number, self.state.record_bytes);
+            let line = format!(
+                "archived {count} chunks of job {number} from {first} on, {left} bytes of records remain"
+            );
             turn.log(LogLevel::Debug, line);
         }
         // Results may be waiting for the memory that the next item frees.

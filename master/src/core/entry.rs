@@ -12,12 +12,14 @@ use wire::change::{AccessChange, JobStep, MasterStep, NamedUser, NewMaster, PinS
 use wire::graph::GraphBody;
 use wire::job::JobBody;
 use wire::quota::QuotaChange;
-use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Placement, StoredFile, records, records_bytes, records_of};
+use wire::record::{
+    AdmittedKey, ChunkItem, NodeRecord, Placement, StoredFile, records, records_bytes, records_of,
+};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
-    AccountId, BuildName, ChangeMaster, ChunkRange, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeHello,
-    NodeId, NodeNames, Reader, Record, Role, SandboxLevel, StatusState, SubmitJob, ToMaster, WorkerStatus, Writer,
-    choice_record, log,
+    AccountId, BuildName, ChangeMaster, ChunkRange, ClientKey, DecodeError, FileId, FixedPart,
+    Hash, JobId, NodeHello, NodeId, NodeNames, Reader, Record, Role, SandboxLevel, StatusState,
+    SubmitJob, ToMaster, WorkerStatus, Writer, choice_record, log,
 };
 
 pub use request::*;
@@ -48,7 +50,10 @@ enum LeaderRequest<'a> {
     FoundLedger(&'a [u8]),
     /// The offered and leased nodes that are up, and the jobs of running reserved containers.
     #[bilrost(tag(8), message)]
-    TickLedger { alive: Vec<NodeId>, running: Vec<JobId> },
+    TickLedger {
+        alive: Vec<NodeId>,
+        running: Vec<JobId>,
+    },
     /// A signed command, and the `submit_job` message of its job.
     #[bilrost(tag(9), message)]
     RunTask {
@@ -88,7 +93,11 @@ pub const CANCEL_RUNNING_MAX: usize = 1024;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
     #[error("log entry {index} belongs to build {build}, and this is build {own}")]
-    OtherBuild { index: u64, build: BuildName, own: BuildName },
+    OtherBuild {
+        index: u64,
+        build: BuildName,
+        own: BuildName,
+    },
     #[error("log entry {index} is unreadable")]
     Unreadable { index: u64 },
 }
@@ -103,7 +112,11 @@ pub fn payload<'a>(entry: &'a Entry, own: &BuildName) -> Result<&'a [u8], EntryE
     };
     let index = entry.index;
     match log::split_build(data) {
-        Some((build, _)) if build != *own => Err(EntryError::OtherBuild { index, build, own: own.clone() }),
+        Some((build, _)) if build != *own => Err(EntryError::OtherBuild {
+            index,
+            build,
+            own: own.clone(),
+        }),
         Some((_, record)) if log::decode_entry(record).is_ok() => Ok(record),
         Some(_) | None => Err(EntryError::Unreadable { index }),
     }
@@ -144,7 +157,11 @@ pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
 
 /// Encodes a request to add a block to the ledger.
 pub fn tick_frame(alive: &[NodeId], running: &[JobId]) -> Vec<u8> {
-    LeaderRequest::TickLedger { alive: alive.to_vec(), running: running.to_vec() }.frame()
+    LeaderRequest::TickLedger {
+        alive: alive.to_vec(),
+        running: running.to_vec(),
+    }
+    .frame()
 }
 
 /// Encodes a request to move the next part of the ledger's journal to a stored file.
@@ -208,7 +225,9 @@ impl ArchivedDefinition {
 impl<'a> LogRequest<'a> {
     /// Decodes a request of an entry.
     pub fn decode(frame: &'a [u8]) -> Result<Self, RequestError> {
-        let Some((&OF_LEADER, record)) = frame.split_first() else { return Self::decode_message(frame) };
+        let Some((&OF_LEADER, record)) = frame.split_first() else {
+            return Self::decode_message(frame);
+        };
         Ok(match LeaderRequest::from_record(record)? {
             LeaderRequest::GrantEpoch(grant) => Self::GrantEpoch(grant),
             LeaderRequest::Cancel(cancel) => {
@@ -233,13 +252,18 @@ impl<'a> LogRequest<'a> {
             }
             LeaderRequest::Expire(expiry) => Self::Expire(expiry),
             LeaderRequest::FoundLedger(bytes) => {
-                let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body { what: "invalid genesis" })?;
+                let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body {
+                    what: "invalid genesis",
+                })?;
                 Self::FoundLedger(Box::new(genesis))
             }
-            LeaderRequest::TickLedger { alive, running } => {
-                Self::TickLedger { alive, running: running.into_iter().collect() }
+            LeaderRequest::TickLedger { alive, running } => Self::TickLedger {
+                alive,
+                running: running.into_iter().collect(),
+            },
+            LeaderRequest::RunTask { command, submit } => {
+                Self::RunTask(command, Box::new(submit_of(submit)?))
             }
-            LeaderRequest::RunTask { command, submit } => Self::RunTask(command, Box::new(submit_of(submit)?)),
             LeaderRequest::ImportKeys(bytes) => {
                 let mut from = Reader::new(bytes);
                 let keys = from.slice(bytes.len() / size_of::<AdmittedKey>())?;
@@ -257,71 +281,113 @@ impl<'a> LogRequest<'a> {
         let message = decode_known(frame)?;
         match message {
             ToMaster::LedgerCommand(_, command) => Ok(Self::Command(command)),
-            ToMaster::SubmitJob(fixed, body) => Ok(Self::Submit(Box::new(Submit::parse(&fixed, body, frame)?))),
-            ToMaster::SubmitGraph(fixed, body) => {
-                Ok(Self::SubmitGraph(Box::new(SubmittedGraph::parse(fixed.job_uuid, body, frame)?)))
+            ToMaster::SubmitJob(fixed, body) => {
+                Ok(Self::Submit(Box::new(Submit::parse(&fixed, body, frame)?)))
             }
+            ToMaster::SubmitGraph(fixed, body) => Ok(Self::SubmitGraph(Box::new(
+                SubmittedGraph::parse(fixed.job_uuid, body, frame)?,
+            ))),
             ToMaster::CancelJob(fixed, _) => {
                 let range = ChunkRange::new(fixed.first, fixed.count);
-                Ok(Self::Cancel(Cancel { job: fixed.job_uuid, range, running: Vec::new() }))
+                Ok(Self::Cancel(Cancel {
+                    job: fixed.job_uuid,
+                    range,
+                    running: Vec::new(),
+                }))
             }
             ToMaster::RecordFile(fixed, body) => {
                 let mut from = Reader::new(body);
                 let file = decode_file(&mut from)?;
                 let parts = files_of(from.rest())?;
-                Ok(Self::RecordFile(RecordedFile { file, parts, by: fixed.header.sender() }))
+                Ok(Self::RecordFile(RecordedFile {
+                    file,
+                    parts,
+                    by: fixed.header.sender(),
+                }))
             }
             ToMaster::DropFiles(fixed, body) => {
                 let files = files_of(body)?;
                 if files.len() != fixed.num_files as usize {
-                    return Err(DecodeError::Body { what: "the number of files does not match" }.into());
+                    return Err(DecodeError::Body {
+                        what: "the number of files does not match",
+                    }
+                    .into());
                 }
                 Ok(Self::DropFiles(fixed, files))
             }
             ToMaster::PinFile(fixed, body) => {
                 let step = PinStep::from_record(body)?;
-                if let PinStep::Pin { name: Some(name), .. } = &step {
+                if let PinStep::Pin {
+                    name: Some(name), ..
+                } = &step
+                {
                     check_length("a file name", name)?;
                 }
                 Ok(Self::Pin(fixed.file_uuid, step))
             }
             ToMaster::ForgetJob(fixed, _) => Ok(Self::Forget(fixed.job_uuid)),
-            ToMaster::ChangeNode(fixed, body) => {
-                Ok(Self::ChangeNode(NodeChange { node: fixed.subject, step: Record::from_record(body)? }))
-            }
+            ToMaster::ChangeNode(fixed, body) => Ok(Self::ChangeNode(NodeChange {
+                node: fixed.subject,
+                step: Record::from_record(body)?,
+            })),
             ToMaster::ChangeAccess(_, body) => {
                 let change = AccessChange::from_record(body)?;
                 check_access_change(&change).map_err(RequestError::Rule)?;
                 Ok(Self::ChangeAccess(change))
             }
-            ToMaster::ShareJob(fixed, body) => {
-                Ok(Self::Share(JobShare { job: fixed.job_uuid, sharing: Record::from_record(body)? }))
-            }
+            ToMaster::ShareJob(fixed, body) => Ok(Self::Share(JobShare {
+                job: fixed.job_uuid,
+                sharing: Record::from_record(body)?,
+            })),
             ToMaster::ChangeJob(fixed, body) => {
                 let step = JobStep::from_record(body)?;
                 if matches!(
                     step,
-                    JobStep::SetRunningMax(Some(0)) | JobStep::SetTimeLimit(Some(0)) | JobStep::SetMemory(0)
+                    JobStep::SetRunningMax(Some(0))
+                        | JobStep::SetTimeLimit(Some(0))
+                        | JobStep::SetMemory(0)
                 ) {
-                    return Err(RequestError::Rule("a limit of a job must be above 0".into()));
+                    return Err(RequestError::Rule(
+                        "a limit of a job must be above 0".into(),
+                    ));
                 }
-                Ok(Self::ChangeJob(JobChange { job: fixed.job_uuid, step }))
+                Ok(Self::ChangeJob(JobChange {
+                    job: fixed.job_uuid,
+                    step,
+                }))
             }
             ToMaster::AdoptResults(fixed, body) => {
                 let earlier = wire::segment::Segment::decode(body)?;
                 let (count, max) = (earlier.records.len(), wire::limit::RESULTS_MAX);
                 if count > max {
-                    return Err(RequestError::Rule(format!("{count} results to adopt, the limit is {max}")));
+                    return Err(RequestError::Rule(format!(
+                        "{count} results to adopt, the limit is {max}"
+                    )));
                 }
-                Ok(Self::Adopt(Adoption { job: fixed.job_uuid, earlier }))
+                Ok(Self::Adopt(Adoption {
+                    job: fixed.job_uuid,
+                    earlier,
+                }))
             }
-            ToMaster::WorkerStatus(fixed, body) => ResultBatch::parse(&fixed, body).map(Self::Results),
-            ToMaster::NodeHello(fixed, body) => Ok(Self::Register(Box::new(record_of_hello(&fixed, body)?))),
-            ToMaster::Lost(fixed, body) => Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?)),
-            ToMaster::ChangeMaster(fixed, body) => Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?)),
+            ToMaster::WorkerStatus(fixed, body) => {
+                ResultBatch::parse(&fixed, body).map(Self::Results)
+            }
+            ToMaster::NodeHello(fixed, body) => {
+                Ok(Self::Register(Box::new(record_of_hello(&fixed, body)?)))
+            }
+            ToMaster::Lost(fixed, body) => {
+                Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?))
+            }
+            ToMaster::ChangeMaster(fixed, body) => {
+                Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?))
+            }
             ToMaster::SwitchBuild(_, body) => {
-                let invalid = DecodeError::Body { what: "the name of the build is invalid" };
-                Ok(Self::SwitchBuild(BuildName::from_bytes(body).ok_or(invalid)?))
+                let invalid = DecodeError::Body {
+                    what: "the name of the build is invalid",
+                };
+                Ok(Self::SwitchBuild(
+                    BuildName::from_bytes(body).ok_or(invalid)?,
+                ))
             }
             ToMaster::Error(..)
             | ToMaster::FileRequest(..)
@@ -337,9 +403,10 @@ impl<'a> LogRequest<'a> {
             | ToMaster::SessionReply(..)
             | ToMaster::ExplainJob(..)
             | ToMaster::JobExplained(..)
-            | ToMaster::OutputRead(..) => {
-                Err(RequestError::Rule(format!("{} does not change the log", message.kind().name())))
-            }
+            | ToMaster::OutputRead(..) => Err(RequestError::Rule(format!(
+                "{} does not change the log",
+                message.kind().name()
+            ))),
         }
     }
 }
@@ -347,7 +414,9 @@ impl<'a> LogRequest<'a> {
 /// Decodes a message whose fixed part uses no unknown fields. A newer sender leaves them zero until it needs them.
 fn decode_known(frame: &[u8]) -> Result<ToMaster<'_>, DecodeError> {
     let message = ToMaster::decode(frame)?;
-    let unknown = frame.get(message.kind().fixed_size()..message.header().length as usize).unwrap_or_default();
+    let unknown = frame
+        .get(message.kind().fixed_size()..message.header().length as usize)
+        .unwrap_or_default();
     if unknown.iter().any(|byte| *byte != 0) {
         return Err(DecodeError::UnknownField);
     }
@@ -363,12 +432,17 @@ impl Cancel {
     fn check(&self) -> Result<(), RequestError> {
         let count = self.running.len();
         if count > CANCEL_RUNNING_MAX {
-            return Err(RequestError::Rule(format!("{count} running ranges, the limit is {CANCEL_RUNNING_MAX}")));
+            return Err(RequestError::Rule(format!(
+                "{count} running ranges, the limit is {CANCEL_RUNNING_MAX}"
+            )));
         }
         let mut end = 0;
         for RunningRange { range, .. } in &self.running {
             if range.count == 0 || u64::from(range.first) < end || !range.is_within(u32::MAX) {
-                return Err(DecodeError::Body { what: "running ranges overlap or are not sorted" }.into());
+                return Err(DecodeError::Body {
+                    what: "running ranges overlap or are not sorted",
+                }
+                .into());
             }
             end = range.end();
         }
@@ -392,53 +466,84 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
             if let Some(name) = &invited.allocation {
                 wire::resources::check_word("the name of an allocation", name)?;
                 if invited.role != Role::Worker {
-                    return Err(format!("an allocation runs a worker, not a {}", invited.role));
+                    return Err(format!(
+                        "an allocation runs a worker, not a {}",
+                        invited.role
+                    ));
                 }
             }
             if !(1..=USES_MAX).contains(&invited.uses) {
-                return Err(format!("an invitation must allow 1 to {USES_MAX} uses, not {}", invited.uses));
+                return Err(format!(
+                    "an invitation must allow 1 to {USES_MAX} uses, not {}",
+                    invited.uses
+                ));
             }
             invited.key
         }
         AccessChange::AddToken(token) => {
             if token.note.len() > NOTE_SIZE_MAX {
-                return Err(format!("the note has {} bytes, the limit is {NOTE_SIZE_MAX}", token.note.len()));
+                return Err(format!(
+                    "the note has {} bytes, the limit is {NOTE_SIZE_MAX}",
+                    token.note.len()
+                ));
             }
             token.key
         }
         AccessChange::AddGateway { url } => {
-            let is_plain = url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
-            return if is_plain && url.starts_with("http") { Ok(()) } else { Err("the address is not a URL".into()) };
+            let is_plain =
+                url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
+            return if is_plain && url.starts_with("http") {
+                Ok(())
+            } else {
+                Err("the address is not a URL".into())
+            };
         }
-        AccessChange::SetQuotas { changes } => return changes.iter().try_for_each(QuotaChange::check),
+        AccessChange::SetQuotas { changes } => {
+            return changes.iter().try_for_each(QuotaChange::check);
+        }
         AccessChange::SetAllocator(plan) => return plan.check(),
         AccessChange::SetSecret(secret) => return secret.check(),
         AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
-        AccessChange::RemoveAllocator { .. } | AccessChange::ResumeDeletion | AccessChange::NoteBackup => return Ok(()),
+        AccessChange::RemoveAllocator { .. }
+        | AccessChange::ResumeDeletion
+        | AccessChange::NoteBackup => return Ok(()),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. }
         | AccessChange::SetUnixUser { account, .. }
-        | AccessChange::SetBudget { holder: account, .. }
+        | AccessChange::SetBudget {
+            holder: account, ..
+        }
         | AccessChange::ChangeProject { name: account, .. }
             if account.is_operators() =>
         {
             return Err("the name of the account is missing".into());
         }
-        AccessChange::SetUnixUser { user: Some(user), .. } => return check_unix_user(user),
+        AccessChange::SetUnixUser {
+            user: Some(user), ..
+        } => return check_unix_user(user),
         AccessChange::Remove { .. }
         | AccessChange::SetUnixUser { user: None, .. }
         | AccessChange::SetBudget { .. }
         | AccessChange::ChangeProject { .. } => return Ok(()),
     };
-    if key == ClientKey::default() { Err("the key is missing".into()) } else { Ok(()) }
+    if key == ClientKey::default() {
+        Err("the key is missing".into())
+    } else {
+        Ok(())
+    }
 }
 
 fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
     if name.parse::<AccountId>().is_err() {
-        return Err(format!("'{}' is not the name of a Unix user", wire::bytes_text(name.as_bytes())));
+        return Err(format!(
+            "'{}' is not the name of a Unix user",
+            wire::bytes_text(name.as_bytes())
+        ));
     }
     if *id < USER_ID_MIN {
-        return Err(format!("Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"));
+        return Err(format!(
+            "Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"
+        ));
     }
     Ok(())
 }
@@ -446,7 +551,11 @@ fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
 impl MasterChange {
     /// Encodes the promotion of a learner, which only a leader proposes.
     pub(super) fn promotion(node: NodeId, leader: NodeId) -> Vec<u8> {
-        ChangeMaster { subject: node, ..ChangeMaster::DEFAULT }.frame(leader, &MasterStep::Promote.to_record())
+        ChangeMaster {
+            subject: node,
+            ..ChangeMaster::DEFAULT
+        }
+        .frame(leader, &MasterStep::Promote.to_record())
     }
 
     fn parse(fixed: &ChangeMaster, body: &[u8]) -> Result<Self, RequestError> {
@@ -455,7 +564,13 @@ impl MasterChange {
             return Err(RequestError::Rule("the uuid of the master is zero".into()));
         }
         let step = MasterStep::from_record(body)?;
-        if let MasterStep::Add(NewMaster { name, endpoint, raft_endpoint, .. }) = &step {
+        if let MasterStep::Add(NewMaster {
+            name,
+            endpoint,
+            raft_endpoint,
+            ..
+        }) = &step
+        {
             for text in [name, endpoint, raft_endpoint] {
                 check_length("a name or endpoint", text.as_bytes())?;
             }
@@ -474,12 +589,20 @@ impl<'a> Submit<'a> {
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
         let (spec, additions) = body.read()?;
         let chunk_count = fixed.chunk_count;
-        spec.check(&body, chunk_count).map_err(|error| RequestError::Rule(error.to_string()))?;
+        spec.check(&body, chunk_count)
+            .map_err(|error| RequestError::Rule(error.to_string()))?;
         let job = fixed.job_uuid;
         if job.is_nil() {
             return Err(RequestError::Rule("the uuid of the job is zero".into()));
         }
-        Ok(Self { job, chunk_count, body, spec, additions, frame })
+        Ok(Self {
+            job,
+            chunk_count,
+            body,
+            spec,
+            additions,
+            frame,
+        })
     }
 
     /// Hash of everything that describes the job. It excludes the sender and the request number, so a repeated request
@@ -505,23 +628,34 @@ impl<'a> SubmittedGraph<'a> {
             return Err(RequestError::Rule("the uuid of the graph is zero".into()));
         }
         if body.name.len() > wire::limit::NAME_SIZE_MAX {
-            return Err(RequestError::Rule("the name of the graph is too long".into()));
+            return Err(RequestError::Rule(
+                "the name of the graph is too long".into(),
+            ));
         }
         for (position, frame) in (1..).zip(&body.jobs) {
-            submit_of(frame).map_err(|error| RequestError::Rule(format!("job {position} of the graph: {error}")))?;
+            submit_of(frame).map_err(|error| {
+                RequestError::Rule(format!("job {position} of the graph: {error}"))
+            })?;
         }
         Ok(Self { graph, body, frame })
     }
 
     /// The jobs, in order.
     pub fn submits(&self) -> Vec<Submit<'_>> {
-        self.body.jobs.iter().map(|frame| submit_of(frame).expect("it was decoded before")).collect()
+        self.body
+            .jobs
+            .iter()
+            .map(|frame| submit_of(frame).expect("it was decoded before"))
+            .collect()
     }
 
     /// Hash of everything that describes the jobs.
     pub fn hash(&self) -> Hash {
         let mut hasher = content::Hasher::default();
-        self.body.jobs.iter().for_each(|frame| hasher.update(&Submit::hash(frame).0));
+        self.body
+            .jobs
+            .iter()
+            .for_each(|frame| hasher.update(&Submit::hash(frame).0));
         hasher.update(&self.body.name);
         hasher.finish()
     }
@@ -530,7 +664,10 @@ impl<'a> SubmittedGraph<'a> {
 /// Decodes a `submit_job` that is a part of another request.
 pub(super) fn submit_of(frame: &[u8]) -> Result<Submit<'_>, RequestError> {
     let ToMaster::SubmitJob(fixed, body) = decode_known(frame)? else {
-        return Err(DecodeError::Body { what: "a job is not a submit_job" }.into());
+        return Err(DecodeError::Body {
+            what: "a job is not a submit_job",
+        }
+        .into());
     };
     Submit::parse(&fixed, body, frame)
 }
@@ -552,17 +689,28 @@ impl ResultBatch {
             matches!(state, Succeeded | Failed | Canceled | WritingBack)
         };
         let state = StatusState::from_number(fixed.state).filter(is_result);
-        let state = state.ok_or_else(|| RequestError::Rule(format!("state {} is not a result", fixed.state)))?;
+        let state = state
+            .ok_or_else(|| RequestError::Rule(format!("state {} is not a result", fixed.state)))?;
         if fixed.num_runs as usize > wire::limit::RESULT_RUNS_MAX {
             let (runs, max) = (fixed.num_runs, wire::limit::RESULT_RUNS_MAX);
-            return Err(RequestError::Rule(format!("{runs} runs in a batch, the limit is {max}")));
+            return Err(RequestError::Rule(format!(
+                "{runs} runs in a batch, the limit is {max}"
+            )));
         }
         let ResultBody { seals, files, runs } = decode_batch(fixed, body)?;
         let seals = seals.to_vec();
-        let (references, files): (Vec<StoredFile>, _) = files.into_iter().partition(StoredFile::is_reference);
+        let (references, files): (Vec<StoredFile>, _) =
+            files.into_iter().partition(StoredFile::is_reference);
         let references = references.iter().map(|file| file.file).collect();
         files.iter().try_for_each(check_name)?;
-        let WorkerStatus { job_uuid: job, boot, batch, epoch, attempt, .. } = *fixed;
+        let WorkerStatus {
+            job_uuid: job,
+            boot,
+            batch,
+            epoch,
+            attempt,
+            ..
+        } = *fixed;
         Ok(Self {
             job,
             state,
@@ -582,7 +730,9 @@ impl ResultBatch {
 /// Decodes a list of uuids that fills a body.
 fn files_of(body: &[u8]) -> Result<&[FileId], DecodeError> {
     if !body.len().is_multiple_of(size_of::<FileId>()) {
-        return Err(DecodeError::Body { what: "a list of files is incomplete" });
+        return Err(DecodeError::Body {
+            what: "a list of files is incomplete",
+        });
     }
     Reader::new(body).slice(body.len() / size_of::<FileId>())
 }
@@ -598,7 +748,10 @@ fn check_name(file: &StoredFile) -> Result<(), RequestError> {
     if file.file.names(file.hash) {
         return Ok(());
     }
-    Err(RequestError::Rule(format!("the uuid {} does not match the hash {}", file.file, file.hash)))
+    Err(RequestError::Rule(format!(
+        "the uuid {} does not match the hash {}",
+        file.file, file.hash
+    )))
 }
 
 fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, RequestError> {
@@ -609,13 +762,32 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         return Err(RequestError::Rule("the uuid of the node is zero".into()));
     }
     let Some(sandbox) = SandboxLevel::from_number(fixed.sandbox) else {
-        return Err(RequestError::Rule(format!("unknown sandbox level {}", fixed.sandbox)));
+        return Err(RequestError::Rule(format!(
+            "unknown sandbox level {}",
+            fixed.sandbox
+        )));
     };
-    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer, version, next_build, program_trouble } =
-        Record::from_record(body)?;
+    let NodeNames {
+        name,
+        endpoint,
+        bulk_endpoint,
+        failure_domain,
+        offer,
+        version,
+        next_build,
+        program_trouble,
+    } = Record::from_record(body)?;
     offer.check().map_err(RequestError::Rule)?;
-    for text in
-        [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host, &version].into_iter().chain(&program_trouble)
+    for text in [
+        &name,
+        &endpoint,
+        &bulk_endpoint,
+        &failure_domain,
+        &offer.host,
+        &version,
+    ]
+    .into_iter()
+    .chain(&program_trouble)
     {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
@@ -626,7 +798,10 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         memory: fixed.memory,
         sandbox,
         account: fixed.serves_one_account.then_some(AccountId::Operators),
-        placement: Placement { weight: fixed.weight, failure_domain },
+        placement: Placement {
+            weight: fixed.weight,
+            failure_domain,
+        },
         public_key: fixed.public_key,
         name,
         endpoint,
@@ -642,7 +817,9 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
 fn check_length(what: &str, text: &[u8]) -> Result<(), RequestError> {
     let (size, max) = (text.len(), wire::limit::NAME_SIZE_MAX);
     if size > max {
-        return Err(RequestError::Rule(format!("{what} of {size} bytes exceeds the limit of {max}")));
+        return Err(RequestError::Rule(format!(
+            "{what} of {size} bytes exceeds the limit of {max}"
+        )));
     }
     Ok(())
 }
@@ -677,13 +854,24 @@ mod tests {
 
     #[test]
     fn an_epoch_grant_is_decoded_as_it_was_encoded() {
-        let grant = EpochGrant { load_balancer: NodeId([3; 16]), boot: BootNonce(5), epoch: 7 };
-        assert_eq!(LogRequest::decode(&grant.frame()), Ok(LogRequest::GrantEpoch(grant)));
+        let grant = EpochGrant {
+            load_balancer: NodeId([3; 16]),
+            boot: BootNonce(5),
+            epoch: 7,
+        };
+        assert_eq!(
+            LogRequest::decode(&grant.frame()),
+            Ok(LogRequest::GrantEpoch(grant))
+        );
         assert!(LogRequest::decode(&grant.frame()[..10]).is_err());
     }
 
     #[test]
     fn internal_numbers_are_not_message_types() {
-        assert!([OF_LEADER, FROM_ACCOUNT].into_iter().all(|number| wire::Kind::from_number(number).is_none()));
+        assert!(
+            [OF_LEADER, FROM_ACCOUNT]
+                .into_iter()
+                .all(|number| wire::Kind::from_number(number).is_none())
+        );
     }
 }

@@ -3,7 +3,8 @@
 use wire::event::LogEvent;
 use wire::record::{AdmittedKey, NodeRecord, StoredFile};
 use wire::{
-    AccountId, BuildName, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime,
+    AccountId, BuildName, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role,
+    ToMaster, WallTime,
 };
 
 use super::entry::{EntryError, RequestError};
@@ -16,9 +17,19 @@ use raft::eraftpb::{Entry, HardState};
 pub enum Event<'a> {
     /// A message from an admitted peer. `role` is the role in its certificate, or `None` for a local socket, which is
     /// trusted. `key` is the key of the sender's account, or zero for peers with a certificate.
-    Received { from: PeerId, role: Option<Role>, key: ClientKey, frame: &'a [u8] },
+    Received {
+        from: PeerId,
+        role: Option<Role>,
+        key: ClientKey,
+        frame: &'a [u8],
+    },
     /// A message from another master over the connection `peer`. `payload` is part of a snapshot, or empty.
-    FromMaster { peer: PeerId, from: NodeId, frame: &'a [u8], payload: &'a [u8] },
+    FromMaster {
+        peer: PeerId,
+        from: NodeId,
+        frame: &'a [u8],
+        payload: &'a [u8],
+    },
     /// A message to another master could not be sent.
     MasterUnreachable { node: NodeId },
     /// All data up to the `Persist` with this ticket is durable.
@@ -26,11 +37,17 @@ pub enum Event<'a> {
     /// The snapshot with this ticket is durable.
     SnapshotSaved { ticket: Ticket },
     /// The segment with this ticket is stored.
-    SegmentStored { ticket: Ticket, file: &'a StoredFile },
+    SegmentStored {
+        ticket: Ticket,
+        file: &'a StoredFile,
+    },
     /// No storage node accepted the segment with this ticket.
     SegmentNotStored { ticket: Ticket },
     /// Ends the `CheckBuild` with this ticket. `refusal` says why that build cannot continue.
-    BuildChecked { ticket: Ticket, refusal: Option<&'a str> },
+    BuildChecked {
+        ticket: Ticket,
+        refusal: Option<&'a str>,
+    },
     /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
     /// next `Persisted`.
     DiskFull,
@@ -69,9 +86,17 @@ pub enum Action {
     /// Sends a message.
     Send { to: PeerId, frame: Vec<u8> },
     /// Sends a message to another master. `payload` is part of a snapshot, or empty.
-    ToMaster { to: NodeId, frame: Vec<u8>, payload: Vec<u8> },
+    ToMaster {
+        to: NodeId,
+        frame: Vec<u8>,
+        payload: Vec<u8>,
+    },
     /// Connects to another master of the group, or changes the connection.
-    ConnectMaster { node: NodeId, endpoint: String, key: ClientKey },
+    ConnectMaster {
+        node: NodeId,
+        endpoint: String,
+        key: ClientKey,
+    },
     /// Closes the connection to a removed master.
     DisconnectMaster { node: NodeId },
     /// Replaces the list of keys that may connect in addition to those with a certificate.
@@ -80,15 +105,28 @@ pub enum Action {
     Persist(Persist),
     /// Makes a snapshot durable and keeps the previous one, then returns the ticket. A restart begins with the newest
     /// snapshot: see `Recovered`.
-    SaveSnapshot { ticket: Ticket, index: u64, term: u64, bytes: Vec<u8> },
+    SaveSnapshot {
+        ticket: Ticket,
+        index: u64,
+        term: u64,
+        bytes: Vec<u8>,
+    },
     /// Stores a segment on one of these storage nodes, then reports the result.
-    StoreSegment { ticket: Ticket, bytes: Vec<u8>, nodes: Vec<NodeRecord> },
+    StoreSegment {
+        ticket: Ticket,
+        bytes: Vec<u8>,
+        nodes: Vec<NodeRecord>,
+    },
     /// Deletes the log entries up to `index`.
     Compact { index: u64 },
     /// Ends the process: this master was removed, or its state may be wrong.
     Halt { why: String },
     /// Lets the program of this build load a snapshot, then reports the result.
-    CheckBuild { ticket: Ticket, build: BuildName, snapshot: Vec<u8> },
+    CheckBuild {
+        ticket: Ticket,
+        build: BuildName,
+        snapshot: Vec<u8>,
+    },
     /// Keeps an encoded `Backup` of the state at a switch.
     KeepBackup { index: u64, bytes: Vec<u8> },
     /// Replaces the process by the program of this build. The core does nothing more.
@@ -123,12 +161,20 @@ impl Received<'_> {
     pub(super) fn sender(&self, state: &State, now: WallTime) -> MessageSender {
         let by = match state.directory.caller(self.key, state.stamp.max(now)) {
             // The shell passes no key for a worker that was invited for all accounts.
-            Caller::Operator if self.role == Some(Role::Worker) => Caller::Worker(AccountId::Operators),
-            by @ (Caller::Operator | Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked) => {
-                by
+            Caller::Operator if self.role == Some(Role::Worker) => {
+                Caller::Worker(AccountId::Operators)
             }
+            by @ (Caller::Operator
+            | Caller::Account(_)
+            | Caller::Worker(_)
+            | Caller::Invited(_)
+            | Caller::Revoked) => by,
         };
-        MessageSender { by, role: self.role, scope: state.directory.scope(self.key) }
+        MessageSender {
+            by,
+            role: self.role,
+            scope: state.directory.scope(self.key),
+        }
     }
 }
 
@@ -141,7 +187,10 @@ pub(super) struct ErrorReply {
 
 impl ErrorReply {
     pub(super) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
-        Self { code, detail: detail.into() }
+        Self {
+            code,
+            detail: detail.into(),
+        }
     }
 
     pub(super) fn unknown_job(job: JobId) -> Self {
@@ -149,7 +198,10 @@ impl ErrorReply {
     }
 
     pub(super) fn change_in_progress() -> Self {
-        Self::new(ErrorCode::Busy, "another change of the masters is in progress")
+        Self::new(
+            ErrorCode::Busy,
+            "another change of the masters is in progress",
+        )
     }
 
     pub(super) fn disk_full() -> Self {
@@ -193,7 +245,11 @@ impl Turn<'_> {
     }
 
     pub(super) fn send_to_master(&mut self, to: NodeId, frame: Vec<u8>) {
-        self.actions.push(Action::ToMaster { to, frame, payload: Vec::new() });
+        self.actions.push(Action::ToMaster {
+            to,
+            frame,
+            payload: Vec::new(),
+        });
     }
 
     pub(super) fn log(&mut self, level: LogLevel, line: String) {
@@ -206,12 +262,30 @@ impl Turn<'_> {
             LogEvent::JobAccepted { number, .. } => format!("job {number} accepted"),
             LogEvent::GraphAccepted { number, .. } => format!("graph {number} accepted"),
             LogEvent::JobEnded { job, state, .. } => format!("job {job} ended: {state}"),
-            LogEvent::EpochGranted { load_balancer, epoch, .. } => {
+            LogEvent::EpochGranted {
+                load_balancer,
+                epoch,
+                ..
+            } => {
                 format!("epoch {epoch} granted to load balancer {load_balancer}")
             }
-            LogEvent::NodeRegistered { node } if node.has_left => format!("worker {} has left", node.name),
-            LogEvent::NodeRegistered { node: NodeRecord { name, role, node, boot, .. } } => {
-                format!("{role} {name} registered: node {node}, boot {}", boot.start_counter())
+            LogEvent::NodeRegistered { node } if node.has_left => {
+                format!("worker {} has left", node.name)
+            }
+            LogEvent::NodeRegistered {
+                node:
+                    NodeRecord {
+                        name,
+                        role,
+                        node,
+                        boot,
+                        ..
+                    },
+            } => {
+                format!(
+                    "{role} {name} registered: node {node}, boot {}",
+                    boot.start_counter()
+                )
             }
             LogEvent::ChunksEnded { .. }
             | LogEvent::HolderFreed { .. }
@@ -238,8 +312,22 @@ impl Turn<'_> {
     }
 
     /// Replies with an error to a message of kind `regarding`.
-    pub(super) fn refuse(&mut self, to: PeerId, regarding: Kind, request: u64, job: JobId, error: &ErrorReply) {
-        let frame = wire::error_frame(self.node, error.code, Some(regarding), request, job, &error.detail);
+    pub(super) fn refuse(
+        &mut self,
+        to: PeerId,
+        regarding: Kind,
+        request: u64,
+        job: JobId,
+        error: &ErrorReply,
+    ) {
+        let frame = wire::error_frame(
+            self.node,
+            error.code,
+            Some(regarding),
+            request,
+            job,
+            &error.detail,
+        );
         self.send(to, frame);
     }
 }

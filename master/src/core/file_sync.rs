@@ -33,7 +33,12 @@ pub(super) struct FileSync {
 
 fn empty_page(state: &State) -> ReconcileFiles {
     let (generation, keeps_all) = (state.generation(), state.recovery.is_deletion_paused);
-    ReconcileFiles { group: state.group, generation, keeps_all, ..ReconcileFiles::DEFAULT }
+    ReconcileFiles {
+        group: state.group,
+        generation,
+        keeps_all,
+        ..ReconcileFiles::DEFAULT
+    }
 }
 
 impl FileSync {
@@ -46,30 +51,55 @@ impl FileSync {
         state: &State,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Vec<Vec<u8>> {
-        if state.nodes.get(&node).is_none_or(|known| known.role != Role::Storage) {
+        if state
+            .nodes
+            .get(&node)
+            .is_none_or(|known| known.role != Role::Storage)
+        {
             return Vec::new();
         }
         let copies = self.files_to_copy(node, state, is_alive);
         let mut messages = Vec::new();
         if !copies.is_empty() {
             let body: Vec<u8> = copies.iter().flat_map(|file| file.0).collect();
-            messages.push(CopyFiles { num_files: copies.len() as u32, ..CopyFiles::DEFAULT }.frame(master, &body));
+            messages.push(
+                CopyFiles {
+                    num_files: copies.len() as u32,
+                    ..CopyFiles::DEFAULT
+                }
+                .frame(master, &body),
+            );
         }
-        messages.push(self.removed_page(master, node, state).unwrap_or_else(|| self.next_page(master, node, state)));
+        messages.push(
+            self.removed_page(master, node, state)
+                .unwrap_or_else(|| self.next_page(master, node, state)),
+        );
         messages
     }
 
     /// The next files with too few copies that `node` should copy to others.
-    fn files_to_copy(&mut self, node: NodeId, state: &State, is_alive: impl Fn(NodeId) -> bool) -> Vec<FileId> {
+    fn files_to_copy(
+        &mut self,
+        node: NodeId,
+        state: &State,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Vec<FileId> {
         if state.files.short.is_empty() {
             return Vec::new();
         }
-        let storages = state.listed_nodes().filter(|other| other.role == Role::Storage);
-        let receivers = storages.filter(|other| other.state != NodeState::Draining && is_alive(other.node));
+        let storages = state
+            .listed_nodes()
+            .filter(|other| other.role == Role::Storage);
+        let receivers =
+            storages.filter(|other| other.state != NodeState::Draining && is_alive(other.node));
         let receivers: Vec<NodeId> = receivers.map(|other| other.node).collect();
         // One of the nodes that have a file copies it, preferably one that is not drained.
         let is_source = |file: FileId| {
-            let copies = &state.files.get(file).expect("files with too few copies exist").copies;
+            let copies = &state
+                .files
+                .get(file)
+                .expect("files with too few copies exist")
+                .copies;
             let sources = copies.iter().filter(|holder| is_alive(**holder));
             sources.min_by_key(|holder| state.files.leaving.contains(*holder)) == Some(&node)
                 && receivers.iter().any(|receiver| !copies.contains(receiver))
@@ -77,7 +107,12 @@ impl FileSync {
         let after = self.copied.get(&node).copied().unwrap_or(FileId::NIL);
         // If no file follows `after`, `last` stays nil, which starts the next pass.
         let (mut files, mut last) = (Vec::new(), FileId::NIL);
-        for file in state.files.short.range((Bound::Excluded(after), Bound::Unbounded)).take(FILES_EXAMINED_MAX) {
+        for file in state
+            .files
+            .short
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .take(FILES_EXAMINED_MAX)
+        {
             last = *file;
             if is_source(*file) {
                 files.push(*file);
@@ -93,14 +128,27 @@ impl FileSync {
     /// A page of the files that users have deleted. While there are any, these pages alternate with normal ones.
     fn removed_page(&mut self, master: NodeId, node: NodeId, state: &State) -> Option<Vec<u8>> {
         let is_there = |file: &&FileId| state.files.is_at(**file, node);
-        let files: Vec<FileId> = state.files.removed.iter().filter(is_there).take(FILES_MAX).copied().collect();
+        let files: Vec<FileId> = state
+            .files
+            .removed
+            .iter()
+            .filter(is_there)
+            .take(FILES_MAX)
+            .copied()
+            .collect();
         if files.is_empty() || self.hurried.remove(&node) {
             return None;
         }
         self.hurried.insert(node);
         // The page covers an empty range of ids, so the node does not compare its other files with it.
         let num_files = files.len() as u32;
-        let fixed = ReconcileFiles { after: LAST, last: LAST, num_files, are_removed: true, ..empty_page(state) };
+        let fixed = ReconcileFiles {
+            after: LAST,
+            last: LAST,
+            num_files,
+            are_removed: true,
+            ..empty_page(state)
+        };
         let mut body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
         body.extend(wire::bits(files.iter().map(|_| true)));
         Some(fixed.frame(master, &body))
@@ -121,11 +169,17 @@ impl FileSync {
                 break;
             }
         }
-        self.listed.insert(node, if last == LAST { FileId::NIL } else { last });
+        self.listed
+            .insert(node, if last == LAST { FileId::NIL } else { last });
         let mut body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
         body.extend(wire::bits(are_condemned));
         let num_files = files.len() as u32;
-        let fixed = ReconcileFiles { after, last, num_files, ..empty_page(state) };
+        let fixed = ReconcileFiles {
+            after,
+            last,
+            num_files,
+            ..empty_page(state)
+        };
         fixed.frame(master, &body)
     }
 }

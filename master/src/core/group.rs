@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{ConfChangeType, Message, MessageType};
 use wire::{
-    BootNonce, ErrorCode, Instant, JobId, Kind, MasterAddress, NodeId, PeerId, RaftMessage, Role, ToMember, WallTime,
+    BootNonce, ErrorCode, Instant, JobId, Kind, MasterAddress, NodeId, PeerId, RaftMessage, Role,
+    ToMember, WallTime,
 };
 
 use super::Core;
@@ -35,18 +36,28 @@ impl Core {
     }
 
     /// Handles a message from another master.
-    pub(super) fn on_master(&mut self, peer: PeerId, from: NodeId, frame: &[u8], payload: &[u8], turn: &mut Turn<'_>) {
-        let Ok(message) = ToMember::decode(frame) else { return };
+    pub(super) fn on_master(
+        &mut self,
+        peer: PeerId,
+        from: NodeId,
+        frame: &[u8],
+        payload: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
+        let Ok(message) = ToMember::decode(frame) else {
+            return;
+        };
         // A leader that joined recently may be missing from this master's state until its snapshot has been fetched.
-        let is_member =
-            from != turn.node && (self.snapshots.is_fetching_from(from) || self.state.members.contains_key(&from));
+        let is_member = from != turn.node
+            && (self.snapshots.is_fetching_from(from) || self.state.members.contains_key(&from));
         match message {
             ToMember::RaftMessage(fixed, body) => self.on_raft(peer, from, &fixed, body, turn),
             ToMember::Error(error, detail) => self.on_excluded(from, &error, detail, turn),
             ToMember::MasterNotice(notice, _) => self.on_notice(from, &notice, turn),
             _ if !is_member => log_stranger(from, turn),
             ToMember::StateHash(fixed, _) => {
-                self.hashes.on_received(from, (fixed.index, fixed.hash), &self.state, turn);
+                self.hashes
+                    .on_received(from, (fixed.index, fixed.hash), &self.state, turn);
             }
             ToMember::NodeHello(..) => self.on_member_hello(from, frame),
             ToMember::FileRequest(fixed, _) => self.snapshots.on_request(from, &fixed, turn),
@@ -56,9 +67,22 @@ impl Core {
 
     /// The newest known boot of a master.
     fn newest_boot(&self, node: NodeId) -> BootNonce {
-        let registered = self.state.nodes.get(&node).map_or(BootNonce::NONE, |record| record.boot);
-        let received = self.peers.boots.get(&node).copied().unwrap_or(BootNonce::NONE);
-        let own = if node == self.config.node { self.config.boot } else { BootNonce::NONE };
+        let registered = self
+            .state
+            .nodes
+            .get(&node)
+            .map_or(BootNonce::NONE, |record| record.boot);
+        let received = self
+            .peers
+            .boots
+            .get(&node)
+            .copied()
+            .unwrap_or(BootNonce::NONE);
+        let own = if node == self.config.node {
+            self.config.boot
+        } else {
+            BootNonce::NONE
+        };
         registered.max(received).max(own)
     }
 
@@ -66,7 +90,13 @@ impl Core {
     /// directory. A count below the known one means that the directory was lost; a different boot with the same count
     /// means that it was copied. Such a process may lack entries that were acknowledged under its identity, so it is
     /// excluded.
-    fn accepts_sender(&mut self, peer: PeerId, from: NodeId, fixed: &RaftMessage, turn: &mut Turn<'_>) -> bool {
+    fn accepts_sender(
+        &mut self,
+        peer: PeerId,
+        from: NodeId,
+        fixed: &RaftMessage,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         let (boot, known) = (fixed.boot, self.newest_boot(from));
         let own_group = self.state.group;
         let is_other_group = own_group != 0 && fixed.group != 0 && fixed.group != own_group;
@@ -78,7 +108,11 @@ impl Core {
         }
         // Exclude a removed master only once its removal is durable here. Until then, a crash could undo the removal,
         // and this master would need the removed master's vote again.
-        let removed_at = self.state.removed.get(&from).filter(|index| **index <= self.snapshots.durable_index);
+        let removed_at = self
+            .state
+            .removed
+            .get(&from)
+            .filter(|index| **index <= self.snapshots.durable_index);
         if let Some(index) = removed_at {
             let detail = format!("it was removed from the group at entry {index}");
             self.exclude(peer, from, boot, &detail, turn);
@@ -98,7 +132,8 @@ impl Core {
         if from == turn.node {
             // The other masters accept the process with the newer boot.
             if boot > known {
-                let why = "another process was started with a copy of this master's data directory".to_owned();
+                let why = "another process was started with a copy of this master's data directory"
+                    .to_owned();
                 turn.actions.push(Action::Halt { why });
             }
             return false;
@@ -108,8 +143,18 @@ impl Core {
         true
     }
 
-    fn exclude(&self, peer: PeerId, node: NodeId, boot: BootNonce, detail: &str, turn: &mut Turn<'_>) {
-        turn.log(LogLevel::Warn, format!("excluded boot {} of master {node}", boot.start_counter()));
+    fn exclude(
+        &self,
+        peer: PeerId,
+        node: NodeId,
+        boot: BootNonce,
+        detail: &str,
+        turn: &mut Turn<'_>,
+    ) {
+        turn.log(
+            LogLevel::Warn,
+            format!("excluded boot {} of master {node}", boot.start_counter()),
+        );
         let (code, kind) = (ErrorCode::Excluded, Some(Kind::RaftMessage));
         let frame = wire::error_frame(turn.node, code, kind, boot.0, JobId::NIL, detail);
         // Reply on the sender's connection: `Action::ToMaster` could reach the legitimate process instead.
@@ -120,13 +165,27 @@ impl Core {
     fn on_excluded(&self, from: NodeId, error: &wire::Error, detail: &[u8], turn: &mut Turn<'_>) {
         let is_excluded = ErrorCode::from_number(error.code) == Some(ErrorCode::Excluded);
         if is_excluded && error.request == self.config.boot.0 {
-            let name = self.state.nodes.get(&from).map_or(from.to_string(), |record| record.name.clone());
-            let why = format!("master {name} has excluded this master: {}", wire::bytes_text(detail));
+            let name = self
+                .state
+                .nodes
+                .get(&from)
+                .map_or(from.to_string(), |record| record.name.clone());
+            let why = format!(
+                "master {name} has excluded this master: {}",
+                wire::bytes_text(detail)
+            );
             turn.actions.push(Action::Halt { why });
         }
     }
 
-    fn on_raft(&mut self, peer: PeerId, from: NodeId, fixed: &RaftMessage, body: &[u8], turn: &mut Turn<'_>) {
+    fn on_raft(
+        &mut self,
+        peer: PeerId,
+        from: NodeId,
+        fixed: &RaftMessage,
+        body: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         if !self.accepts_sender(peer, from, fixed, turn) {
             return;
         }
@@ -135,27 +194,39 @@ impl Core {
             self.presence.on_contact(&self.state, from, boot, turn.now);
         }
         self.clocks.read(from, WallTime(fixed.wall), turn.now);
-        let Ok(step) = frame::decode(fixed, body, turn.node) else { return };
+        let Ok(step) = frame::decode(fixed, body, turn.node) else {
+            return;
+        };
         if step.from != raft_id(from) {
             return;
         }
         if step.msg_type == MessageType::MsgSnapshot {
-            return self.snapshots.on_offer(from, step, &mut self.raft, self.state.index, turn);
+            return self
+                .snapshots
+                .on_offer(from, step, &mut self.raft, self.state.index, turn);
         }
-        let is_election = matches!(step.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        let is_election = matches!(
+            step.msg_type,
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+        );
         if is_election && (self.is_joining() || self.is_vote_suspended(turn.now)) {
             return;
         }
         if self.is_joining() && step.msg_type == MessageType::MsgAppend {
             return self.request_first_snapshot(from, &step, turn);
         }
-        let is_from_leader = matches!(step.msg_type, MessageType::MsgAppend | MessageType::MsgHeartbeat);
+        let is_from_leader = matches!(
+            step.msg_type,
+            MessageType::MsgAppend | MessageType::MsgHeartbeat
+        );
         match self.raft.step(step) {
             // `step` fails if this master has lost acknowledged entries.
             Ok(()) if is_from_leader => self.peers.no_vote_until = turn.now,
             Ok(()) | Err(StepError::Invalid) => {}
             Err(why @ (StepError::Forgotten { .. } | StepError::OtherCommitted { .. })) => {
-                turn.actions.push(Action::Halt { why: why.to_string() });
+                turn.actions.push(Action::Halt {
+                    why: why.to_string(),
+                });
             }
         }
     }
@@ -165,17 +236,33 @@ impl Core {
     fn request_first_snapshot(&self, to: NodeId, step: &Message, turn: &mut Turn<'_>) {
         let (index, reject, request_snapshot) = (step.index, true, 1);
         let answer = self.message(MessageType::MsgAppendResponse, step.from, step.term);
-        let answer = Message { index, reject, request_snapshot, ..answer };
+        let answer = Message {
+            index,
+            reject,
+            request_snapshot,
+            ..answer
+        };
         self.send_step(&answer, to, turn);
     }
 
     /// Builds a Raft message directly, bypassing raft-rs.
     fn message(&self, msg_type: MessageType, to: u64, term: u64) -> Message {
-        Message { msg_type, from: raft_id(self.config.node), to, term, ..Message::default() }
+        Message {
+            msg_type,
+            from: raft_id(self.config.node),
+            to,
+            term,
+            ..Message::default()
+        }
     }
 
     fn send_step(&self, step: &Message, to: NodeId, turn: &mut Turn<'_>) {
-        let sender = Sender { node: turn.node, boot: self.config.boot, group: self.state.group, wall: turn.own_wall };
+        let sender = Sender {
+            node: turn.node,
+            boot: self.config.boot,
+            group: self.state.group,
+            wall: turn.own_wall,
+        };
         if let Some(frame) = frame::encode(step, &sender, to) {
             turn.send_to_master(to, frame);
         }
@@ -184,7 +271,9 @@ impl Core {
     /// Sends the messages of raft-rs to other masters.
     pub(super) fn send_steps(&mut self, steps: Vec<Message>, turn: &mut Turn<'_>) {
         for step in steps {
-            let Some(to) = self.peers.node(step.to) else { continue };
+            let Some(to) = self.peers.node(step.to) else {
+                continue;
+            };
             if step.msg_type == MessageType::MsgSnapshot {
                 self.snapshots.requested_at.insert(step.to, turn.now);
             }
@@ -194,20 +283,35 @@ impl Core {
 
     /// Registers a follower in the list of nodes.
     fn on_member_hello(&mut self, from: NodeId, frame: &[u8]) {
-        let Ok(LogRequest::Register(record)) = LogRequest::decode(frame) else { return };
-        let is_new = self.state.nodes.get(&from).is_none_or(|known| known.boot < record.boot);
+        let Ok(LogRequest::Register(record)) = LogRequest::decode(frame) else {
+            return;
+        };
+        let is_new = self
+            .state
+            .nodes
+            .get(&from)
+            .is_none_or(|known| known.boot < record.boot);
         if self.is_ready() && record.node == from && record.role == Role::Master && is_new {
-            self.propose_own(RequestKey::MemberRegistration { node: from }, Kind::NodeHello, frame.to_vec());
+            self.propose_own(
+                RequestKey::MemberRegistration { node: from },
+                Kind::NodeHello,
+                frame.to_vec(),
+            );
         }
     }
 
     /// Sends this follower's registration to the leader, and repeats it until the log contains the current boot.
     fn send_hello(&mut self, turn: &mut Turn<'_>) {
-        let leader = self.peers.node(self.raft.leader()).filter(|leader| *leader != turn.node);
+        let leader = self
+            .peers
+            .node(self.raft.leader())
+            .filter(|leader| *leader != turn.node);
         let record = self.own_record();
         let is_member = self.state.members.contains_key(&turn.node);
         let is_registered = self.state.nodes.get(&record.node) == Some(&record);
-        if let Some(to) = leader.filter(|_| is_member && !is_registered && self.is_hello_due(turn.now)) {
+        if let Some(to) =
+            leader.filter(|_| is_member && !is_registered && self.is_hello_due(turn.now))
+        {
             self.peers.hello_at = Some(turn.now);
             turn.send_to_master(to, hello_frame(&record));
         }
@@ -215,7 +319,9 @@ impl Core {
 
     fn is_hello_due(&self, now: Instant) -> bool {
         let interval = self.config.timings.tick_ms * HELLO_TICKS;
-        self.peers.hello_at.is_none_or(|at| now.since(at) >= interval)
+        self.peers
+            .hello_at
+            .is_none_or(|at| now.since(at) >= interval)
     }
 
     /// Performs periodic work concerning the other masters.
@@ -231,18 +337,36 @@ impl Core {
 
     /// The address of the leader, in the format of the `not_leader` error. Empty if unknown.
     fn leader_address(&self) -> String {
-        let leader = self.peers.node(self.raft.leader()).and_then(|node| self.state.nodes.get(&node));
-        leader.and_then(MasterAddress::of).map_or(String::new(), |address| address.to_string())
+        let leader = self
+            .peers
+            .node(self.raft.leader())
+            .and_then(|node| self.state.nodes.get(&node));
+        leader
+            .and_then(MasterAddress::of)
+            .map_or(String::new(), |address| address.to_string())
     }
 
     /// Handles an entry that may have changed the members.
-    pub(super) fn on_members_changed(&mut self, before: &BTreeMap<NodeId, Membership>, turn: &mut Turn<'_>) {
+    pub(super) fn on_members_changed(
+        &mut self,
+        before: &BTreeMap<NodeId, Membership>,
+        turn: &mut Turn<'_>,
+    ) {
         let after = &self.state.members;
-        let changed = before.keys().chain(after.keys()).find(|node| before.get(node) != after.get(node)).copied();
+        let changed = before
+            .keys()
+            .chain(after.keys())
+            .find(|node| before.get(node) != after.get(node))
+            .copied();
         let Some(node) = changed else { return };
         let (kind, change) = match after.get(&node) {
-            Some(Membership::Learner) => (ConfChangeType::AddLearnerNode, "joined the group as a learner"),
-            Some(Membership::Voter) => (ConfChangeType::AddNode, "has caught up and is now a voter"),
+            Some(Membership::Learner) => (
+                ConfChangeType::AddLearnerNode,
+                "joined the group as a learner",
+            ),
+            Some(Membership::Voter) => {
+                (ConfChangeType::AddNode, "has caught up and is now a voter")
+            }
             None => (ConfChangeType::RemoveNode, "was removed from the group"),
         };
         turn.log(LogLevel::Info, format!("master {node} {change}"));
@@ -260,7 +384,11 @@ impl Core {
         }
         self.peers.hello_at = Some(turn.now);
         for to in self.state.members.keys() {
-            let step = self.message(MessageType::MsgHeartbeatResponse, raft_id(*to), self.raft.term());
+            let step = self.message(
+                MessageType::MsgHeartbeatResponse,
+                raft_id(*to),
+                self.raft.term(),
+            );
             self.send_step(&step, *to, turn);
         }
     }
@@ -268,17 +396,29 @@ impl Core {
     /// Connects to masters that are new or have moved, and disconnects from removed ones.
     fn connect_members(&mut self, turn: &mut Turn<'_>) {
         let others = self.state.members.keys().filter(|node| **node != turn.node);
-        let records = others.filter_map(|node| self.state.nodes.get(node)).chain(self.former_masters(turn.wall));
+        let records = others
+            .filter_map(|node| self.state.nodes.get(node))
+            .chain(self.former_masters(turn.wall));
         let reachable = records.filter(|record| !record.bulk_endpoint.is_empty());
-        let wanted: BTreeMap<_, _> = reachable.map(|it| (it.node, (it.bulk_endpoint.clone(), it.public_key))).collect();
+        let wanted: BTreeMap<_, _> = reachable
+            .map(|it| (it.node, (it.bulk_endpoint.clone(), it.public_key)))
+            .collect();
         for (node, address) in &wanted {
             if self.peers.connected.insert(*node, address.clone()).as_ref() != Some(address) {
                 let (endpoint, key) = address.clone();
-                turn.actions.push(Action::ConnectMaster { node: *node, endpoint, key });
+                turn.actions.push(Action::ConnectMaster {
+                    node: *node,
+                    endpoint,
+                    key,
+                });
             }
         }
-        let removed = self.peers.connected.extract_if(.., |node, _| !wanted.contains_key(node));
-        turn.actions.extend(removed.map(|(node, _)| Action::DisconnectMaster { node }));
+        let removed = self
+            .peers
+            .connected
+            .extract_if(.., |node, _| !wanted.contains_key(node));
+        turn.actions
+            .extend(removed.map(|(node, _)| Action::DisconnectMaster { node }));
     }
 
     /// Handles the loss of leadership. Clients are redirected to the new leader, and repeat their requests there.
@@ -290,7 +430,10 @@ impl Core {
         self.mailbox = Default::default();
         self.due_reports = Default::default();
         let (term, index) = (self.raft.term(), self.state.index);
-        turn.log(LogLevel::Info, format!("no longer leading: term {term}, index {index}"));
+        turn.log(
+            LogLevel::Info,
+            format!("no longer leading: term {term}, index {index}"),
+        );
         let not_leader = ErrorReply::new(ErrorCode::NotLeader, self.leader_address());
         for reply in self.backlog.take_all() {
             self.refuse(&reply, not_leader.clone(), turn);

@@ -28,16 +28,41 @@ impl Core {
             return;
         }
         let before = &self.guests.noticed;
-        let noticed = self.state.directory.guests().map(|node| (node, before.get(&node).copied().unwrap_or(now)));
-        self.guests = GuestWatch { noticed: noticed.collect(), check_at: now + CHECK_INTERVAL };
-        let silence_max = self.config.timings.guest_silence_ms.max(self.config.timings.grace_ms);
-        let is_gone = |(node, noticed_at): &(&NodeId, &Instant)| {
-            now.since(**noticed_at) >= silence_max && !self.presence.is_alive(**node, now, silence_max)
+        let noticed = self
+            .state
+            .directory
+            .guests()
+            .map(|node| (node, before.get(&node).copied().unwrap_or(now)));
+        self.guests = GuestWatch {
+            noticed: noticed.collect(),
+            check_at: now + CHECK_INTERVAL,
         };
-        let gone: Vec<NodeId> = self.guests.noticed.iter().filter(is_gone).map(|(node, _)| *node).collect();
+        let silence_max = self
+            .config
+            .timings
+            .guest_silence_ms
+            .max(self.config.timings.grace_ms);
+        let is_gone = |(node, noticed_at): &(&NodeId, &Instant)| {
+            now.since(**noticed_at) >= silence_max
+                && !self.presence.is_alive(**node, now, silence_max)
+        };
+        let gone: Vec<NodeId> = self
+            .guests
+            .noticed
+            .iter()
+            .filter(is_gone)
+            .map(|(node, _)| *node)
+            .collect();
         for node in gone {
-            let leave = NodeStep::Leave { boot: BootNonce(u64::MAX) }.to_record();
-            let frame = ChangeNode { subject: node, ..ChangeNode::DEFAULT }.frame(self.config.node, &leave);
+            let leave = NodeStep::Leave {
+                boot: BootNonce(u64::MAX),
+            }
+            .to_record();
+            let frame = ChangeNode {
+                subject: node,
+                ..ChangeNode::DEFAULT
+            }
+            .frame(self.config.node, &leave);
             self.propose_own(RequestKey::GuestGone { node }, Kind::ChangeNode, frame);
         }
     }

@@ -23,7 +23,10 @@ pub(super) struct Troubles {
 
 impl Core {
     pub(super) fn disk_state(&self, now: Instant) -> DiskState {
-        let is_stalled = self.raft.persisting_since().is_some_and(|since| now.since(since) >= STALL_MIN);
+        let is_stalled = self
+            .raft
+            .persisting_since()
+            .is_some_and(|since| now.since(since) >= STALL_MIN);
         DiskState::of(self.is_disk_full || self.is_disk_low, is_stalled)
     }
 
@@ -40,7 +43,11 @@ impl Core {
     pub(super) fn step_down_if_sick(&mut self, now: Instant) {
         if self.disk_state(now) != DiskState::Ok {
             let peers = &self.peers;
-            self.raft.transfer_leader(|id| peers.node(id).is_some_and(|node| peers.disk(node, now) == DiskState::Ok));
+            self.raft.transfer_leader(|id| {
+                peers
+                    .node(id)
+                    .is_some_and(|node| peers.disk(node, now) == DiskState::Ok)
+            });
         }
     }
 
@@ -49,7 +56,11 @@ impl Core {
         let since = self.troubles.leaderless_since.unwrap_or(turn.now);
         self.troubles.leaderless_since = (self.raft.leader() == 0).then_some(since);
         let is_leaderless = self.raft.leader() == 0 && turn.now.since(since) >= LEADERLESS_MIN;
-        let Troubles { is_stalled: was_stalled, is_leaderless: was_leaderless, .. } = &mut self.troubles;
+        let Troubles {
+            is_stalled: was_stalled,
+            is_leaderless: was_leaderless,
+            ..
+        } = &mut self.troubles;
         for (was, is, begun, ended) in [
             (
                 was_stalled,
@@ -94,8 +105,16 @@ impl Core {
         let [keys, accounts] = state.directory.fill();
         let tables = [
             ("keys and tokens", keys, "zg key revoke, zg token revoke"),
-            ("accounts, with the removed ones,", accounts, "use projects, or another cluster, for further people"),
-            ("nodes", (state.nodes.len() as u64, limits.nodes_max as u64), "zg node forget"),
+            (
+                "accounts, with the removed ones,",
+                accounts,
+                "use projects, or another cluster, for further people",
+            ),
+            (
+                "nodes",
+                (state.nodes.len() as u64, limits.nodes_max as u64),
+                "zg node forget",
+            ),
             (
                 "bytes for records of chunks",
                 (state.record_bytes, limits.record_bytes_max),

@@ -4,8 +4,8 @@ use wire::health::DiskState;
 use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
-    BootNonce, ChunkRange, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat, NodeId, PeerId,
-    WorkerStatus,
+    BootNonce, ChunkRange, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat,
+    LoadBalancerHeartbeat, NodeId, PeerId, WorkerStatus,
 };
 
 use super::Core;
@@ -16,7 +16,13 @@ use super::presence::STARTS_MAX;
 
 impl Core {
     /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains the chunks that run.
-    pub(super) fn on_heartbeat(&mut self, from: PeerId, fixed: &WorkerStatus, body: &[u8], turn: &mut Turn<'_>) {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        from: PeerId,
+        fixed: &WorkerStatus,
+        body: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         let (node, boot) = (fixed.header.sender(), fixed.boot);
         if let Some(running) = self.note_heartbeat(fixed, body, turn) {
             self.outputs.on_contact(node, from);
@@ -25,9 +31,16 @@ impl Core {
             self.stop_uncovered(node, from, &running, turn);
         }
         self.answer_heartbeat(from, Kind::WorkerStatus, node, boot, turn);
-        let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);
-        let messages = self.file_sync.messages(turn.node, node, &self.state, is_alive);
-        messages.into_iter().for_each(|frame| turn.send(from, frame));
+        let is_alive = |node| {
+            self.presence
+                .is_alive(node, turn.now, self.config.timings.grace_ms)
+        };
+        let messages = self
+            .file_sync
+            .messages(turn.node, node, &self.state, is_alive);
+        messages
+            .into_iter()
+            .for_each(|frame| turn.send(from, frame));
     }
 
     /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells nothing about the
@@ -46,23 +59,41 @@ impl Core {
             return None;
         }
         self.presence.on_inputs(&self.state, fixed);
-        self.presence.set_disk(node, DiskState::of(fixed.is_full, fixed.is_stalled));
+        self.presence
+            .set_disk(node, DiskState::of(fixed.is_full, fixed.is_stalled));
         // A worker of another account could claim to run any chunk.
-        let is_served = |run: &RunningChunk| self.state.jobs.get(&run.job).is_some_and(|job| job.is_served_by(record));
+        let is_served = |run: &RunningChunk| {
+            self.state
+                .jobs
+                .get(&run.job)
+                .is_some_and(|job| job.is_served_by(record))
+        };
         let listed = decode_running(body, fixed.num_items).into_iter().flatten();
         let running: Vec<RunningChunk> = listed.take(STARTS_MAX).filter(is_served).collect();
-        self.presence.on_running(node, &running, turn.now, turn.wall);
+        self.presence
+            .on_running(node, &running, turn.now, turn.wall);
         Some(running)
     }
 
     /// A worker that was declared lost may come back with its runs still going. Their chunks have not crashed it.
     fn forgive_survivors(&mut self, worker: NodeId, running: &[RunningChunk]) {
-        let has_survived = |run: &&RunningChunk| self.state.jobs[&run.job].has_survived(run.chunk, run.attempt);
-        let item =
-            |run: &RunningChunk| ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING);
+        let has_survived =
+            |run: &&RunningChunk| self.state.jobs[&run.job].has_survived(run.chunk, run.attempt);
+        let item = |run: &RunningChunk| {
+            ChunkItem::new(
+                run.job,
+                ChunkRange::one(run.chunk),
+                run.attempt,
+                holding::RUNNING,
+            )
+        };
         let items: Vec<ChunkItem> = running.iter().filter(has_survived).map(item).collect();
         if !items.is_empty() && !self.is_disk_full {
-            self.propose_own(RequestKey::Survived { worker }, Kind::WorkerStatus, survived_frame(&items));
+            self.propose_own(
+                RequestKey::Survived { worker },
+                Kind::WorkerStatus,
+                survived_frame(&items),
+            );
         }
     }
 
@@ -74,7 +105,10 @@ impl Core {
         turn: &mut Turn<'_>,
     ) {
         let kind = Kind::LoadBalancerHeartbeat;
-        match self.presence.on_balancer_heartbeat(&self.state, fixed, body, turn.now) {
+        match self
+            .presence
+            .on_balancer_heartbeat(&self.state, fixed, body, turn.now)
+        {
             Ok(true) => {
                 self.outputs.on_contact(fixed.header.sender(), from);
                 self.consider_epoch(turn.now);
@@ -90,9 +124,24 @@ impl Core {
 
     /// Answers a heartbeat. If the node's current boot is not registered, the reply is an error that makes it register
     /// again: the master that received its `node_hello` may have lost that request.
-    fn answer_heartbeat(&self, to: PeerId, kind: Kind, node: NodeId, boot: BootNonce, turn: &mut Turn<'_>) {
-        if self.state.nodes.get(&node).is_none_or(|record| record.boot < boot) {
-            let reply = ErrorReply::new(ErrorCode::UnknownNode, format!("node {node} is not registered in this boot"));
+    fn answer_heartbeat(
+        &self,
+        to: PeerId,
+        kind: Kind,
+        node: NodeId,
+        boot: BootNonce,
+        turn: &mut Turn<'_>,
+    ) {
+        if self
+            .state
+            .nodes
+            .get(&node)
+            .is_none_or(|record| record.boot < boot)
+        {
+            let reply = ErrorReply::new(
+                ErrorCode::UnknownNode,
+                format!("node {node} is not registered in this boot"),
+            );
             return turn.refuse(to, kind, 0, JobId::NIL, &reply);
         }
         self.send_heartbeat(node, to, turn);
@@ -101,13 +150,18 @@ impl Core {
     /// Notifies all connected nodes that the node list has changed. This cannot wait for their next
     /// heartbeats: all masters that a node knows may have been replaced by then.
     pub(super) fn announce_nodes(&self, turn: &mut Turn<'_>) {
-        self.outputs.peers().for_each(|(node, peer)| self.send_heartbeat(node, peer, turn));
+        self.outputs
+            .peers()
+            .for_each(|(node, peer)| self.send_heartbeat(node, peer, turn));
     }
 
     /// Notifies the load balancers and storage nodes that the keys have changed.
     pub(super) fn announce_keys(&self, turn: &mut Turn<'_>) {
         for NodeRecord { node, .. } in self.state.listed_nodes() {
-            self.outputs.peer_of(*node).into_iter().for_each(|peer| self.send_heartbeat(*node, peer, turn));
+            self.outputs
+                .peer_of(*node)
+                .into_iter()
+                .for_each(|peer| self.send_heartbeat(*node, peer, turn));
         }
     }
 
@@ -120,7 +174,11 @@ impl Core {
             is_leader: true,
             generation: self.state.generation(),
             // The next boot gets no heartbeat before it has registered.
-            must_restart: self.state.nodes.get(&node).is_some_and(|record| record.is_restarting),
+            must_restart: self
+                .state
+                .nodes
+                .get(&node)
+                .is_some_and(|record| record.is_restarting),
             ..LeaderHeartbeat::DEFAULT
         };
         turn.send(to, fixed.frame(turn.node, b""));

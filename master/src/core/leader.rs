@@ -3,8 +3,8 @@
 use raft::eraftpb::ConfChangeType;
 use wire::record::NodeList;
 use wire::{
-    BootNonce, Committed, ErrorCode, FixedPart, Hash, Instant, JobAccepted, LedgerReply, NodeId, NodeWelcome, Record,
-    ResultConfirmed, Role, Writer, log,
+    BootNonce, Committed, ErrorCode, FixedPart, Hash, Instant, JobAccepted, LedgerReply, NodeId,
+    NodeWelcome, Record, ResultConfirmed, Role, Writer, log,
 };
 
 use wire::change::MasterStep;
@@ -19,14 +19,22 @@ use super::state::RequestOutcome;
 impl Core {
     /// When to propose the next entry.
     pub(super) fn flush_deadline(&self, now: Instant) -> Option<Instant> {
-        let (entry_bytes_max, interval) = (self.config.limits.entry_bytes_max, self.config.timings.results_interval_ms);
-        let deadline = self.backlog.next_deadline(now, self.raft.is_persisting(), entry_bytes_max, interval);
+        let (entry_bytes_max, interval) = (
+            self.config.limits.entry_bytes_max,
+            self.config.timings.results_interval_ms,
+        );
+        let deadline =
+            self.backlog
+                .next_deadline(now, self.raft.is_persisting(), entry_bytes_max, interval);
         deadline.filter(|_| self.raft.is_leader() && self.switch.is_none())
     }
 
     /// Proposes the queued requests, if their deadline is reached.
     pub(super) fn flush(&mut self, turn: &mut Turn<'_>) {
-        if self.flush_deadline(turn.now).is_none_or(|deadline| deadline > turn.now) {
+        if self
+            .flush_deadline(turn.now)
+            .is_none_or(|deadline| deadline > turn.now)
+        {
             return;
         }
         if let Some((reply, change, frame)) = self.backlog.take_change() {
@@ -37,18 +45,31 @@ impl Core {
             return;
         }
         let entry = log::encode_entry(turn.wall, frames.iter().map(|frame| &frame[..]));
-        match self.raft.propose(log::with_build(&self.config.build, &entry)) {
+        match self
+            .raft
+            .propose(log::with_build(&self.config.build, &entry))
+        {
             Some(index) => self.backlog.on_proposed(index, replies),
             None => {
                 for reply in replies {
                     self.backlog.remove(&reply);
-                    self.refuse(&reply, ErrorReply::new(ErrorCode::Busy, "too many uncommitted log entries"), turn);
+                    self.refuse(
+                        &reply,
+                        ErrorReply::new(ErrorCode::Busy, "too many uncommitted log entries"),
+                        turn,
+                    );
                 }
             }
         }
     }
 
-    fn propose_change(&mut self, reply: PendingReply, change: &MasterChange, frame: &[u8], turn: &mut Turn<'_>) {
+    fn propose_change(
+        &mut self,
+        reply: PendingReply,
+        change: &MasterChange,
+        frame: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         let entry = log::with_build(&self.config.build, &log::encode_entry(turn.wall, [frame]));
         let kind = match change.step {
             MasterStep::Add(_) => ConfChangeType::AddLearnerNode,
@@ -66,35 +87,59 @@ impl Core {
 
     /// Replies to a request with its outcome. `index` is the index of its entry, or of the state that already contained
     /// the request.
-    pub(super) fn answer(&self, reply: &PendingReply, outcome: &RequestOutcome, index: u64, turn: &mut Turn<'_>) {
+    pub(super) fn answer(
+        &self,
+        reply: &PendingReply,
+        outcome: &RequestOutcome,
+        index: u64,
+        turn: &mut Turn<'_>,
+    ) {
         let Some(to) = reply.to else { return };
         let request = reply.request;
         let error = match outcome {
             RequestOutcome::Accepted { job, number, index } => {
                 let (job_uuid, number, term, index) = (*job, *number, self.term_of(*index), *index);
-                let fixed = JobAccepted { request, job_uuid, number, term, index, ..JobAccepted::DEFAULT };
+                let fixed = JobAccepted {
+                    request,
+                    job_uuid,
+                    number,
+                    term,
+                    index,
+                    ..JobAccepted::DEFAULT
+                };
                 return turn.send(to, fixed.frame(turn.node, b""));
             }
-            RequestOutcome::Changed { changed } => match self.confirmation(reply, *changed, index) {
-                Ok(frame) => return turn.send(to, frame),
-                Err(error) => error,
-            },
+            RequestOutcome::Changed { changed } => {
+                match self.confirmation(reply, *changed, index) {
+                    Ok(frame) => return turn.send(to, frame),
+                    Err(error) => error,
+                }
+            }
             RequestOutcome::Replied { reply, .. } => {
-                let fixed = LedgerReply { request, term: self.term_of(index), index, ..LedgerReply::DEFAULT };
+                let fixed = LedgerReply {
+                    request,
+                    term: self.term_of(index),
+                    index,
+                    ..LedgerReply::DEFAULT
+                };
                 return turn.send(to, fixed.frame(turn.node, reply));
             }
-            RequestOutcome::ExistsDifferent { detail } => ErrorReply::new(ErrorCode::ExistsDifferent, detail.as_str()),
+            RequestOutcome::ExistsDifferent { detail } => {
+                ErrorReply::new(ErrorCode::ExistsDifferent, detail.as_str())
+            }
             RequestOutcome::UnknownJob { job } => ErrorReply::unknown_job(*job),
             RequestOutcome::UnknownFile { file } => {
-                let detail = format!("file {file} is not stored, or is being deleted: upload it again");
+                let detail =
+                    format!("file {file} is not stored, or is being deleted: upload it again");
                 ErrorReply::new(ErrorCode::FileUnknown, detail)
             }
             RequestOutcome::NeededFile { file } => {
                 ErrorReply::new(ErrorCode::InvalidRequest, format!("file {file} is in use"))
             }
-            RequestOutcome::StaleEpoch { current } => {
-                ErrorReply::new(ErrorCode::StaleEpoch, format!("the current epoch is {current}"))
-            }
+            RequestOutcome::StaleEpoch { current } => ErrorReply::new(
+                ErrorCode::StaleEpoch,
+                format!("the current epoch is {current}"),
+            ),
             RequestOutcome::Refused(error) => error.clone().into(),
         };
         self.refuse(reply, error, turn);
@@ -105,25 +150,52 @@ impl Core {
         self.raft.log().term_of(index).unwrap_or(0)
     }
 
-    fn confirmation(&self, reply: &PendingReply, changed: u64, index: u64) -> Result<Vec<u8>, ErrorReply> {
+    fn confirmation(
+        &self,
+        reply: &PendingReply,
+        changed: u64,
+        index: u64,
+    ) -> Result<Vec<u8>, ErrorReply> {
         let node = self.config.node;
         Ok(match reply.reply {
             ReplyKind::ResultConfirmed => {
                 let (batch, job_uuid, index) = (reply.request, reply.job, self.state.index);
-                ResultConfirmed { batch, job_uuid, index, ..ResultConfirmed::DEFAULT }.frame(node, b"")
+                ResultConfirmed {
+                    batch,
+                    job_uuid,
+                    index,
+                    ..ResultConfirmed::DEFAULT
+                }
+                .frame(node, b"")
             }
             ReplyKind::NodeWelcome { node, boot } => self.welcome(reply.request, node, boot)?,
             ReplyKind::Committed => {
                 let (request, term) = (reply.request, self.term_of(index));
-                Committed { request, term, index, changed, ..Committed::DEFAULT }.frame(node, b"")
+                Committed {
+                    request,
+                    term,
+                    index,
+                    changed,
+                    ..Committed::DEFAULT
+                }
+                .frame(node, b"")
             }
         })
     }
 
     /// The answer to a `node_hello`, unless a newer boot of the node is registered.
     fn welcome(&self, request: u64, node: NodeId, boot: BootNonce) -> Result<Vec<u8>, ErrorReply> {
-        if let Some(newer) = self.state.nodes.get(&node).filter(|record| record.boot > boot) {
-            let detail = format!("a newer boot of {} is registered: {}", newer.name, newer.boot.start_counter());
+        if let Some(newer) = self
+            .state
+            .nodes
+            .get(&node)
+            .filter(|record| record.boot > boot)
+        {
+            let detail = format!(
+                "a newer boot of {} is registered: {}",
+                newer.name,
+                newer.boot.start_counter()
+            );
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
         let mut list = NodeList::default();
@@ -138,7 +210,11 @@ impl Core {
             size += record.record_size() + 4;
             list.nodes.push(record);
         }
-        let role = self.state.nodes.get(&node).map_or(Role::Client, |record| record.role);
+        let role = self
+            .state
+            .nodes
+            .get(&node)
+            .map_or(Role::Client, |record| record.role);
         let keys = self.state.directory.admitted(role);
         let num_keys = keys.len() as u32;
         let mut body = Writer::new();
@@ -152,7 +228,11 @@ impl Core {
             copies: self.config.copies,
             num_keys,
             generation: self.state.generation(),
-            seal_key: if role == Role::LoadBalancer { content::seal_key(&self.config.receipt_key) } else { Hash::NIL },
+            seal_key: if role == Role::LoadBalancer {
+                content::seal_key(&self.config.receipt_key)
+            } else {
+                Hash::NIL
+            },
             ..NodeWelcome::DEFAULT
         };
         Ok(fixed.frame(self.config.node, &body.bytes))
@@ -163,7 +243,10 @@ impl Core {
         let Some(to) = reply.to else { return };
         // `Busy` is not logged, because it may occur thousands of times per second.
         if error.code != ErrorCode::Busy {
-            turn.log(LogLevel::Debug, format!("{:?} refused, {}: {}", reply.kind, error.code, error.detail));
+            turn.log(
+                LogLevel::Debug,
+                format!("{:?} refused, {}: {}", reply.kind, error.code, error.detail),
+            );
         }
         turn.refuse(to, reply.kind, reply.request, reply.job, &error);
     }

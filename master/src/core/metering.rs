@@ -33,40 +33,96 @@ impl Core {
     /// Notes the runs of a worker of which too much time is not counted.
     pub(super) fn note_progress(&mut self, worker: NodeId, running: &[RunningChunk]) {
         // A worker cannot hold more than it has.
-        let mut cpus_milli = self.state.nodes.get(&worker).map_or(0, |node| node.cpus_milli);
-        for &RunningChunk { job: id, chunk, attempt, age, load } in running {
+        let mut cpus_milli = self
+            .state
+            .nodes
+            .get(&worker)
+            .map_or(0, |node| node.cpus_milli);
+        for &RunningChunk {
+            job: id,
+            chunk,
+            attempt,
+            age,
+            load,
+        } in running
+        {
             let job = &self.state.jobs[&id];
-            let Some(rest) = cpus_milli.checked_sub(job.settings.limits.cpus_milli) else { continue };
+            let Some(rest) = cpus_milli.checked_sub(job.settings.limits.cpus_milli) else {
+                continue;
+            };
             cpus_milli = rest;
-            let interval = self.config.timings.meter_ms / if job.payer.is_some() { PAID_FACTOR } else { 1 };
-            if age < interval || !job.range().contains(chunk) || attempt > job.tries.of(chunk).attempt {
+            let interval =
+                self.config.timings.meter_ms / if job.payer.is_some() { PAID_FACTOR } else { 1 };
+            if age < interval
+                || !job.range().contains(chunk)
+                || attempt > job.tries.of(chunk).attempt
+            {
                 continue;
             }
             let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-            let uncounted_us = age_us.saturating_sub(self.state.meter.counted_us(id, worker, attempt, chunk));
-            if u128::from(uncounted_us) >= interval.as_micros() && self.due_reports.runs.len() < DUE_MAX {
-                let (cpu_us, memory) = (self.presence.cpu_us(worker, id, chunk), load.map_or(0, |load| load.memory));
-                let progress = RunProgress { job: id, chunk, attempt, worker, age_us, cpu_us, memory };
+            let uncounted_us =
+                age_us.saturating_sub(self.state.meter.counted_us(id, worker, attempt, chunk));
+            if u128::from(uncounted_us) >= interval.as_micros()
+                && self.due_reports.runs.len() < DUE_MAX
+            {
+                let (cpu_us, memory) = (
+                    self.presence.cpu_us(worker, id, chunk),
+                    load.map_or(0, |load| load.memory),
+                );
+                let progress = RunProgress {
+                    job: id,
+                    chunk,
+                    attempt,
+                    worker,
+                    age_us,
+                    cpu_us,
+                    memory,
+                };
                 self.due_reports.runs.insert((id, worker, chunk), progress);
             }
         }
     }
 
     /// Tells a worker to return the runs that are more than their fund covers. The youngest ones are stopped.
-    pub(super) fn stop_uncovered(&self, worker: NodeId, to: PeerId, running: &[RunningChunk], turn: &mut Turn<'_>) {
+    pub(super) fn stop_uncovered(
+        &self,
+        worker: NodeId,
+        to: PeerId,
+        running: &[RunningChunk],
+        turn: &mut Turn<'_>,
+    ) {
         if self.state.paid.is_empty() {
             return;
         }
-        for id in running.iter().map(|run| run.job).collect::<BTreeSet<JobId>>() {
+        for id in running
+            .iter()
+            .map(|run| run.job)
+            .collect::<BTreeSet<JobId>>()
+        {
             let job = &self.state.jobs[&id];
-            let Some(covered) = job.covered.filter(|it| self.presence.running_count(id) > u64::from(*it)) else {
+            let Some(covered) = job
+                .covered
+                .filter(|it| self.presence.running_count(id) > u64::from(*it))
+            else {
                 continue;
             };
-            let mut runs: Vec<_> = self.presence.runs_of(job, job.range()).into_values().collect();
+            let mut runs: Vec<_> = self
+                .presence
+                .runs_of(job, job.range())
+                .into_values()
+                .collect();
             runs.sort_by_key(|run| run.started_at);
-            for run in runs.iter().skip(covered as usize).filter(|run| run.worker == worker) {
-                let requeue =
-                    RequeueChunk { job_uuid: id, chunk: run.chunk, attempt: run.attempt, ..RequeueChunk::DEFAULT };
+            for run in runs
+                .iter()
+                .skip(covered as usize)
+                .filter(|run| run.worker == worker)
+            {
+                let requeue = RequeueChunk {
+                    job_uuid: id,
+                    chunk: run.chunk,
+                    attempt: run.attempt,
+                    ..RequeueChunk::DEFAULT
+                };
                 turn.send(to, requeue.frame(turn.node, b""));
             }
         }
@@ -78,14 +134,23 @@ impl Core {
             return;
         }
         let mut report = MeterReport::default();
-        if let Some((primary, ledger)) = self.presence.primary(&self.state.epoch).zip(self.state.ledger.as_ref()) {
+        if let Some((primary, ledger)) = self
+            .presence
+            .primary(&self.state.epoch)
+            .zip(self.state.ledger.as_ref())
+        {
             let new = primary.suspects.difference(&self.due_reports.suspects);
-            report.suspects = new.filter(|node| ledger.offer(node.0).is_some()).copied().collect();
+            report.suspects = new
+                .filter(|node| ledger.offer(node.0).is_some())
+                .copied()
+                .collect();
             self.due_reports.suspects.clone_from(&primary.suspects);
         }
-        report.runs = std::iter::from_fn(|| Some(self.due_reports.runs.pop_first()?.1)).take(REPORT_RUNS_MAX).collect();
-        let is_new_day =
-            day_of(wall) > self.state.usage.day && self.state.usage.budgets().any(BudgetRecord::is_used_up);
+        report.runs = std::iter::from_fn(|| Some(self.due_reports.runs.pop_first()?.1))
+            .take(REPORT_RUNS_MAX)
+            .collect();
+        let is_new_day = day_of(wall) > self.state.usage.day
+            && self.state.usage.budgets().any(BudgetRecord::is_used_up);
         if is_new_day || report != MeterReport::default() {
             self.propose_own(RequestKey::Meter, Kind::WorkerStatus, report.frame());
         }

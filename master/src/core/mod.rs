@@ -8,7 +8,10 @@
 //! 4. `leader` replies to the client, and `watch` sends the resulting events to watchers.
 //!
 //! `query` answers from the replicated state and from `presence`, which contains the latest heartbeats.
-#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 
 mod accept;
 mod archive;
@@ -53,8 +56,8 @@ use wire::WorkerStatus;
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{
-    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, OutputRead, PeerId, Role,
-    SessionReply, TimerTable, ToMaster, WallTime,
+    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, OutputRead,
+    PeerId, Role, SessionReply, TimerTable, ToMaster, WallTime,
 };
 
 use crate::config::CoreConfig;
@@ -63,7 +66,9 @@ pub use ::raft::eraftpb::{Entry, HardState};
 pub use backup::Backup;
 pub use event::{Action, Event, LogLevel, Persist, Ticket};
 pub use raft::{LogError, raft_id};
-pub use recovery::{RecoverError, Recovered, SnapshotHeader, check_snapshot, decode_snapshot, encode_snapshot};
+pub use recovery::{
+    RecoverError, Recovered, SnapshotHeader, check_snapshot, decode_snapshot, encode_snapshot,
+};
 
 use archive::Archiver;
 use backlog::{Backlog, ReplyKind, RequestKey};
@@ -153,9 +158,15 @@ pub struct Core {
 
 impl Core {
     /// Creates a master from the content of its disk, which is empty at the first start.
-    pub fn new(config: CoreConfig, recovered: Recovered, now: Instant) -> Result<Self, RecoverError> {
+    pub fn new(
+        config: CoreConfig,
+        recovered: Recovered,
+        now: Instant,
+    ) -> Result<Self, RecoverError> {
         if !config.members.is_empty() && !config.members.contains(&config.node) {
-            return Err(RecoverError::NoMember { members: config.members.len() });
+            return Err(RecoverError::NoMember {
+                members: config.members.len(),
+            });
         }
         if let Some(other) = recovered.successor().filter(|build| *build != config.build) {
             return Err(RecoverError::OtherBuild(other));
@@ -164,8 +175,15 @@ impl Core {
         let (mut state, log) = recovered.restore(&config.members)?;
         state.set_copies(config.copies);
         let is_new = state.index == 0 && log.last() == 0;
-        let no_vote_until = if is_new { now } else { now + config.timings.tick_ms * NO_VOTE_TICKS };
-        let peers = MasterPeers::new(config.members.iter().chain(state.members.keys()).copied(), no_vote_until);
+        let no_vote_until = if is_new {
+            now
+        } else {
+            now + config.timings.tick_ms * NO_VOTE_TICKS
+        };
+        let peers = MasterPeers::new(
+            config.members.iter().chain(state.members.keys()).copied(),
+            no_vote_until,
+        );
         let mut timers = TimerTable::default();
         if state.is_lone(config.node) {
             timers.set(Timer::Campaign, now);
@@ -180,7 +198,11 @@ impl Core {
             clocks: MasterClocks::default(),
             hashes: StateHashes::default(),
             presence: Presence::default(),
-            watchers: Watchers::new(index, config.limits.event_bytes_max, config.limits.watches_max),
+            watchers: Watchers::new(
+                index,
+                config.limits.event_bytes_max,
+                config.limits.watches_max,
+            ),
             timers,
             last_ticket: Ticket::default(),
             started_at: now,
@@ -211,17 +233,31 @@ impl Core {
             config,
         };
         if let Some(bytes) = snapshot.filter(|_| !core.is_lone()) {
-            core.snapshots.offer(index, term, core.state.conf_state(), bytes, &mut core.raft);
+            core.snapshots
+                .offer(index, term, core.state.conf_state(), bytes, &mut core.raft);
         }
         Ok(core)
     }
 
     /// Handles an event and appends the requested actions. `wall` is the clock of this machine.
-    pub fn step(&mut self, event: Event<'_>, now: Instant, wall: WallTime, actions: &mut Vec<Action>) {
+    pub fn step(
+        &mut self,
+        event: Event<'_>,
+        now: Instant,
+        wall: WallTime,
+        actions: &mut Vec<Action>,
+    ) {
         let node = self.config.node;
         self.clocks.read(node, wall, now);
         let (own_wall, wall) = (wall, self.clocks.agreed(&self.state, wall, now));
-        let turn = &mut Turn { now, wall, own_wall, node, last_ticket: self.last_ticket, actions };
+        let turn = &mut Turn {
+            now,
+            wall,
+            own_wall,
+            node,
+            last_ticket: self.last_ticket,
+            actions,
+        };
         if let Event::SnapshotSaved { ticket } = event {
             self.depart_after(ticket, turn);
         }
@@ -229,13 +265,26 @@ impl Core {
             return;
         }
         match event {
-            Event::Received { from, role, key, frame } => {
+            Event::Received {
+                from,
+                role,
+                key,
+                frame,
+            } => {
                 self.on_received(from, (role, key), frame, turn);
-                if self.backlog.is_full_entry(self.config.limits.entry_bytes_max) {
+                if self
+                    .backlog
+                    .is_full_entry(self.config.limits.entry_bytes_max)
+                {
                     self.flush(turn);
                 }
             }
-            Event::FromMaster { peer, from, frame, payload } => {
+            Event::FromMaster {
+                peer,
+                from,
+                frame,
+                payload,
+            } => {
                 self.on_master(peer, from, frame, payload, turn);
             }
             Event::MasterUnreachable { node } => self.raft.on_unreachable(raft_id(node)),
@@ -244,7 +293,8 @@ impl Core {
                 self.raft.on_persisted(ticket);
             }
             Event::SnapshotSaved { ticket } => {
-                self.snapshots.on_saved(ticket, &mut self.raft, &self.config.limits, turn);
+                self.snapshots
+                    .on_saved(ticket, &mut self.raft, &self.config.limits, turn);
             }
             Event::SegmentStored { ticket, file } => self.on_segment_stored(ticket, file, now),
             Event::SegmentNotStored { ticket } => self.archiver.on_not_stored(ticket, now),
@@ -267,17 +317,21 @@ impl Core {
         }
         self.advance(turn);
         if self.is_ready() {
-            self.reads.start_round(&mut self.raft, self.config.timings.tick_ms, now);
+            self.reads
+                .start_round(&mut self.raft, self.config.timings.tick_ms, now);
         }
         self.advance(turn);
         if self.admitted != self.state.directory.version {
             self.admitted = self.state.directory.version;
-            turn.actions.push(Action::Admit { keys: self.state.directory.admitted(Role::Master) });
+            turn.actions.push(Action::Admit {
+                keys: self.state.directory.admitted(Role::Master),
+            });
         }
         self.last_ticket = turn.last_ticket;
-        for (timer, deadline) in
-            [(Timer::Flush, self.flush_deadline(now)), (Timer::Watch, self.watchers.next_deadline())]
-        {
+        for (timer, deadline) in [
+            (Timer::Flush, self.flush_deadline(now)),
+            (Timer::Watch, self.watchers.next_deadline()),
+        ] {
             match deadline {
                 Some(deadline) => self.timers.set(timer, deadline),
                 None => self.timers.stop(timer),
@@ -287,7 +341,9 @@ impl Core {
 
     /// The time at which `step` needs a `Tick`, unless another event occurs before.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next_deadline().filter(|_| self.departure.is_none())
+        self.timers
+            .next_deadline()
+            .filter(|_| self.departure.is_none())
     }
 
     /// The build of this program.
@@ -308,7 +364,9 @@ impl Core {
     /// True while a new leader gives this node time to send its first message. Until then it does not count as lost.
     fn awaits_contact(&self, node: NodeId, now: Instant) -> bool {
         self.presence.last_contact(node).is_none()
-            && self.leading_since.is_some_and(|since| now.since(since) < self.config.timings.grace_ms)
+            && self
+                .leading_since
+                .is_some_and(|since| now.since(since) < self.config.timings.grace_ms)
     }
 
     /// Index of the last entry in the log, which may not be committed.
@@ -328,7 +386,11 @@ impl Core {
 
     /// True if this master has a leader, and has applied the log at least up to its own start.
     pub fn is_up_to_date(&self) -> bool {
-        let is_registered = self.state.nodes.get(&self.config.node).is_some_and(|own| own.boot == self.config.boot);
+        let is_registered = self
+            .state
+            .nodes
+            .get(&self.config.node)
+            .is_some_and(|own| own.boot == self.config.boot);
         (self.is_ready() || self.follows()) && is_registered && self.are_seeds_imported
     }
 
@@ -341,8 +403,14 @@ impl Core {
         self.backlog.check_invariants();
         self.watchers.check_invariants();
         self.reads.check_invariants();
-        assert!(self.state.index <= self.raft.commit_index(), "only committed entries are applied");
-        assert!(self.snapshots.index <= self.state.index, "a snapshot contains only applied entries");
+        assert!(
+            self.state.index <= self.raft.commit_index(),
+            "only committed entries are applied"
+        );
+        assert!(
+            self.snapshots.index <= self.state.index,
+            "a snapshot contains only applied entries"
+        );
     }
 
     fn on_tick(&mut self, turn: &mut Turn<'_>) {
@@ -358,14 +426,16 @@ impl Core {
                 }
                 Timer::Tick => {
                     // After a pause, missed ticks are not repeated: they would only cause elections.
-                    self.timers.set(Timer::Tick, turn.now + self.config.timings.tick_ms);
+                    self.timers
+                        .set(Timer::Tick, turn.now + self.config.timings.tick_ms);
                     if !self.is_vote_suspended(turn.now) {
                         self.raft.tick();
                     }
                     self.tick_group(turn);
                     self.step_down_if_sick(turn.now);
                     self.log_troubles(turn);
-                    self.hashes.resend(&self.state, self.config.timings.tick_ms, turn);
+                    self.hashes
+                        .resend(&self.state, self.config.timings.tick_ms, turn);
                     self.consider_epoch(turn.now);
                     self.consider_archive(turn);
                     self.consider_retention(turn.now, turn.wall);
@@ -377,11 +447,15 @@ impl Core {
                     self.consider_guests(turn.now);
                     self.expire_output_reads(turn);
                     self.expire_backup(turn.now);
-                    self.presence.expire_runs(turn.now, self.config.timings.grace_ms);
+                    self.presence
+                        .expire_runs(turn.now, self.config.timings.grace_ms);
                 }
                 Timer::Flush => {}
                 Timer::Watch => {
-                    let source = WatchSource { state: &self.state, term: self.raft.term() };
+                    let source = WatchSource {
+                        state: &self.state,
+                        term: self.raft.term(),
+                    };
                     self.watchers.answer_expired(source, turn);
                 }
             }
@@ -395,7 +469,8 @@ impl Core {
         while self.departure.is_none() {
             // Resign before applying a new leader's entries. They may have the same indexes as this master's proposals,
             // whose clients would then get the wrong replies.
-            if self.is_ready() && !(self.raft.is_leader() && self.raft.term() == self.leading_term) {
+            if self.is_ready() && !(self.raft.is_leader() && self.raft.term() == self.leading_term)
+            {
                 self.resign(turn);
             }
             let output = self.raft.take_ready(turn);
@@ -408,7 +483,10 @@ impl Core {
                 self.state.set_copies(self.config.copies);
                 self.peers.extend(self.state.members.keys().copied());
                 self.watchers.restart(index);
-                turn.log(LogLevel::Info, format!("installed a snapshot from the leader at index {index}"));
+                turn.log(
+                    LogLevel::Info,
+                    format!("installed a snapshot from the leader at index {index}"),
+                );
             }
             if output.committed.is_empty() {
                 break;
@@ -428,10 +506,14 @@ impl Core {
             self.lead(turn);
         }
         self.answer_reads(turn);
-        let source = WatchSource { state: &self.state, term: self.raft.term() };
+        let source = WatchSource {
+            state: &self.state,
+            term: self.raft.term(),
+        };
         self.watchers.answer_topics(&topics, source, turn);
         self.report_records(turn);
-        self.snapshots.save_if_due(&self.state, &self.raft, &self.config, turn);
+        self.snapshots
+            .save_if_due(&self.state, &self.raft, &self.config, turn);
     }
 
     /// Starts the work of a leader.
@@ -440,7 +522,10 @@ impl Core {
         (self.leading_since, self.leading_term) = (Some(turn.now), term);
         self.archiver = Archiver::new(&self.state, self.config.limits.segment_chunks);
         self.retention = RetentionClock::new(&self.state, turn.now);
-        turn.log(LogLevel::Info, format!("leading in term {term} from index {index}"));
+        turn.log(
+            LogLevel::Info,
+            format!("leading in term {term} from index {index}"),
+        );
         self.register_self();
         self.consider_epoch(turn.now);
     }
@@ -450,7 +535,8 @@ impl Core {
             Ok(data) => (data, entry.index),
             Err(error) => return self.on_entry_error(error, turn),
         };
-        let members = (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
+        let members =
+            (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
         let (nodes_version, keys_version) = (self.state.nodes_version, self.state.keys_version);
         let applied = self.state.apply(index, data);
         if let Some(before) = members {
@@ -461,7 +547,15 @@ impl Core {
         self.snapshots.log_bytes += data.len();
         for event in &applied.events {
             turn.log_event(event);
-            if let LogEvent::NodeRegistered { node: NodeRecord { node, has_left: true, .. } } = event {
+            if let LogEvent::NodeRegistered {
+                node:
+                    NodeRecord {
+                        node,
+                        has_left: true,
+                        ..
+                    },
+            } = event
+            {
                 self.presence.forget(*node);
             }
         }
@@ -472,7 +566,11 @@ impl Core {
             self.announce_keys(turn);
         }
         if self.is_ready() {
-            self.archiver.on_events(&applied.events, &self.state, self.config.limits.segment_chunks);
+            self.archiver.on_events(
+                &applied.events,
+                &self.state,
+                self.config.limits.segment_chunks,
+            );
         }
         for (position, reply) in self.backlog.take_applied(index).into_iter().enumerate() {
             if let ReplyKind::NodeWelcome { node, boot } = reply.reply {
@@ -482,7 +580,10 @@ impl Core {
             if reply.key == RequestKey::Archive {
                 self.on_archived(turn);
             }
-            let outcome = applied.outcomes.get(position).expect("this leader's entry has an outcome per request");
+            let outcome = applied
+                .outcomes
+                .get(position)
+                .expect("this leader's entry has an outcome per request");
             self.answer(&reply, outcome, index, turn);
         }
         if let Some(build) = applied.switch {
@@ -490,30 +591,54 @@ impl Core {
         }
     }
 
-    fn on_received(&mut self, from: PeerId, (role, key): (Option<Role>, ClientKey), frame: &[u8], turn: &mut Turn<'_>) {
+    fn on_received(
+        &mut self,
+        from: PeerId,
+        (role, key): (Option<Role>, ClientKey),
+        frame: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         let message = match ToMaster::decode(frame) {
             Ok(message) => message,
             Err(error) => {
                 let refusal = wire::refusal(turn.node, frame, error);
-                return turn.actions.extend(refusal.map(|frame| Action::Send { to: from, frame }));
+                return turn
+                    .actions
+                    .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
-        let received = Received { from, role, key, message, frame };
+        let received = Received {
+            from,
+            role,
+            key,
+            message,
+            frame,
+        };
         if self.answer_health(received, turn) {
             return;
         }
         if !self.is_ready() {
             if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
                 // Ignore a decoding error: the message is redirected below in any case.
-                let _ = self.presence.on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
-            } else if let ToMaster::WorkerStatus(fixed @ WorkerStatus { num_runs: 0, .. }, body) = message
-                && access::admit(&self.state, received.sender(&self.state, turn.wall), &message).is_ok()
+                let _ = self
+                    .presence
+                    .on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
+            } else if let ToMaster::WorkerStatus(fixed @ WorkerStatus { num_runs: 0, .. }, body) =
+                message
+                && access::admit(
+                    &self.state,
+                    received.sender(&self.state, turn.wall),
+                    &message,
+                )
+                .is_ok()
             {
                 self.note_heartbeat(&fixed, body, turn);
             }
             return self.redirect(received, turn);
         }
-        let Some(by) = self.admit(received, turn) else { return };
+        let Some(by) = self.admit(received, turn) else {
+            return;
+        };
         match message {
             ToMaster::SubmitJob(..)
             | ToMaster::SubmitGraph(..)
@@ -532,9 +657,13 @@ impl Core {
             | ToMaster::AdoptResults(..)
             | ToMaster::LedgerCommand(..)
             | ToMaster::Lost(..) => self.on_request(received, false, turn),
-            ToMaster::WorkerStatus(fixed, _) if fixed.num_runs > 0 => self.on_request(received, false, turn),
+            ToMaster::WorkerStatus(fixed, _) if fixed.num_runs > 0 => {
+                self.on_request(received, false, turn)
+            }
             ToMaster::WorkerStatus(fixed, body) => self.on_heartbeat(from, &fixed, body, turn),
-            ToMaster::LoadBalancerHeartbeat(fixed, body) => self.on_balancer_heartbeat(from, &fixed, body, turn),
+            ToMaster::LoadBalancerHeartbeat(fixed, body) => {
+                self.on_balancer_heartbeat(from, &fixed, body, turn)
+            }
             ToMaster::Query(..) => self.answer_when_confirmed(received, turn),
             // Only a watch that is ahead of this state needs leadership confirmed. Other answers name the range of
             // indexes that they cover, so they are correct even if this leader was replaced.
@@ -542,34 +671,81 @@ impl Core {
                 self.answer_when_confirmed(received, turn);
             }
             ToMaster::Watch(fixed, _) => self.on_watch((from, by), &fixed, turn),
-            ToMaster::ReadOutput(fixed, body) => self.relay(from, by, ChunkRequest::Read(fixed), body, turn),
-            ToMaster::RequeueChunk(fixed, body) => self.relay(from, by, ChunkRequest::Requeue(fixed), body, turn),
-            ToMaster::SignalChunk(fixed, body) => self.relay(from, by, ChunkRequest::Signal(fixed), body, turn),
-            ToMaster::SessionRequest(fixed, body) => self.relay(from, by, ChunkRequest::Session(fixed), body, turn),
+            ToMaster::ReadOutput(fixed, body) => {
+                self.relay(from, by, ChunkRequest::Read(fixed), body, turn)
+            }
+            ToMaster::RequeueChunk(fixed, body) => {
+                self.relay(from, by, ChunkRequest::Requeue(fixed), body, turn)
+            }
+            ToMaster::SignalChunk(fixed, body) => {
+                self.relay(from, by, ChunkRequest::Signal(fixed), body, turn)
+            }
+            ToMaster::SessionRequest(fixed, body) => {
+                self.relay(from, by, ChunkRequest::Session(fixed), body, turn)
+            }
             ToMaster::OutputRead(fixed, body) => {
-                self.outputs.on_answer(from, fixed.request, |request| OutputRead { request, ..fixed }, body, turn);
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |request| OutputRead { request, ..fixed },
+                    body,
+                    turn,
+                );
             }
             ToMaster::ChunkRequeued(fixed, body) => {
-                self.outputs.on_answer(from, fixed.request, |request| ChunkRequeued { request, ..fixed }, body, turn);
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |request| ChunkRequeued { request, ..fixed },
+                    body,
+                    turn,
+                );
             }
             ToMaster::ChunkSignaled(fixed, body) => {
-                self.outputs.on_answer(from, fixed.request, |request| ChunkSignaled { request, ..fixed }, body, turn);
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |request| ChunkSignaled { request, ..fixed },
+                    body,
+                    turn,
+                );
             }
             ToMaster::SessionReply(fixed, body) => {
-                self.outputs.on_answer(from, fixed.request, |request| SessionReply { request, ..fixed }, body, turn);
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |request| SessionReply { request, ..fixed },
+                    body,
+                    turn,
+                );
             }
             ToMaster::ExplainJob(fixed, _) => {
                 if let Err(error) = self.outputs.on_explain(from, by, fixed, &self.state, turn) {
-                    turn.refuse(from, Kind::ExplainJob, fixed.request, fixed.job_uuid, &error);
+                    turn.refuse(
+                        from,
+                        Kind::ExplainJob,
+                        fixed.request,
+                        fixed.job_uuid,
+                        &error,
+                    );
                 }
             }
             ToMaster::JobExplained(fixed, body) => {
-                self.outputs.on_answer(from, fixed.request, |request| JobExplained { request, ..fixed }, body, turn);
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |request| JobExplained { request, ..fixed },
+                    body,
+                    turn,
+                );
             }
             // A master expects no replies on this socket, so it ignores errors.
             ToMaster::Error(..) => {}
             ToMaster::FileRequest(fixed, _) => {
-                let error = ErrorReply::new(ErrorCode::FileUnknown, "masters store no files: ask a storage node");
+                let error = ErrorReply::new(
+                    ErrorCode::FileUnknown,
+                    "masters store no files: ask a storage node",
+                );
                 turn.refuse(from, Kind::FileRequest, fixed.request, JobId::NIL, &error);
             }
         }
@@ -578,21 +754,47 @@ impl Core {
     /// Returns the sender of a message, or refuses the message if the sender may not send it.
     fn admit(&self, received: Received<'_>, turn: &mut Turn<'_>) -> Option<Caller> {
         let sender = received.sender(&self.state, turn.wall);
-        let refuse = |why| turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
-        access::admit(&self.state, sender, &received.message).map_err(refuse).ok().map(|()| sender.by)
+        let refuse =
+            |why| turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
+        access::admit(&self.state, sender, &received.message)
+            .map_err(refuse)
+            .ok()
+            .map(|()| sender.by)
     }
 
     /// Forwards a request to the worker that runs its chunk.
-    fn relay(&mut self, from: PeerId, by: Caller, request: ChunkRequest, body: &[u8], turn: &mut Turn<'_>) {
-        if let Err(error) = self.outputs.on_request(from, by, request, body, &self.state, &self.presence, turn) {
-            turn.refuse(from, request.kind(), request.number(), request.job(), &error);
+    fn relay(
+        &mut self,
+        from: PeerId,
+        by: Caller,
+        request: ChunkRequest,
+        body: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
+        if let Err(error) =
+            self.outputs
+                .on_request(from, by, request, body, &self.state, &self.presence, turn)
+        {
+            turn.refuse(
+                from,
+                request.kind(),
+                request.number(),
+                request.job(),
+                &error,
+            );
         }
     }
 
     fn on_watch(&mut self, (from, by): (PeerId, Caller), fixed: &wire::Watch, turn: &mut Turn<'_>) {
-        let source = WatchSource { state: &self.state, term: self.raft.term() };
+        let source = WatchSource {
+            state: &self.state,
+            term: self.raft.term(),
+        };
         let hold = self.config.timings.watch_hold_ms;
-        if let Err(error) = self.watchers.on_watch((from, by), fixed, source, hold, turn) {
+        if let Err(error) = self
+            .watchers
+            .on_watch((from, by), fixed, source, hold, turn)
+        {
             turn.refuse(from, Kind::Watch, fixed.request, fixed.job_uuid, &error);
         }
     }
@@ -600,7 +802,10 @@ impl Core {
     /// Answers a message after the other masters have confirmed that this one still leads.
     fn answer_when_confirmed(&mut self, received: Received<'_>, turn: &mut Turn<'_>) {
         let owner = received.sender(&self.state, turn.wall).by.into();
-        if !self.reads.push(PendingRead::new(received, owner), self.config.limits.reads_max) {
+        if !self.reads.push(
+            PendingRead::new(received, owner),
+            self.config.limits.reads_max,
+        ) {
             let error = ErrorReply::new(ErrorCode::Busy, "too many queries are waiting");
             turn.refuse_received(received, &error);
         }
@@ -610,7 +815,9 @@ impl Core {
         for read in self.reads.take_confirmed(self.state.index) {
             let received = read.received();
             // The key may have been revoked since the message arrived.
-            let Some(by) = self.admit(received, turn) else { continue };
+            let Some(by) = self.admit(received, turn) else {
+                continue;
+            };
             if let ToMaster::Query(fixed, body) = received.message {
                 self.on_query(read.from, by, &fixed, body, turn);
             } else if let ToMaster::Watch(fixed, _) = received.message {
@@ -625,7 +832,9 @@ impl Core {
     fn expire_output_reads(&mut self, turn: &mut Turn<'_>) {
         while let Some(read) = self.outputs.pop_expired(turn.now) {
             let node = self.state.nodes.get(&read.worker);
-            let name = node.map_or("the worker".into(), |node| format!("{} {}", node.role, node.name));
+            let name = node.map_or("the worker".into(), |node| {
+                format!("{} {}", node.role, node.name)
+            });
             let error = ErrorReply::new(ErrorCode::NotReady, format!("{name} does not answer"));
             turn.refuse(read.from, read.kind, read.request, read.job, &error);
         }
@@ -633,7 +842,13 @@ impl Core {
 
     /// The record of this master in the list of nodes.
     fn own_record(&self) -> NodeRecord {
-        let CoreConfig { node, boot, public_key, pid, .. } = self.config;
+        let CoreConfig {
+            node,
+            boot,
+            public_key,
+            pid,
+            ..
+        } = self.config;
         NodeRecord {
             boot,
             pid,

@@ -15,24 +15,45 @@ impl Core {
     /// The masters that may still run the generation before this one. Clients that reach them would get
     /// acknowledgements for work that never runs.
     pub(super) fn former_masters(&self, wall: WallTime) -> impl Iterator<Item = &NodeRecord> {
-        let is_recent = wall.0 / 1_000_000 < self.state.generation().saturating_add(FORMER_MASTERS_S);
+        let is_recent =
+            wall.0 / 1_000_000 < self.state.generation().saturating_add(FORMER_MASTERS_S);
         let former = self.state.recovery.former_masters.iter();
         former.filter(move |master| is_recent && master.bulk_endpoint != self.config.raft_endpoint)
     }
 
     pub(super) fn send_notices(&mut self, turn: &mut Turn<'_>) {
-        if self.peers.notice_at.is_some_and(|at| turn.now.since(at) < NOTICE_INTERVAL) {
+        if self
+            .peers
+            .notice_at
+            .is_some_and(|at| turn.now.since(at) < NOTICE_INTERVAL)
+        {
             return;
         }
         self.peers.notice_at = Some(turn.now);
-        let (boot, group, generation) = (self.config.boot, self.state.group, self.state.generation());
+        let (boot, group, generation) =
+            (self.config.boot, self.state.group, self.state.generation());
         let disk = self.disk_state(turn.now);
         let (is_full, is_stalled) = (disk == DiskState::Full, disk == DiskState::Stalled);
-        let frame = MasterNotice { boot, group, generation, is_full, is_stalled, ..MasterNotice::DEFAULT }
-            .frame(turn.node, b"");
+        let frame = MasterNotice {
+            boot,
+            group,
+            generation,
+            is_full,
+            is_stalled,
+            ..MasterNotice::DEFAULT
+        }
+        .frame(turn.node, b"");
         // A follower answers in Raft only after its writes, so the others would take it for dead.
-        let members = self.state.members.keys().filter(|node| disk != DiskState::Ok && **node != self.config.node);
-        for to in self.former_masters(turn.wall).map(|master| &master.node).chain(members) {
+        let members = self
+            .state
+            .members
+            .keys()
+            .filter(|node| disk != DiskState::Ok && **node != self.config.node);
+        for to in self
+            .former_masters(turn.wall)
+            .map(|master| &master.node)
+            .chain(members)
+        {
             turn.send_to_master(*to, frame.clone());
         }
     }
@@ -45,8 +66,12 @@ impl Core {
             let why = "the cluster was restored, and goes on without this master".to_owned();
             turn.actions.push(Action::Halt { why });
         } else if from != turn.node {
-            self.presence.on_contact(&self.state, from, notice.boot, turn.now);
-            self.peers.disks.insert(from, (DiskState::of(notice.is_full, notice.is_stalled), turn.now));
+            self.presence
+                .on_contact(&self.state, from, notice.boot, turn.now);
+            self.peers.disks.insert(
+                from,
+                (DiskState::of(notice.is_full, notice.is_stalled), turn.now),
+            );
         }
     }
 }

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{ChunkRange, ExplainJob};
 use wire::{
-    ChunkRequeued, ChunkSignaled, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OutputRead,
-    OutputStream, PeerId, ReadOutput, RequeueChunk, SessionReply, SessionRequest, SignalChunk,
+    ChunkRequeued, ChunkSignaled, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId,
+    OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SessionReply, SessionRequest,
+    SignalChunk,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -87,11 +88,22 @@ impl ChunkRequest {
         match self {
             Self::Read(fixed) => {
                 let length = fixed.length.min(OUTPUT_READ_SIZE_MAX as u32);
-                ReadOutput { request, attempt, length, ..fixed }.frame(sender, b"")
+                ReadOutput {
+                    request,
+                    attempt,
+                    length,
+                    ..fixed
+                }
+                .frame(sender, b"")
             }
             Self::Requeue(fixed) => RequeueChunk { request, ..fixed }.frame(sender, b""),
             Self::Signal(fixed) => SignalChunk { request, ..fixed }.frame(sender, b""),
-            Self::Session(fixed) => SessionRequest { request, attempt, ..fixed }.frame(sender, body),
+            Self::Session(fixed) => SessionRequest {
+                request,
+                attempt,
+                ..fixed
+            }
+            .frame(sender, body),
         }
     }
 
@@ -99,10 +111,26 @@ impl ChunkRequest {
     fn not_running(self, sender: NodeId) -> Vec<u8> {
         let request = self.number();
         match self {
-            Self::Read(_) => OutputRead { request, ..OutputRead::DEFAULT }.frame(sender, b""),
-            Self::Requeue(_) => ChunkRequeued { request, ..ChunkRequeued::DEFAULT }.frame(sender, b""),
-            Self::Signal(_) => ChunkSignaled { request, ..ChunkSignaled::DEFAULT }.frame(sender, b""),
-            Self::Session(_) => SessionReply { request, ..SessionReply::DEFAULT }.frame(sender, b""),
+            Self::Read(_) => OutputRead {
+                request,
+                ..OutputRead::DEFAULT
+            }
+            .frame(sender, b""),
+            Self::Requeue(_) => ChunkRequeued {
+                request,
+                ..ChunkRequeued::DEFAULT
+            }
+            .frame(sender, b""),
+            Self::Signal(_) => ChunkSignaled {
+                request,
+                ..ChunkSignaled::DEFAULT
+            }
+            .frame(sender, b""),
+            Self::Session(_) => SessionReply {
+                request,
+                ..SessionReply::DEFAULT
+            }
+            .frame(sender, b""),
         }
     }
 }
@@ -151,7 +179,12 @@ impl OutputRelay {
     }
 
     pub(super) fn on_peer_gone(&mut self, peer: PeerId) {
-        for (_, node) in self.by_peer.extract_if((peer, NodeId::NIL)..=(peer, NodeId([u8::MAX; 16])), |_| true) {
+        for (_, node) in self
+            .by_peer
+            .extract_if((peer, NodeId::NIL)..=(peer, NodeId([u8::MAX; 16])), |_| {
+                true
+            })
+        {
             self.workers.remove(&node);
         }
     }
@@ -169,9 +202,16 @@ impl OutputRelay {
     ) -> Result<(), ErrorReply> {
         let invalid = |detail: String| Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         let (id, chunk) = (request.job(), request.chunk());
-        let job = state.jobs.get(&id).filter(|job| may_see(by, job)).ok_or_else(|| ErrorReply::unknown_job(id))?;
+        let job = state
+            .jobs
+            .get(&id)
+            .filter(|job| may_see(by, job))
+            .ok_or_else(|| ErrorReply::unknown_job(id))?;
         if job.is_hidden {
-            let detail = format!("job {} is a copy: its output can be read when all copies have ended", job.number);
+            let detail = format!(
+                "job {} is a copy: its output can be read when all copies have ended",
+                job.number
+            );
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
         if !job.range().contains(chunk) {
@@ -181,22 +221,37 @@ impl OutputRelay {
             ));
         }
         if body.len() > BODY_SIZE_MAX {
-            return invalid(format!("{} bytes of input exceed the limit of {BODY_SIZE_MAX}", body.len()));
+            return invalid(format!(
+                "{} bytes of input exceed the limit of {BODY_SIZE_MAX}",
+                body.len()
+            ));
         }
         if let ChunkRequest::Read(read) = request
             && OutputStream::from_number(read.stream).is_none()
         {
             return invalid(format!("unknown output stream {}", read.stream));
         }
-        let run = presence.runs_of(job, ChunkRange::one(chunk)).into_values().find(|run| request.is_for(run.attempt));
-        let found = run.and_then(|run| Some((run.worker, run.attempt, *self.workers.get(&run.worker)?)));
+        let run = presence
+            .runs_of(job, ChunkRange::one(chunk))
+            .into_values()
+            .find(|run| request.is_for(run.attempt));
+        let found =
+            run.and_then(|run| Some((run.worker, run.attempt, *self.workers.get(&run.worker)?)));
         let Some((worker, attempt, to)) = found else {
             turn.send(from, request.not_running(turn.node));
             return Ok(());
         };
         let (kind, deadline) = (request.kind(), turn.now + WORKER_TIMEOUT);
-        let read =
-            ForwardedRead { from, kind, request: request.number(), job: id, worker, owner: by.into(), to, deadline };
+        let read = ForwardedRead {
+            from,
+            kind,
+            request: request.number(),
+            job: id,
+            worker,
+            owner: by.into(),
+            to,
+            deadline,
+        };
         let number = self.keep(read)?;
         turn.send(to, request.forwarded(turn.node, number, attempt, body));
         Ok(())
@@ -211,13 +266,32 @@ impl OutputRelay {
         state: &State,
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
-        let ExplainJob { request, job_uuid: job, .. } = fixed;
-        state.jobs.get(&job).filter(|job| may_see(by, job)).ok_or_else(|| ErrorReply::unknown_job(job))?;
+        let ExplainJob {
+            request,
+            job_uuid: job,
+            ..
+        } = fixed;
+        state
+            .jobs
+            .get(&job)
+            .filter(|job| may_see(by, job))
+            .ok_or_else(|| ErrorReply::unknown_job(job))?;
         let worker = state.epoch.load_balancer;
         let to = self.workers.get(&worker).copied();
-        let to = to.ok_or_else(|| ErrorReply::new(ErrorCode::NotReady, "no primary load balancer is connected"))?;
+        let to = to.ok_or_else(|| {
+            ErrorReply::new(ErrorCode::NotReady, "no primary load balancer is connected")
+        })?;
         let (kind, deadline) = (Kind::ExplainJob, turn.now + WORKER_TIMEOUT);
-        let request = self.keep(ForwardedRead { from, kind, request, job, worker, owner: by.into(), to, deadline })?;
+        let request = self.keep(ForwardedRead {
+            from,
+            kind,
+            request,
+            job,
+            worker,
+            owner: by.into(),
+            to,
+            deadline,
+        })?;
         turn.send(to, ExplainJob { request, ..fixed }.frame(turn.node, b""));
         Ok(())
     }
@@ -225,7 +299,10 @@ impl OutputRelay {
     /// Remembers a request until it is answered, and returns the number under which to forward it.
     fn keep(&mut self, read: ForwardedRead) -> Result<u64, ErrorReply> {
         if !self.shares.has_room(read.owner, 1, READS_MAX) {
-            return Err(ErrorReply::new(ErrorCode::Busy, "too many requests for output are waiting for workers"));
+            return Err(ErrorReply::new(
+                ErrorCode::Busy,
+                "too many requests for output are waiting for workers",
+            ));
         }
         self.shares.take(read.owner, 1);
         self.last_number += 1;
@@ -254,7 +331,10 @@ impl OutputRelay {
 
     /// Removes a request whose worker did not answer in time.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<ForwardedRead> {
-        let oldest = self.reads.first_entry().filter(|oldest| oldest.get().deadline <= now)?;
+        let oldest = self
+            .reads
+            .first_entry()
+            .filter(|oldest| oldest.get().deadline <= now)?;
         let read = oldest.remove();
         self.shares.give_back(read.owner, 1);
         Some(read)

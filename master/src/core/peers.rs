@@ -45,12 +45,16 @@ impl MasterPeers {
     }
 
     pub(super) fn extend(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.names.extend(nodes.into_iter().map(|node| (raft_id(node), node)));
+        self.names
+            .extend(nodes.into_iter().map(|node| (raft_id(node), node)));
     }
 
     /// The disk of another master. It is well unless that master keeps saying otherwise.
     pub(super) fn disk(&self, node: NodeId, now: Instant) -> DiskState {
-        let recent = self.disks.get(&node).filter(|(_, at)| now.since(*at) < 3 * NOTICE_INTERVAL);
+        let recent = self
+            .disks
+            .get(&node)
+            .filter(|(_, at)| now.since(*at) < 3 * NOTICE_INTERVAL);
         recent.map_or(DiskState::Ok, |(disk, _)| *disk)
     }
 

@@ -9,8 +9,8 @@ use wire::health::DiskState;
 use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
 use wire::{
-    BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId, Reader, Role,
-    WallTime, WorkerStatus,
+    BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId,
+    Reader, Role, WallTime, WorkerStatus,
 };
 
 use super::entry::RunningRange;
@@ -86,8 +86,16 @@ pub(super) struct BalancerView {
 
 impl Presence {
     /// Records a message from a registered node. Messages from an earlier boot are ignored.
-    pub(super) fn on_contact(&mut self, state: &State, node: NodeId, boot: BootNonce, now: Instant) {
-        let Some(record) = state.nodes.get(&node) else { return };
+    pub(super) fn on_contact(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        boot: BootNonce,
+        now: Instant,
+    ) {
+        let Some(record) = state.nodes.get(&node) else {
+            return;
+        };
         if boot >= record.boot.max(self.boot(node)) {
             self.contacts.insert(node, Contact { boot, at: now });
         }
@@ -97,14 +105,21 @@ impl Presence {
     /// the next heartbeat.
     pub(super) fn on_inputs(&mut self, state: &State, status: &WorkerStatus) {
         let node = status.header.sender();
-        let is_worker = state.nodes.get(&node).is_some_and(|record| record.role == Role::Worker);
+        let is_worker = state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.role == Role::Worker);
         if is_worker && self.is_current(node, status.boot) {
             self.inputs.insert(node, InputCounts::from_status(status));
         }
     }
 
     pub(super) fn set_disk(&mut self, node: NodeId, disk: DiskState) {
-        let _ = if disk == DiskState::Ok { self.disks.remove(&node) } else { self.disks.insert(node, disk) };
+        let _ = if disk == DiskState::Ok {
+            self.disks.remove(&node)
+        } else {
+            self.disks.insert(node, disk)
+        };
     }
 
     pub(super) fn disk(&self, node: NodeId) -> DiskState {
@@ -112,29 +127,73 @@ impl Presence {
     }
 
     pub(super) fn full(&self) -> impl Iterator<Item = NodeId> {
-        self.disks.iter().filter(|(_, disk)| **disk == DiskState::Full).map(|(node, _)| *node)
+        self.disks
+            .iter()
+            .filter(|(_, disk)| **disk == DiskState::Full)
+            .map(|(node, _)| *node)
     }
 
     /// True if a storage node that is alive has no room for new input files.
-    pub(super) fn is_storage_full(&self, state: &State, now: Instant, silence_max: Duration) -> bool {
-        let is_storage = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.role == Role::Storage);
-        self.full().any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
+    pub(super) fn is_storage_full(
+        &self,
+        state: &State,
+        now: Instant,
+        silence_max: Duration,
+    ) -> bool {
+        let is_storage = |node: &NodeId| {
+            state
+                .nodes
+                .get(node)
+                .is_some_and(|record| record.role == Role::Storage)
+        };
+        self.full()
+            .any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
     }
 
     /// Records the chunks that run on a worker. A chunk's start time is computed from the first heartbeat that lists
     /// it, and then kept: later heartbeats would only make it jitter with the network delay.
-    pub(super) fn on_running(&mut self, worker: NodeId, running: &[RunningChunk], now: Instant, wall: WallTime) {
+    pub(super) fn on_running(
+        &mut self,
+        worker: NodeId,
+        running: &[RunningChunk],
+        now: Instant,
+        wall: WallTime,
+    ) {
         let before = self.take_runs(worker);
         let mut runs = BTreeMap::new();
-        for &RunningChunk { job, chunk, attempt, age, load } in running {
-            let started_at = WallTime(wall.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
-            let known = before.get(&(job, chunk)).filter(|known| known.attempt == attempt);
+        for &RunningChunk {
+            job,
+            chunk,
+            attempt,
+            age,
+            load,
+        } in running
+        {
+            let started_at = WallTime(
+                wall.0
+                    .saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)),
+            );
+            let known = before
+                .get(&(job, chunk))
+                .filter(|known| known.attempt == attempt);
             let started_at = known.map_or(started_at, |known| known.started_at);
             let cpu_us = known.map_or(0, |known| {
-                let since_ms = u64::try_from(age.saturating_sub(known.age).as_millis()).unwrap_or(u64::MAX);
-                known.cpu_us.saturating_add(since_ms.saturating_mul(load.map_or(0, |load| load.cpus_milli)))
+                let since_ms =
+                    u64::try_from(age.saturating_sub(known.age).as_millis()).unwrap_or(u64::MAX);
+                known
+                    .cpu_us
+                    .saturating_add(since_ms.saturating_mul(load.map_or(0, |load| load.cpus_milli)))
             });
-            let run = ReportedRun { job, chunk, attempt, worker, started_at, load, age, cpu_us };
+            let run = ReportedRun {
+                job,
+                chunk,
+                attempt,
+                worker,
+                started_at,
+                load,
+                age,
+                cpu_us,
+            };
             if runs.insert((job, chunk), run).is_none() {
                 *self.jobs.entry(job).or_default().entry(worker).or_default() += 1;
             }
@@ -149,7 +208,11 @@ impl Presence {
         let WorkerRuns { at, runs } = self.workers.remove(&worker).unwrap_or_default();
         self.busy.remove(&(at, worker));
         for (job, _) in runs.keys() {
-            if self.jobs.get_mut(job).is_some_and(|workers| workers.remove(&worker).is_some() && workers.is_empty()) {
+            if self
+                .jobs
+                .get_mut(job)
+                .is_some_and(|workers| workers.remove(&worker).is_some() && workers.is_empty())
+            {
                 self.jobs.remove(job);
             }
         }
@@ -158,7 +221,12 @@ impl Presence {
 
     /// Forgets the runs of workers that have been silent for `silence_max`.
     pub(super) fn expire_runs(&mut self, now: Instant, silence_max: Duration) {
-        while let Some((_, worker)) = self.busy.first().copied().filter(|(at, _)| now.since(*at) >= silence_max) {
+        while let Some((_, worker)) = self
+            .busy
+            .first()
+            .copied()
+            .filter(|(at, _)| now.since(*at) >= silence_max)
+        {
             self.take_runs(worker);
         }
     }
@@ -186,30 +254,52 @@ impl Presence {
         now: Instant,
     ) -> Result<bool, DecodeError> {
         let (node, boot) = (fixed.header.sender(), fixed.boot);
-        let suspects = Reader::new(body).slice::<NodeId>(fixed.num_suspects as usize)?.iter().copied().collect();
+        let suspects = Reader::new(body)
+            .slice::<NodeId>(fixed.num_suspects as usize)?
+            .iter()
+            .copied()
+            .collect();
         self.on_contact(state, node, boot, now);
-        let is_registered =
-            state.nodes.get(&node).is_some_and(|known| known.role == Role::LoadBalancer && known.boot == boot);
+        let is_registered = state
+            .nodes
+            .get(&node)
+            .is_some_and(|known| known.role == Role::LoadBalancer && known.boot == boot);
         if is_registered {
             let (epoch, index, workers_seen) = (fixed.epoch, fixed.index, fixed.workers_seen);
-            self.load_balancers.insert(node, BalancerView { boot, epoch, index, workers_seen, suspects });
+            self.load_balancers.insert(
+                node,
+                BalancerView {
+                    boot,
+                    epoch,
+                    index,
+                    workers_seen,
+                    suspects,
+                },
+            );
         }
         Ok(is_registered)
     }
 
     /// Each worker's statistics on input files, ordered by the worker's uuid.
     pub(super) fn inputs(&self) -> impl Iterator<Item = NodeInputs> {
-        self.inputs.iter().map(|(node, counts)| NodeInputs { node: *node, counts: *counts })
+        self.inputs.iter().map(|(node, counts)| NodeInputs {
+            node: *node,
+            counts: *counts,
+        })
     }
 
     /// The newest boot of a node that sent a message.
     pub(super) fn boot(&self, node: NodeId) -> BootNonce {
-        self.contacts.get(&node).map_or(BootNonce::NONE, |contact| contact.boot)
+        self.contacts
+            .get(&node)
+            .map_or(BootNonce::NONE, |contact| contact.boot)
     }
 
     /// True if the last message of the node was from this boot.
     pub(super) fn is_current(&self, node: NodeId, boot: BootNonce) -> bool {
-        self.contacts.get(&node).is_some_and(|contact| contact.boot == boot)
+        self.contacts
+            .get(&node)
+            .is_some_and(|contact| contact.boot == boot)
     }
 
     /// Time of the last message from a node.
@@ -219,17 +309,23 @@ impl Presence {
 
     /// True if the node has been silent for less than `silence_max`.
     pub(super) fn is_alive(&self, node: NodeId, now: Instant, silence_max: Duration) -> bool {
-        self.last_contact(node).is_some_and(|at| now.since(at) < silence_max)
+        self.last_contact(node)
+            .is_some_and(|at| now.since(at) < silence_max)
     }
 
     /// Number of a job's chunks that run, according to the last heartbeats.
     pub(super) fn running_count(&self, job: JobId) -> u64 {
-        self.jobs.get(&job).map_or(0, |workers| workers.values().sum())
+        self.jobs
+            .get(&job)
+            .map_or(0, |workers| workers.values().sum())
     }
 
     /// The CPU time of a running chunk so far, in microseconds.
     pub(super) fn cpu_us(&self, worker: NodeId, job: JobId, chunk: u32) -> u64 {
-        self.workers.get(&worker).and_then(|known| known.runs.get(&(job, chunk))).map_or(0, |run| run.cpu_us)
+        self.workers
+            .get(&worker)
+            .and_then(|known| known.runs.get(&(job, chunk)))
+            .map_or(0, |run| run.cpu_us)
     }
 
     /// The jobs that have running chunks.
@@ -239,30 +335,54 @@ impl Presence {
 
     /// The chunks that run on a worker, those of the newest jobs first.
     pub(super) fn running_on(&self, worker: NodeId) -> impl Iterator<Item = &ReportedRun> {
-        self.workers.get(&worker).into_iter().flat_map(|known| known.runs.values().rev())
+        self.workers
+            .get(&worker)
+            .into_iter()
+            .flat_map(|known| known.runs.values().rev())
     }
 
     /// The last heartbeat from this boot of a load balancer.
     pub(super) fn balancer(&self, node: NodeId, boot: BootNonce) -> Option<&BalancerView> {
-        self.load_balancers.get(&node).filter(|view| view.boot == boot)
+        self.load_balancers
+            .get(&node)
+            .filter(|view| view.boot == boot)
     }
 
     /// The last heartbeat of the primary load balancer.
     pub(super) fn primary(&self, epoch: &Epoch) -> Option<&BalancerView> {
-        self.balancer(epoch.load_balancer, epoch.boot).filter(|view| view.epoch == epoch.number)
+        self.balancer(epoch.load_balancer, epoch.boot)
+            .filter(|view| view.epoch == epoch.number)
     }
 
     /// The chunks of a job that run at their current attempt, by chunk. If two workers report one, the first counts.
-    pub(super) fn runs_of(&self, job: &AcceptedJob, within: ChunkRange) -> BTreeMap<u32, ReportedRun> {
-        let keys = (job.job, within.first)..(job.job, u32::try_from(within.end()).unwrap_or(u32::MAX));
-        let workers = self.jobs.get(&job.job).into_iter().flat_map(BTreeMap::keys).rev();
+    pub(super) fn runs_of(
+        &self,
+        job: &AcceptedJob,
+        within: ChunkRange,
+    ) -> BTreeMap<u32, ReportedRun> {
+        let keys =
+            (job.job, within.first)..(job.job, u32::try_from(within.end()).unwrap_or(u32::MAX));
+        let workers = self
+            .jobs
+            .get(&job.job)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .rev();
         let runs = workers.flat_map(|worker| self.workers[worker].runs.range(keys.clone()));
-        runs.filter(|(_, run)| run.is_current(job)).map(|(_, run)| (run.chunk, *run)).collect()
+        runs.filter(|(_, run)| run.is_current(job))
+            .map(|(_, run)| (run.chunk, *run))
+            .collect()
     }
 
     /// The same as `runs_of`, in the form of the log.
     pub(super) fn running_of(&self, job: &AcceptedJob, within: ChunkRange) -> Vec<RunningRange> {
-        let range = |ReportedRun { chunk, attempt, worker, started_at, .. }| RunningRange {
+        let range = |ReportedRun {
+                         chunk,
+                         attempt,
+                         worker,
+                         started_at,
+                         ..
+                     }| RunningRange {
             range: ChunkRange::one(chunk),
             attempt,
             worker,

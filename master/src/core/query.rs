@@ -13,14 +13,14 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, LedgerAnswer, ListFiles, Page,
-    Paging, Question, TokenAccount,
+    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, LedgerAnswer,
+    ListFiles, Page, Paging, Question, TokenAccount,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
 use wire::{
-    AccountId, Answer, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, JobId, Kind, NodeId, PeerId, Query,
-    Record, Scope, ToMaster, WallTime,
+    AccountId, Answer, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, JobId, Kind, NodeId,
+    PeerId, Query, Record, Scope, ToMaster, WallTime,
 };
 
 use super::Core;
@@ -49,7 +49,14 @@ fn encoded<Q: Question>(_: &Q, answer: Q::Answer) -> Vec<u8> {
 }
 
 impl Core {
-    pub(super) fn on_query(&mut self, from: PeerId, by: Caller, fixed: &Query, body: &[u8], turn: &mut Turn<'_>) {
+    pub(super) fn on_query(
+        &mut self,
+        from: PeerId,
+        by: Caller,
+        fixed: &Query,
+        body: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         if let Err(error) = self.try_query(from, by, fixed, body, turn) {
             turn.refuse(from, Kind::Query, fixed.request, JobId::NIL, &error);
         }
@@ -63,20 +70,32 @@ impl Core {
         body: &[u8],
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
-        let question = AnyQuestion::from_record(body)
-            .map_err(|error| ErrorReply::new(error.code(), format!("cannot read the query: {error}")))?;
+        let question = AnyQuestion::from_record(body).map_err(|error| {
+            ErrorReply::new(error.code(), format!("cannot read the query: {error}"))
+        })?;
         if fixed.index > self.state.index {
-            let detail = format!("this master is at index {}, not yet at {}", self.state.index, fixed.index);
+            let detail = format!(
+                "this master is at index {}, not yet at {}",
+                self.state.index, fixed.index
+            );
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
         if is_about_runs(&question) && self.is_blind(turn.now) {
             let detail = "this master has just become leader and is waiting for status reports";
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
-        let asker = Asker { by, node: fixed.header.sender(), now: turn.now, wall: self.state.stamp.max(turn.wall) };
+        let asker = Asker {
+            by,
+            node: fixed.header.sender(),
+            now: turn.now,
+            wall: self.state.stamp.max(turn.wall),
+        };
         let answer = self.answer_to(asker, &question)?;
         if answer.len() > ANSWER_SIZE_MAX {
-            let detail = format!("the answer has {} bytes, and the limit is {ANSWER_SIZE_MAX}", answer.len());
+            let detail = format!(
+                "the answer has {} bytes, and the limit is {ANSWER_SIZE_MAX}",
+                answer.len()
+            );
             return Err(ErrorReply::new(ErrorCode::TooLarge, detail));
         }
         if let AnyQuestion::ListSegments(list) = question
@@ -94,12 +113,24 @@ impl Core {
             AnyQuestion::ListJobs(list) => encoded(list, self.jobs(by, list)),
             AnyQuestion::GetJob(get) => encoded(get, self.record_of(self.visible(by, get.job)?)),
             AnyQuestion::FindJob(find) => encoded(find, self.record_of(self.find(by, find)?)),
-            AnyQuestion::ListChunks(list) => encoded(list, self.chunks(self.job(by, list.job)?, list.page)),
-            AnyQuestion::ListSegments(list) => encoded(list, self.segments(self.job(by, list.job)?, list.page)),
-            AnyQuestion::ListStates(list) => encoded(list, self.states(self.job(by, list.job)?, list.page)),
-            AnyQuestion::ListRemains(list) => encoded(list, chunks::remains(self.job(by, list.job)?, list)),
-            AnyQuestion::ListJobInputs(list) => encoded(list, jobs::inputs(self.job(by, list.job)?, list.page)),
-            AnyQuestion::GetDefinition(get) => encoded(get, jobs::definition(by, self.job(by, get.job)?)?),
+            AnyQuestion::ListChunks(list) => {
+                encoded(list, self.chunks(self.job(by, list.job)?, list.page))
+            }
+            AnyQuestion::ListSegments(list) => {
+                encoded(list, self.segments(self.job(by, list.job)?, list.page))
+            }
+            AnyQuestion::ListStates(list) => {
+                encoded(list, self.states(self.job(by, list.job)?, list.page))
+            }
+            AnyQuestion::ListRemains(list) => {
+                encoded(list, chunks::remains(self.job(by, list.job)?, list))
+            }
+            AnyQuestion::ListJobInputs(list) => {
+                encoded(list, jobs::inputs(self.job(by, list.job)?, list.page))
+            }
+            AnyQuestion::GetDefinition(get) => {
+                encoded(get, jobs::definition(by, self.job(by, get.job)?)?)
+            }
             AnyQuestion::ListRunning(list) => encoded(list, self.running_on(by, list)),
             AnyQuestion::ListFiles(list) => encoded(list, self.files(by.account(), list)),
             AnyQuestion::GetFile(get) => encoded(get, self.file(by.account(), get.file)?),
@@ -108,34 +139,52 @@ impl Core {
             AnyQuestion::CheckShown(check) => encoded(check, self.shown(by, check)?),
             AnyQuestion::CheckStored(check) => encoded(check, self.stored(by, check)),
             AnyQuestion::ListNodes(list) => encoded(list, self.nodes(asker, list.page)),
-            AnyQuestion::ListInputCounts(list) => encoded(list, by_position(self.presence.inputs(), list.page)),
+            AnyQuestion::ListInputCounts(list) => {
+                encoded(list, by_position(self.presence.inputs(), list.page))
+            }
             AnyQuestion::GetStatus(get) => encoded(get, self.status(asker.now)),
             AnyQuestion::ListAccounts(list) => encoded(list, self.accounts(by, list.page)),
             AnyQuestion::GetOwnAccount(get) => encoded(get, self.own_account(by)?),
-            AnyQuestion::FindTokenOwner(find) => {
-                encoded(find, TokenAccount { account: self.state.directory.token_owner(find.key, asker.wall) })
-            }
+            AnyQuestion::FindTokenOwner(find) => encoded(
+                find,
+                TokenAccount {
+                    account: self.state.directory.token_owner(find.key, asker.wall),
+                },
+            ),
             AnyQuestion::ListEvents(list) => encoded(list, self.events(by, list.page)),
-            AnyQuestion::GetReceiptKey(get) => encoded(get, ClusterSecret { key: Hash(self.config.receipt_key) }),
-            AnyQuestion::GetGatewayKey(get) => {
-                encoded(get, ClusterSecret { key: content::gateway_key(&self.config.receipt_key) })
-            }
+            AnyQuestion::GetReceiptKey(get) => encoded(
+                get,
+                ClusterSecret {
+                    key: Hash(self.config.receipt_key),
+                },
+            ),
+            AnyQuestion::GetGatewayKey(get) => encoded(
+                get,
+                ClusterSecret {
+                    key: content::gateway_key(&self.config.receipt_key),
+                },
+            ),
             AnyQuestion::ListAllocators(list) => encoded(list, self.allocators(asker, list)?),
             AnyQuestion::GetDemand(get) => encoded(get, self.worker_demand(asker, &get.allocator)?),
             AnyQuestion::ListCachedJobs(list) => encoded(list, self.cached_jobs(by, list)),
-            AnyQuestion::ListSecrets(list) => {
-                encoded(list, by_position(self.state.secrets.records(by.account()), list.page))
-            }
+            AnyQuestion::ListSecrets(list) => encoded(
+                list,
+                by_position(self.state.secrets.records(by.account()), list.page),
+            ),
             AnyQuestion::GetJobSecrets(get) => encoded(get, self.job_secrets(by, asker.node, get)?),
             AnyQuestion::GetRegistryLogin(get) => encoded(get, self.registry_login(get)?),
             AnyQuestion::ListUsage(list) => encoded(list, self.usage(by, list)),
             AnyQuestion::ListBudgets(list) => encoded(list, self.budgets(by, list.page)),
-            AnyQuestion::ListProjects(list) => {
-                encoded(list, by_position(self.state.projects.records().cloned(), list.page))
-            }
+            AnyQuestion::ListProjects(list) => encoded(
+                list,
+                by_position(self.state.projects.records().cloned(), list.page),
+            ),
             AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
             AnyQuestion::ReadJournal(read) => {
-                self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
+                self.state
+                    .ledger
+                    .as_ref()
+                    .ok_or_else(ErrorReply::no_ledger)?;
                 encoded(read, self.state.journal.read(read.position))
             }
             AnyQuestion::GetHealth(_) => unreachable!("it is answered at once"),
@@ -145,16 +194,30 @@ impl Core {
 
     /// Answers `GetHealth`, which needs no leader. Returns false for any other message.
     pub(super) fn answer_health(&self, received: Received<'_>, turn: &mut Turn<'_>) -> bool {
-        let ToMaster::Query(fixed, body) = received.message else { return false };
-        let Ok(AnyQuestion::GetHealth(get)) = AnyQuestion::from_record(body) else { return false };
+        let ToMaster::Query(fixed, body) = received.message else {
+            return false;
+        };
+        let Ok(AnyQuestion::GetHealth(get)) = AnyQuestion::from_record(body) else {
+            return false;
+        };
         if let Some(by) = self.admit(received, turn) {
-            self.send_answer(received.from, fixed.request, &encoded(&get, self.own_health(by, turn)), turn);
+            self.send_answer(
+                received.from,
+                fixed.request,
+                &encoded(&get, self.own_health(by, turn)),
+                turn,
+            );
         }
         true
     }
 
     fn send_answer(&self, to: PeerId, request: u64, body: &[u8], turn: &mut Turn<'_>) {
-        let answer = Answer { request, index: self.state.index, term: self.raft.term(), ..Answer::DEFAULT };
+        let answer = Answer {
+            request,
+            index: self.state.index,
+            term: self.raft.term(),
+            ..Answer::DEFAULT
+        };
         turn.send(to, answer.frame(turn.node, body));
     }
 
@@ -162,20 +225,32 @@ impl Core {
     fn is_blind(&self, now: Instant) -> bool {
         let is_unheard = |node: &NodeRecord| !node.has_left && !self.presence.knows_runs(node.node);
         now.since(self.started_at) < BLIND_MAX
-            && self.state.jobs_live.iter().any(|job| self.state.jobs[job].index <= self.index_at_start)
-            && self.state.worker_kinds().any(|(_, mut workers)| workers.any(is_unheard))
+            && self
+                .state
+                .jobs_live
+                .iter()
+                .any(|job| self.state.jobs[job].index <= self.index_at_start)
+            && self
+                .state
+                .worker_kinds()
+                .any(|(_, mut workers)| workers.any(is_unheard))
     }
 
     fn files(&self, account: AccountId, list: &ListFiles) -> Page<FileRecord> {
         let files = &self.state.files;
-        let held =
-            numbered(&files.by_number, list.is_newest_first, list.page).filter(|id| files.is_held(**id, account));
-        let records = held.filter_map(|id| Some((files.get(*id)?.number, files.record(*id, account)?)));
+        let held = numbered(&files.by_number, list.is_newest_first, list.page)
+            .filter(|id| files.is_held(**id, account));
+        let records =
+            held.filter_map(|id| Some((files.get(*id)?.number, files.record(*id, account)?)));
         page_of(after_previous(records, list.page), list.page)
     }
 
     fn file(&self, account: AccountId, id: FileId) -> Result<FileRecord, ErrorReply> {
-        let record = self.state.files.record(id, account).filter(|_| self.state.may_read(id, account));
+        let record = self
+            .state
+            .files
+            .record(id, account)
+            .filter(|_| self.state.may_read(id, account));
         record.ok_or_else(|| ErrorReply::new(ErrorCode::FileUnknown, format!("no file {id}")))
     }
 
@@ -189,23 +264,44 @@ impl Core {
             Caller::Worker(account) => self.state.is_file_needed(account, *file),
             Caller::Invited(_) | Caller::Revoked => false,
         };
-        FileVerdicts { are_allowed: check.files.iter().map(may_read).collect() }
+        FileVerdicts {
+            are_allowed: check.files.iter().map(may_read).collect(),
+        }
     }
 
     fn shown(&self, by: Caller, check: &CheckShown) -> Result<FileVerdicts, ErrorReply> {
         let job = self.job(by, check.job)?;
-        Ok(FileVerdicts { are_allowed: check.files.iter().map(|file| self.state.may_show(job, *file)).collect() })
+        Ok(FileVerdicts {
+            are_allowed: check
+                .files
+                .iter()
+                .map(|file| self.state.may_show(job, *file))
+                .collect(),
+        })
     }
 
     fn stored(&self, by: Caller, check: &CheckStored) -> FileVerdicts {
-        let account = if let Caller::Worker(account) = by { account } else { by.account() };
-        FileVerdicts { are_allowed: check.files.iter().map(|file| self.state.may_read(*file, account)).collect() }
+        let account = if let Caller::Worker(account) = by {
+            account
+        } else {
+            by.account()
+        };
+        FileVerdicts {
+            are_allowed: check
+                .files
+                .iter()
+                .map(|file| self.state.may_read(*file, account))
+                .collect(),
+        }
     }
 
     fn accounts(&self, by: Caller, paging: Paging) -> Page<AccountRecord> {
         let directory = &self.state.directory;
         let others = (by == Caller::Operator).then(|| directory.records());
-        let records = directory.record(by.account()).into_iter().chain(others.into_iter().flatten());
+        let records = directory
+            .record(by.account())
+            .into_iter()
+            .chain(others.into_iter().flatten());
         let held = self.held_by_accounts();
         by_position(records.map(|record| self.with_uses(record, &held)), paging)
     }
@@ -218,24 +314,41 @@ impl Core {
 
     fn events(&self, by: Caller, paging: Paging) -> Page<EventRecord> {
         let is_own = |event: &&EventRecord| by == Caller::Operator || event.account == by.account();
-        let mut events: Vec<&EventRecord> =
-            self.state.admin_events.iter().chain(self.refused.iter()).filter(is_own).collect();
+        let mut events: Vec<&EventRecord> = self
+            .state
+            .admin_events
+            .iter()
+            .chain(self.refused.iter())
+            .filter(is_own)
+            .collect();
         events.sort_by_key(|event| Reverse(event.at));
         by_position(events.into_iter().cloned(), paging)
     }
 
     fn ledger_view(&self, by: Caller, path: &str) -> Result<LedgerAnswer, ErrorReply> {
-        let ledger = self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
+        let ledger = self
+            .state
+            .ledger
+            .as_ref()
+            .ok_or_else(ErrorReply::no_ledger)?;
         let mut view = match ledger.view_with(&self.mailbox, path) {
             Ok(view) => view,
-            Err(Rejection { code, message }) => return Ok(LedgerAnswer::Rejected { code: code.into(), message }),
+            Err(Rejection { code, message }) => {
+                return Ok(LedgerAnswer::Rejected {
+                    code: code.into(),
+                    message,
+                });
+            }
         };
         if by != Caller::Operator {
             let job = |uuid: &str| self.state.jobs.get(&uuid.parse().ok()?);
             view.hide_runs(|uuid| job(uuid).is_some_and(|job| owns(by, job)));
         }
         let View { body, next } = view;
-        Ok(LedgerAnswer::View { json: body.to_string(), next })
+        Ok(LedgerAnswer::View {
+            json: body.to_string(),
+            next,
+        })
     }
 }
 

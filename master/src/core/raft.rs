@@ -62,8 +62,14 @@ pub enum StepError {
          entries that it acknowledged"
     )]
     Forgotten { acknowledged: u64, last: u64 },
-    #[error("entry {index} was committed here in term {committed}, but differs on the leader of term {term}")]
-    OtherCommitted { index: u64, committed: u64, term: u64 },
+    #[error(
+        "entry {index} was committed here in term {committed}, but differs on the leader of term {term}"
+    )]
+    OtherCommitted {
+        index: u64,
+        committed: u64,
+        term: u64,
+    },
     /// The message is ignored.
     #[error("the message is invalid")]
     Invalid,
@@ -100,8 +106,15 @@ impl Raft {
         };
         // A core performs no output, so the log lines of raft-rs are discarded.
         let silent = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&config, log, &silent).expect("the settings are valid and the log is complete");
-        Self { node, seed, unpersisted: VecDeque::new(), released: Vec::new(), last_read: 0 }
+        let node = RawNode::new(&config, log, &silent)
+            .expect("the settings are valid and the log is complete");
+        Self {
+            node,
+            seed,
+            unpersisted: VecDeque::new(),
+            released: Vec::new(),
+            last_read: 0,
+        }
     }
 
     pub fn log(&self) -> &Log {
@@ -152,22 +165,37 @@ impl Raft {
 
     /// Appends an entry that changes the members. Its requests are in `context`. `None` if the previous change is not
     /// applied yet.
-    pub fn propose_change(&mut self, member: u64, kind: ConfChangeType, context: Vec<u8>) -> Option<u64> {
+    pub fn propose_change(
+        &mut self,
+        member: u64,
+        kind: ConfChangeType,
+        context: Vec<u8>,
+    ) -> Option<u64> {
         assert!(self.is_leader(), "only a leader proposes");
         // raft-rs would replace a second change with an empty entry.
         if self.node.raft.has_pending_conf() {
             return None;
         }
-        let change = ConfChange { node_id: member, change_type: kind, ..ConfChange::default() };
+        let change = ConfChange {
+            node_id: member,
+            change_type: kind,
+            ..ConfChange::default()
+        };
         self.node.propose_conf_change(context, change).ok()?;
         Some(self.node.raft.raft_log.last_index())
     }
 
     /// Applies a change of the members.
     pub fn apply_change(&mut self, member: u64, kind: ConfChangeType) {
-        let change = ConfChange { node_id: member, change_type: kind, ..ConfChange::default() };
-        let members =
-            self.node.apply_conf_change(&change).expect("members change one at a time, and one voter remains");
+        let change = ConfChange {
+            node_id: member,
+            change_type: kind,
+            ..ConfChange::default()
+        };
+        let members = self
+            .node
+            .apply_conf_change(&change)
+            .expect("members change one at a time, and one voter remains");
         self.node.mut_store().members = members;
     }
 
@@ -178,20 +206,35 @@ impl Raft {
 
     /// True if this leader recently received a message from the member.
     pub fn is_active(&self, member: u64) -> bool {
-        self.node.raft.prs().get(member).is_some_and(|progress| progress.recent_active)
+        self.node
+            .raft
+            .prs()
+            .get(member)
+            .is_some_and(|progress| progress.recent_active)
     }
 
     /// Number of committed entries that the member is not known to have. Only leaders know it.
     pub fn lag(&self, member: u64) -> u64 {
-        let matched = self.node.raft.prs().get(member).map_or(0, |progress| progress.matched);
+        let matched = self
+            .node
+            .raft
+            .prs()
+            .get(member)
+            .map_or(0, |progress| progress.matched);
         self.commit_index().saturating_sub(matched)
     }
 
     /// True if this leader recently received a message from the member, which lacks at most `lag_max` entries.
     pub fn has_caught_up(&self, member: u64, lag_max: u64) -> bool {
-        let progress = self.node.raft.prs().get(member).filter(|progress| progress.recent_active);
+        let progress = self
+            .node
+            .raft
+            .prs()
+            .get(member)
+            .filter(|progress| progress.recent_active);
         progress.is_some_and(|progress| {
-            progress.state == raft::ProgressState::Replicate && progress.matched + lag_max >= self.commit_index()
+            progress.state == raft::ProgressState::Replicate
+                && progress.matched + lag_max >= self.commit_index()
         })
     }
 
@@ -201,7 +244,8 @@ impl Raft {
         if step.msg_type == MessageType::MsgAppendResponse && !step.reject && self.is_leader() {
             let progress = self.node.raft.prs().get(step.from);
             let has_snapshot = progress.is_some_and(|progress| {
-                progress.state == raft::ProgressState::Snapshot && progress.pending_snapshot <= step.index
+                progress.state == raft::ProgressState::Snapshot
+                    && progress.pending_snapshot <= step.index
             });
             // Report that the follower has the snapshot, or raft-rs would continue to offer it.
             if has_snapshot {
@@ -218,7 +262,14 @@ impl Raft {
         if raft::raw_node::is_local_msg(step.msg_type) {
             return Err(StepError::Invalid);
         }
-        let counts = [step.term, step.log_term, step.index, step.commit, step.reject_hint, step.request_snapshot];
+        let counts = [
+            step.term,
+            step.log_term,
+            step.index,
+            step.commit,
+            step.reject_hint,
+            step.request_snapshot,
+        ];
         let last = self.node.raft.raft_log.last_index();
         let is_current = step.term >= self.term();
         // No follower can have acknowledged more than this leader's log, and only index 0 has no term.
@@ -226,13 +277,21 @@ impl Raft {
             && step.term == self.term()
             && self.is_leader()
             && step.index > last;
-        let is_nowhere = step.msg_type == MessageType::MsgAppend && step.index > 0 && step.log_term == 0;
+        let is_nowhere =
+            step.msg_type == MessageType::MsgAppend && step.index > 0 && step.log_term == 0;
         // raft-rs treats a message without a term as a local one, and does not check it further.
-        if step.term == 0 || counts.iter().any(|count| *count > COUNT_MAX) || is_beyond || is_nowhere {
+        if step.term == 0
+            || counts.iter().any(|count| *count > COUNT_MAX)
+            || is_beyond
+            || is_nowhere
+        {
             return Err(StepError::Invalid);
         }
         if step.msg_type == MessageType::MsgHeartbeat && is_current && step.commit > last {
-            return Err(StepError::Forgotten { acknowledged: step.commit, last });
+            return Err(StepError::Forgotten {
+                acknowledged: step.commit,
+                last,
+            });
         }
         let mut before = (step.index, step.log_term);
         for entry in &step.entries {
@@ -240,9 +299,16 @@ impl Raft {
                 return Err(StepError::Invalid);
             }
             before = (entry.index, entry.term);
-            let here = self.log().term_of(entry.index).filter(|_| entry.index <= self.commit_index());
+            let here = self
+                .log()
+                .term_of(entry.index)
+                .filter(|_| entry.index <= self.commit_index());
             if let Some(committed) = here.filter(|here| is_current && *here != entry.term) {
-                return Err(StepError::OtherCommitted { index: entry.index, committed, term: step.term });
+                return Err(StepError::OtherCommitted {
+                    index: entry.index,
+                    committed,
+                    term: step.term,
+                });
             }
         }
         Ok(())
@@ -277,14 +343,25 @@ impl Raft {
             return Vec::new();
         }
         let members = self.node.raft.prs().iter();
-        members.filter(|(_, progress)| progress.state == raft::ProgressState::Snapshot).map(|(id, _)| *id).collect()
+        members
+            .filter(|(_, progress)| progress.state == raft::ProgressState::Snapshot)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// The index up to which all other active members have the log. `u64::MAX` if there are none. Only leaders know it.
     pub fn matched_by_others(&self) -> u64 {
         let me = self.node.raft.id;
-        let others = self.node.raft.prs().iter().filter(|(id, progress)| **id != me && progress.recent_active);
-        others.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX)
+        let others = self
+            .node
+            .raft
+            .prs()
+            .iter()
+            .filter(|(id, progress)| **id != me && progress.recent_active);
+        others
+            .map(|(_, progress)| progress.matched)
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     /// Transfers leadership to the active voter with the longest log, if there is one. `is_fit` may rule members out.
@@ -295,9 +372,12 @@ impl Raft {
         let me = self.node.raft.id;
         let voters = self.node.raft.prs().conf().to_conf_state().voters;
         let members = self.node.raft.prs().iter();
-        let others = members.filter(|(id, progress)| **id != me && progress.recent_active && voters.contains(id));
-        if let Some(heir) =
-            others.filter(|(id, _)| is_fit(**id)).max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id)
+        let others = members
+            .filter(|(id, progress)| **id != me && progress.recent_active && voters.contains(id));
+        if let Some(heir) = others
+            .filter(|(id, _)| is_fit(**id))
+            .max_by_key(|(_, progress)| progress.matched)
+            .map(|(id, _)| *id)
         {
             self.node.transfer_leader(heir);
         }
@@ -316,8 +396,14 @@ impl Raft {
             output.steps.extend(ready.take_messages());
             output.committed.extend(ready.take_committed_entries());
             for read in ready.take_read_states() {
-                let number = read.request_ctx.as_slice().try_into().map(u64::from_le_bytes);
-                output.reads.extend(number.ok().map(|number| (number, read.index)));
+                let number = read
+                    .request_ctx
+                    .as_slice()
+                    .try_into()
+                    .map(u64::from_le_bytes);
+                output
+                    .reads
+                    .extend(number.ok().map(|number| (number, read.index)));
             }
             let log = self.node.mut_store();
             let metadata = ready.snapshot().get_metadata();
@@ -347,7 +433,12 @@ impl Raft {
                 let hard_state = self.node.store().hard_state.clone();
                 // The log on disk may be older than the snapshot if a crash happened after the snapshot was fetched.
                 let snapshot = snapshot.or_else(|| self.node.mut_store().take_disk_restart());
-                turn.actions.push(Action::Persist(Persist { ticket, entries, hard_state, snapshot }));
+                turn.actions.push(Action::Persist(Persist {
+                    ticket,
+                    entries,
+                    hard_state,
+                    snapshot,
+                }));
             }
             self.release();
         }
@@ -365,12 +456,17 @@ impl Raft {
 
     /// True while the disk is writing.
     pub fn is_persisting(&self) -> bool {
-        self.unpersisted.iter().any(|waiting| waiting.ticket.is_some())
+        self.unpersisted
+            .iter()
+            .any(|waiting| waiting.ticket.is_some())
     }
 
     /// When the oldest write was requested that has not ended.
     pub fn persisting_since(&self) -> Option<Instant> {
-        self.unpersisted.iter().find(|waiting| waiting.ticket.is_some()).map(|waiting| waiting.since)
+        self.unpersisted
+            .iter()
+            .find(|waiting| waiting.ticket.is_some())
+            .map(|waiting| waiting.since)
     }
 
     /// Reports that all entries up to `index` are applied.
@@ -390,7 +486,10 @@ impl Raft {
 
     /// Notifies raft-rs of durable work, in order, and releases the messages that waited for it.
     fn release(&mut self) {
-        while let Some(ready) = self.unpersisted.pop_front_if(|ready| ready.ticket.is_none()) {
+        while let Some(ready) = self
+            .unpersisted
+            .pop_front_if(|ready| ready.ticket.is_none())
+        {
             self.node.on_persist_ready(ready.number);
             if let Some(index) = ready.snapshot {
                 self.node.advance_apply_to(index);

@@ -23,13 +23,32 @@ pub(super) struct PendingRead {
 
 impl PendingRead {
     pub(super) fn new(received: Received<'_>, owner: Owner) -> Self {
-        let Received { from, role, key, frame, .. } = received;
-        Self { from, role, key, owner, frame: frame.to_vec() }
+        let Received {
+            from,
+            role,
+            key,
+            frame,
+            ..
+        } = received;
+        Self {
+            from,
+            role,
+            key,
+            owner,
+            frame: frame.to_vec(),
+        }
     }
 
     pub(super) fn received(&self) -> Received<'_> {
-        let message = ToMaster::decode(&self.frame).expect("the message was decoded when it arrived");
-        Received { from: self.from, role: self.role, key: self.key, message, frame: &self.frame }
+        let message =
+            ToMaster::decode(&self.frame).expect("the message was decoded when it arrived");
+        Received {
+            from: self.from,
+            role: self.role,
+            key: self.key,
+            message,
+            frame: &self.frame,
+        }
     }
 }
 
@@ -68,10 +87,17 @@ impl PendingReads {
 
     /// Starts a round for the waiting requests, unless one is in progress.
     pub(super) fn start_round(&mut self, raft: &mut Raft, tick: Duration, now: Instant) {
-        let is_in_progress = |round: Round| round.index.is_some() || now.since(round.started_at) < tick * ROUND_TICKS;
+        let is_in_progress = |round: Round| {
+            round.index.is_some() || now.since(round.started_at) < tick * ROUND_TICKS
+        };
         if !self.queue.is_empty() && !self.round.is_some_and(is_in_progress) {
             let (number, served) = (raft.read_index(), self.queue.len());
-            self.round = Some(Round { number, started_at: now, served, index: None });
+            self.round = Some(Round {
+                number,
+                started_at: now,
+                served,
+                index: None,
+            });
         }
     }
 
@@ -85,10 +111,16 @@ impl PendingReads {
     /// Removes the requests that can be answered from a state at index `applied`.
     pub(super) fn take_confirmed(&mut self, applied: u64) -> Vec<PendingRead> {
         match self.round {
-            Some(Round { served, index: Some(index), .. }) if index <= applied => {
+            Some(Round {
+                served,
+                index: Some(index),
+                ..
+            }) if index <= applied => {
                 self.round = None;
                 let confirmed: Vec<PendingRead> = self.queue.drain(..served).collect();
-                confirmed.iter().for_each(|read| self.shares.give_back(read.owner, 1));
+                confirmed
+                    .iter()
+                    .for_each(|read| self.shares.give_back(read.owner, 1));
                 confirmed
             }
             Some(_) | None => Vec::new(),
@@ -102,7 +134,15 @@ impl PendingReads {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.shares.total(), self.queue.len(), "each waiting request has its share");
-        assert!(self.round.is_none_or(|round| round.served <= self.queue.len()), "a round serves waiting requests");
+        assert_eq!(
+            self.shares.total(),
+            self.queue.len(),
+            "each waiting request has its share"
+        );
+        assert!(
+            self.round
+                .is_none_or(|round| round.served <= self.queue.len()),
+            "a round serves waiting requests"
+        );
     }
 }

@@ -47,7 +47,9 @@ impl Recovered {
 
     /// The build that continues from the snapshot, if there is one.
     pub fn successor(&self) -> Option<BuildName> {
-        SnapshotHeader::decode(self.snapshot.as_ref()?).ok().map(|header| header.successor)
+        SnapshotHeader::decode(self.snapshot.as_ref()?)
+            .ok()
+            .map(|header| header.successor)
     }
 
     /// Deletes the entries up to `index`.
@@ -56,7 +58,10 @@ impl Recovered {
     }
 
     /// Returns the state of the snapshot, its term, and all later entries, including those that may not be committed.
-    pub fn into_unapplied(self, members: &[NodeId]) -> Result<(State, u64, Vec<Entry>), RecoverError> {
+    pub fn into_unapplied(
+        self,
+        members: &[NodeId],
+    ) -> Result<(State, u64, Vec<Entry>), RecoverError> {
         let mut entries = self.entries.clone();
         let (state, log) = self.restore(members)?;
         entries.retain(|entry| (state.index + 1..=log.last()).contains(&entry.index));
@@ -66,12 +71,17 @@ impl Recovered {
 
     pub(super) fn restore(self, members: &[NodeId]) -> Result<(State, Log), RecoverError> {
         let (state, term) = match &self.snapshot {
-            Some(bytes) => {
-                decode_snapshot(bytes).map(|(state, header)| (state, header.term)).map_err(RecoverError::Snapshot)?
-            }
+            Some(bytes) => decode_snapshot(bytes)
+                .map(|(state, header)| (state, header.term))
+                .map_err(RecoverError::Snapshot)?,
             None => (State::founded(members), 0),
         };
-        let log = Log::recover(state.conf_state(), (state.index, term), self.entries, self.hard_state)?;
+        let log = Log::recover(
+            state.conf_state(),
+            (state.index, term),
+            self.entries,
+            self.hard_state,
+        )?;
         Ok((state, log))
     }
 }
@@ -102,20 +112,36 @@ impl SnapshotHeader {
 
     fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         if from.raw(1)?[0] != VERSION {
-            return Err(DecodeError::Body { what: "unsupported snapshot version" });
+            return Err(DecodeError::Body {
+                what: "unsupported snapshot version",
+            });
         }
         let (index, term) = (from.varint()?, from.varint()?);
-        let mut name =
-            || BuildName::from_bytes(from.string()?).ok_or(DecodeError::Body { what: "invalid name of a build" });
-        Ok(Self { index, term, writer: name()?, successor: name()? })
+        let mut name = || {
+            BuildName::from_bytes(from.string()?).ok_or(DecodeError::Body {
+                what: "invalid name of a build",
+            })
+        };
+        Ok(Self {
+            index,
+            term,
+            writer: name()?,
+            successor: name()?,
+        })
     }
 }
 
 /// Encodes a snapshot: its header, and the compressed state. `term` is that of the last entry.
-pub fn encode_snapshot(term: u64, state: &State, writer: &BuildName, successor: &BuildName) -> Vec<u8> {
+pub fn encode_snapshot(
+    term: u64,
+    state: &State,
+    writer: &BuildName,
+    successor: &BuildName,
+) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(&[VERSION]).varint(state.index).varint(term);
-    to.string(writer.as_str().as_bytes()).string(successor.as_str().as_bytes());
+    to.string(writer.as_str().as_bytes())
+        .string(successor.as_str().as_bytes());
     let state = state.encode();
     compress(&state, &mut to);
     to.bytes
@@ -126,21 +152,27 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, SnapshotHeader), DecodeEr
     let (header, state) = unpack(bytes)?;
     let state = State::decode(&state)?;
     if state.index != header.index {
-        return Err(DecodeError::Body { what: "the header has another index than the state" });
+        return Err(DecodeError::Body {
+            what: "the header has another index than the state",
+        });
     }
     Ok((state, header))
 }
 
 fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
     let mut from = Reader::new(bytes);
-    let (header, state) = (SnapshotHeader::read(&mut from)?, decompress(&mut from, u64::MAX)?);
+    let (header, state) = (
+        SnapshotHeader::read(&mut from)?,
+        decompress(&mut from, u64::MAX)?,
+    );
     from.end()?;
     Ok((header, state))
 }
 
 /// Checks that the build `own` can continue from the snapshot of a switch. The error names the record that it cannot read.
 pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), String> {
-    let (header, state) = unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;
+    let (header, state) =
+        unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;
     if header.successor != *own {
         return Err(format!("its program is build {own}"));
     }
@@ -169,11 +201,18 @@ mod tests {
             job.0[..4].copy_from_slice(&number.to_be_bytes());
             let spec = JobSpec::of_command(["sh", "-c", &format!("./run {number}")]);
             let body = JobBody::encode(b"", &[], &spec);
-            let fixed = SubmitJob { job_uuid: job, chunk_count: 1, ..SubmitJob::DEFAULT };
+            let fixed = SubmitJob {
+                job_uuid: job,
+                chunk_count: 1,
+                ..SubmitJob::DEFAULT
+            };
             let frame = fixed.frame(wire::NodeId([1; 16]), &body);
             let entry = log::encode_entry(WallTime(u64::from(number)), [&frame[..]]);
             let applied = state.apply(number.into(), &entry);
-            assert!(matches!(applied.events[..], [LogEvent::JobAccepted { .. }]), "{applied:?}");
+            assert!(
+                matches!(applied.events[..], [LogEvent::JobAccepted { .. }]),
+                "{applied:?}"
+            );
         }
         state
     }
@@ -184,8 +223,17 @@ mod tests {
             let state = with_jobs(jobs);
             let build = crate::config::compiled_build();
             let bytes = encode_snapshot(3, &state, &build, &build);
-            assert!(jobs < 2 || bytes.len() * 3 < state.encode().len(), "{} bytes", bytes.len());
-            let header = SnapshotHeader { index: jobs.into(), term: 3, writer: build.clone(), successor: build };
+            assert!(
+                jobs < 2 || bytes.len() * 3 < state.encode().len(),
+                "{} bytes",
+                bytes.len()
+            );
+            let header = SnapshotHeader {
+                index: jobs.into(),
+                term: 3,
+                writer: build.clone(),
+                successor: build,
+            };
             assert_eq!(decode_snapshot(&bytes), Ok((state, header)));
         }
     }

@@ -27,7 +27,10 @@ const ENTRY_INTERVAL_US: u64 = 3_000_000_000;
 impl RetentionClock {
     /// Starts the clock of a new leader, before its own wall clock stamps any entry.
     pub(super) fn new(state: &State, now: Instant) -> Self {
-        Self { start: (state.stamp != WallTime(0)).then_some((state.leaps.counted(state.stamp), now)), spare_at: now }
+        Self {
+            start: (state.stamp != WallTime(0)).then_some((state.leaps.counted(state.stamp), now)),
+            spare_at: now,
+        }
     }
 
     /// The request to delete data that is older than `retention` allows, if there is any. If storage is full, the
@@ -50,9 +53,18 @@ impl RetentionClock {
         }
         // If the wall clock jumps ahead, jobs and files must not expire early. So time also passes no faster than the
         // monotonic clock.
-        let (start, at) = *self.start.get_or_insert((state.leaps.counted(state.stamp), now));
-        let today = state.leaps.counted_next(state.stamp, wall).min(start.saturating_add(now.0.saturating_sub(at.0)));
-        let before = |age: Duration| state.leaps.stamp(today.saturating_sub(age.as_micros() as u64));
+        let (start, at) = *self
+            .start
+            .get_or_insert((state.leaps.counted(state.stamp), now));
+        let today = state
+            .leaps
+            .counted_next(state.stamp, wall)
+            .min(start.saturating_add(now.0.saturating_sub(at.0)));
+        let before = |age: Duration| {
+            state
+                .leaps
+                .stamp(today.saturating_sub(age.as_micros() as u64))
+        };
         let mut expiry = Expiry {
             jobs_before: before(retention.jobs_s),
             remains_before: before(retention.remains_s),
@@ -65,9 +77,19 @@ impl RetentionClock {
             expiry.remains_before = expiry.remains_before.max(state.jobs[&oldest].ended_at());
             self.spare_at = now + SPARE_INTERVAL;
         }
-        let has_old = state.jobs_ended.first().is_some_and(|(end, _)| *end <= expiry.jobs_before)
-            || state.jobs_with_remains(expiry.remains_before).next().is_some()
-            || state.files.idle.first().is_some_and(|(since, _)| *since <= expiry.files_before);
+        let has_old = state
+            .jobs_ended
+            .first()
+            .is_some_and(|(end, _)| *end <= expiry.jobs_before)
+            || state
+                .jobs_with_remains(expiry.remains_before)
+                .next()
+                .is_some()
+            || state
+                .files
+                .idle
+                .first()
+                .is_some_and(|(since, _)| *since <= expiry.files_before);
         (has_old || is_entry_due).then_some(expiry)
     }
 }

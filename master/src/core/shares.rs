@@ -59,7 +59,10 @@ impl Shares {
     /// Releases an amount that was acquired with `take`.
     pub(super) fn give_back(&mut self, owner: Owner, amount: usize) {
         self.total -= amount;
-        let own = self.by_owner.get_mut(&owner).expect("the owner has taken it");
+        let own = self
+            .by_owner
+            .get_mut(&owner)
+            .expect("the owner has taken it");
         *own -= amount;
         if *own == 0 {
             self.by_owner.remove(&owner);
@@ -88,12 +91,17 @@ mod tests {
             taken
         };
         assert_eq!(take_all(&mut shares, owner(1)), 10);
-        let others: usize = (2..20).map(|account| take_all(&mut shares, owner(account))).sum();
+        let others: usize = (2..20)
+            .map(|account| take_all(&mut shares, owner(account)))
+            .sum();
         assert_eq!(others, 62);
         assert_eq!(take_all(&mut shares, Owner::Operators), 8);
         shares.give_back(Owner::Operators, 8);
         shares.give_back(owner(1), 10);
-        assert!(shares.has_room(owner(1), 10, 80), "a single large item is accepted");
+        assert!(
+            shares.has_room(owner(1), 10, 80),
+            "a single large item is accepted"
+        );
         assert!(!shares.has_room(owner(1), 11, 80));
         assert_eq!(shares.total(), 62);
     }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use content::{Ask, Download, Outline, ServeRefusal};
 use raft::eraftpb::{ConfState, Message};
 use wire::{
-    BuildName, Duration, ErrorCode, FileId, FileRequest, FileResponse, Hash, Instant, NodeId, PeerId, ToClient,
+    BuildName, Duration, ErrorCode, FileId, FileRequest, FileResponse, Hash, Instant, NodeId,
+    PeerId, ToClient,
 };
 
 use super::event::{Action, LogLevel, Ticket, Turn};
@@ -72,11 +73,17 @@ struct OfferedSnapshot {
 
 impl OfferedSnapshot {
     fn new(index: u64, bytes: Vec<u8>) -> Self {
-        Self { index, outline: content::outline_file(&bytes[..]).expect("reading a slice cannot fail"), bytes }
+        Self {
+            index,
+            outline: content::outline_file(&bytes[..]).expect("reading a slice cannot fail"),
+            bytes,
+        }
     }
 
     fn hash(&self) -> Hash {
-        self.outline.root().expect("a computed outline has the hash")
+        self.outline
+            .root()
+            .expect("a computed outline has the hash")
     }
 }
 
@@ -114,7 +121,13 @@ impl Snapshots {
     /// Saves the state if enough entries were applied since the newest snapshot, or if the members have changed. A
     /// joining master needs a snapshot that lists it as a member, and a removed master keeps running until its removal
     /// is in a durable snapshot.
-    pub(super) fn save_if_due(&mut self, state: &State, raft: &Raft, config: &CoreConfig, turn: &mut Turn<'_>) {
+    pub(super) fn save_if_due(
+        &mut self,
+        state: &State,
+        raft: &Raft,
+        config: &CoreConfig,
+        turn: &mut Turn<'_>,
+    ) {
         let is_due = state.index - self.index >= config.timings.snapshot_entries.max(1)
             || self.log_bytes >= config.limits.snapshot_log_bytes_max
             || self.has_new_members;
@@ -122,43 +135,89 @@ impl Snapshots {
             return;
         }
         let index = state.index;
-        let term = raft.log().term_of(index).expect("the log contains the last applied entry");
+        let term = raft
+            .log()
+            .term_of(index)
+            .expect("the log contains the last applied entry");
         let ticket = turn.next_ticket();
         let bytes = encode_snapshot(term, state, &self.build, &self.build);
         let kept = (!state.is_lone(config.node)).then(|| bytes.clone());
-        self.saving = Some(SavingSnapshot { ticket, index, term, members: state.conf_state(), bytes: kept });
+        self.saving = Some(SavingSnapshot {
+            ticket,
+            index,
+            term,
+            members: state.conf_state(),
+            bytes: kept,
+        });
         (self.index, self.log_bytes, self.has_new_members) = (index, 0, false);
-        turn.log(LogLevel::Debug, format!("snapshot at index {index}, {} bytes", bytes.len()));
-        turn.actions.push(Action::SaveSnapshot { ticket, index, term, bytes });
+        turn.log(
+            LogLevel::Debug,
+            format!("snapshot at index {index}, {} bytes", bytes.len()),
+        );
+        turn.actions.push(Action::SaveSnapshot {
+            ticket,
+            index,
+            term,
+            bytes,
+        });
     }
 
     /// The build that continues from the fetched snapshot with this ticket, if it is another one.
     pub(super) fn other_build_after(&self, ticket: Ticket) -> Option<BuildName> {
-        let fetch = self.fetch.as_ref().filter(|fetch| fetch.saving == Some(ticket))?;
-        SnapshotHeader::decode(&fetch.bytes).ok().map(|header| header.successor).filter(|build| *build != self.build)
+        let fetch = self
+            .fetch
+            .as_ref()
+            .filter(|fetch| fetch.saving == Some(ticket))?;
+        SnapshotHeader::decode(&fetch.bytes)
+            .ok()
+            .map(|header| header.successor)
+            .filter(|build| *build != self.build)
     }
 
     /// Handles the confirmation that a snapshot is durable, and deletes the log entries that it replaces.
-    pub(super) fn on_saved(&mut self, ticket: Ticket, raft: &mut Raft, limits: &Limits, turn: &mut Turn<'_>) {
+    pub(super) fn on_saved(
+        &mut self,
+        ticket: Ticket,
+        raft: &mut Raft,
+        limits: &Limits,
+        turn: &mut Turn<'_>,
+    ) {
         if let Some(fetch) = self.fetch.take_if(|fetch| fetch.saving == Some(ticket)) {
             return self.on_fetched(fetch, raft);
         }
-        let Some(saved) = self.saving.take_if(|saving| saving.ticket == ticket) else { return };
+        let Some(saved) = self.saving.take_if(|saving| saving.ticket == ticket) else {
+            return;
+        };
         self.durable_index = saved.index;
         if let Some(bytes) = saved.bytes {
             self.offer(saved.index, saved.term, saved.members, bytes, raft);
         }
-        let unneeded = raft.log().all_but_last(saved.index, limits.log_entries_kept, limits.log_entry_bytes_kept);
+        let unneeded = raft.log().all_but_last(
+            saved.index,
+            limits.log_entries_kept,
+            limits.log_entry_bytes_kept,
+        );
         // Keep the entries that active followers need, unless the log becomes too large. Then they get the snapshot.
         let is_small = raft.log().size() <= limits.log_bytes_kept_max;
-        let index = if raft.is_leader() && is_small { unneeded.min(raft.matched_by_others()) } else { unneeded };
+        let index = if raft.is_leader() && is_small {
+            unneeded.min(raft.matched_by_others())
+        } else {
+            unneeded
+        };
         raft.compact(index);
-        turn.actions.push(Action::Compact { index: raft.log().compacted_index() });
+        turn.actions.push(Action::Compact {
+            index: raft.log().compacted_index(),
+        });
     }
 
     /// Passes the leader's offer to raft-rs. It accepts the snapshot, unless this master has newer entries by now.
     fn on_fetched(&mut self, fetch: SnapshotFetch, raft: &mut Raft) {
-        let members = fetch.offer.get_snapshot().get_metadata().get_conf_state().clone();
+        let members = fetch
+            .offer
+            .get_snapshot()
+            .get_metadata()
+            .get_conf_state()
+            .clone();
         self.durable_index = fetch.file.index;
         self.offered = Some(OfferedSnapshot::new(fetch.file.index, fetch.bytes));
         raft.offer_snapshot(fetch.file, members);
@@ -167,18 +226,42 @@ impl Snapshots {
 
     /// The state in the fetched snapshot, which raft-rs has accepted.
     pub(super) fn restore(&mut self, index: u64) -> State {
-        let offered = self.offered.as_ref().expect("raft-rs accepts fetched snapshots only");
-        assert_eq!(offered.index, index, "raft-rs accepts the last fetched snapshot");
+        let offered = self
+            .offered
+            .as_ref()
+            .expect("raft-rs accepts fetched snapshots only");
+        assert_eq!(
+            offered.index, index,
+            "raft-rs accepts the last fetched snapshot"
+        );
         (self.index, self.log_bytes) = (index, 0);
         self.joins_with = None;
-        decode_snapshot(&offered.bytes).expect("the snapshot was decoded when it arrived").0
+        decode_snapshot(&offered.bytes)
+            .expect("the snapshot was decoded when it arrived")
+            .0
     }
 
     /// Offers a durable snapshot to followers that need deleted entries.
-    pub(super) fn offer(&mut self, index: u64, term: u64, members: ConfState, bytes: Vec<u8>, raft: &mut Raft) {
-        if self.offered.as_ref().is_none_or(|offered| offered.index < index) {
+    pub(super) fn offer(
+        &mut self,
+        index: u64,
+        term: u64,
+        members: ConfState,
+        bytes: Vec<u8>,
+        raft: &mut Raft,
+    ) {
+        if self
+            .offered
+            .as_ref()
+            .is_none_or(|offered| offered.index < index)
+        {
             let offered = self.offered.insert(OfferedSnapshot::new(index, bytes));
-            let file = SnapshotFile { index, term, length: offered.outline.length(), hash: offered.hash() };
+            let file = SnapshotFile {
+                index,
+                term,
+                length: offered.outline.length(),
+                hash: offered.hash(),
+            };
             raft.offer_snapshot(file, members);
         }
     }
@@ -197,15 +280,29 @@ impl Snapshots {
         applied: u64,
         turn: &mut Turn<'_>,
     ) {
-        let Some(file) = SnapshotFile::of_step(&offer).filter(|file| file.length <= LENGTH_MAX) else { return };
+        let Some(file) = SnapshotFile::of_step(&offer).filter(|file| file.length <= LENGTH_MAX)
+        else {
+            return;
+        };
         if offer.term < raft.term() || file.index <= applied {
             // raft-rs replies that this master has these entries.
             return drop(raft.step(offer));
         }
-        if self.fetch.as_ref().is_none_or(|fetch| fetch.saving.is_none() && fetch.file != file) {
+        if self
+            .fetch
+            .as_ref()
+            .is_none_or(|fetch| fetch.saving.is_none() && fetch.file != file)
+        {
             let mut download = Download::of_file(turn.node, 1, file.hash, file.length);
             download.set_holders(&[(LEADER, format!("master {from}"))], turn.now);
-            self.fetch = Some(SnapshotFetch { offer, file, from, download, bytes: Vec::new(), saving: None });
+            self.fetch = Some(SnapshotFetch {
+                offer,
+                file,
+                from,
+                download,
+                bytes: Vec::new(),
+                saving: None,
+            });
             self.advance_fetch(turn);
         }
     }
@@ -213,9 +310,16 @@ impl Snapshots {
     /// Answers the request of another master for a part of the offered snapshot.
     pub(super) fn on_request(&mut self, from: NodeId, fixed: &FileRequest, turn: &mut Turn<'_>) {
         let ask = Ask::of(fixed);
-        let Some(offered) = self.offered.as_ref().filter(|offered| FileId::of(offered.hash()) == ask.file) else {
+        let Some(offered) = self
+            .offered
+            .as_ref()
+            .filter(|offered| FileId::of(offered.hash()) == ask.file)
+        else {
             let detail = "a newer snapshot has replaced this one".into();
-            let refusal = ServeRefusal { code: ErrorCode::FileUnknown, detail };
+            let refusal = ServeRefusal {
+                code: ErrorCode::FileUnknown,
+                detail,
+            };
             return turn.send_to_master(from, ask.refusal(turn.node, &refusal));
         };
         self.requested_at.insert(raft_id(from), turn.now);
@@ -223,15 +327,34 @@ impl Snapshots {
             Ok(payload) => (ask.response(turn.node, offered.outline.length()), payload),
             Err(refusal) => (ask.refusal(turn.node, &refusal), Vec::new()),
         };
-        turn.actions.push(Action::ToMaster { to: from, frame, payload });
+        turn.actions.push(Action::ToMaster {
+            to: from,
+            frame,
+            payload,
+        });
     }
 
     /// Handles a part of the snapshot that this master fetches.
-    pub(super) fn on_part(&mut self, from: NodeId, fixed: &FileResponse, payload: &[u8], turn: &mut Turn<'_>) {
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.saving.is_none() && fetch.from == from) else {
+    pub(super) fn on_part(
+        &mut self,
+        from: NodeId,
+        fixed: &FileResponse,
+        payload: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(fetch) = self
+            .fetch
+            .as_mut()
+            .filter(|fetch| fetch.saving.is_none() && fetch.from == from)
+        else {
             return;
         };
-        fetch.download.on_message(LEADER, ToClient::FileResponse(*fixed, &[]), payload.to_vec().into(), turn.now);
+        fetch.download.on_message(
+            LEADER,
+            ToClient::FileResponse(*fixed, &[]),
+            payload.to_vec().into(),
+            turn.now,
+        );
         self.advance_fetch(turn);
     }
 
@@ -256,22 +379,38 @@ impl Snapshots {
         if has_failed || !SnapshotHeader::decode(&fetch.bytes).is_ok_and(is_valid) {
             turn.log(
                 LogLevel::Warn,
-                format!("rejected a damaged snapshot at index {index} from master {}", fetch.from),
+                format!(
+                    "rejected a damaged snapshot at index {index} from master {}",
+                    fetch.from
+                ),
             );
             self.fetch = None;
             return;
         }
-        let needed = SnapshotHeader::decode(&fetch.bytes).expect("it was decoded above").successor;
-        if needed != self.build && self.joins_with.as_ref().is_some_and(|builds| !builds.contains(&needed)) {
-            let line =
-                format!("this master waits, because it needs build {needed}. Restart it with that build installed");
+        let needed = SnapshotHeader::decode(&fetch.bytes)
+            .expect("it was decoded above")
+            .successor;
+        if needed != self.build
+            && self
+                .joins_with
+                .as_ref()
+                .is_some_and(|builds| !builds.contains(&needed))
+        {
+            let line = format!(
+                "this master waits, because it needs build {needed}. Restart it with that build installed"
+            );
             turn.log(LogLevel::Warn, line);
             self.fetch = None;
             return;
         }
         let ticket = turn.next_ticket();
         fetch.saving = Some(ticket);
-        turn.actions.push(Action::SaveSnapshot { ticket, index, term, bytes: fetch.bytes.clone() });
+        turn.actions.push(Action::SaveSnapshot {
+            ticket,
+            index,
+            term,
+            bytes: fetch.bytes.clone(),
+        });
     }
 
     /// Reports members that have given up on the offered snapshot, and repeats a request that was not answered.
@@ -283,7 +422,9 @@ impl Snapshots {
                 raft.on_snapshot_failed(member);
             }
         }
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.saving.is_none()) else { return };
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.saving.is_none()) else {
+            return;
+        };
         if raft.term() > fetch.offer.term {
             // Another leader was elected. It offers its own snapshot.
             self.fetch = None;

@@ -52,15 +52,15 @@ use wire::quota::Quotas;
 use wire::record::{ChunkItem, NodeRecord, Totals};
 use wire::run::Alike;
 use wire::{
-    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId, StatusState, WallTime,
-    log,
+    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId,
+    StatusState, WallTime, log,
 };
 
 use wire::change::Sharing;
 
 use super::entry::{
-    ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest, ResultBatch,
-    split_account,
+    ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest,
+    ResultBatch, split_account,
 };
 
 pub use admin_events::{AdminEvents, describe};
@@ -221,16 +221,24 @@ pub struct State {
 impl State {
     /// The state of a new group. Without founders, the state of a master that waits to join a group.
     pub fn founded(founders: &[NodeId]) -> Self {
-        let members: BTreeMap<_, _> = founders.iter().map(|node| (*node, Membership::Voter)).collect();
+        let members: BTreeMap<_, _> = founders
+            .iter()
+            .map(|node| (*node, Membership::Voter))
+            .collect();
         let names: Vec<u8> = members.keys().flat_map(|node| node.0).collect();
         let hash = content::hash_bytes(&names).0;
         let group = u64::from_le_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
-        Self { group: if members.is_empty() { 0 } else { group }, members, ..Self::default() }
+        Self {
+            group: if members.is_empty() { 0 } else { group },
+            members,
+            ..Self::default()
+        }
     }
 
     /// The uuid of the cluster, with its bytes in text order. Signatures are valid for one cluster only.
     pub fn cluster(&self) -> [u8; 16] {
-        let hash = content::hash_bytes(&[b"cluster".as_slice(), &self.group.to_le_bytes()].concat());
+        let hash =
+            content::hash_bytes(&[b"cluster".as_slice(), &self.group.to_le_bytes()].concat());
         *hash.0.first_chunk().expect("a hash has 32 bytes")
     }
 
@@ -253,7 +261,9 @@ impl State {
 
     fn apply_requests<'a>(&mut self, entry: &'a [u8], applied: &mut AppliedEntry<'a>) {
         // The first entry of each term is empty. `entry::payload` has refused unreadable ones.
-        let Ok((stamp, frames)) = log::decode_entry(entry) else { return };
+        let Ok((stamp, frames)) = log::decode_entry(entry) else {
+            return;
+        };
         if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
         }
@@ -273,9 +283,13 @@ impl State {
                     Ok(()) => {
                         let account = self.directory.acting_account(by);
                         let event = describe(self, account, &request);
-                        let event = event.filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
+                        let event = event.filter(|text| {
+                            !self.admin_events.is_routine(account, text, self.stamp)
+                        });
                         let outcome = self.apply_request(request, (by, key), applied);
-                        if let (Some(event), RequestOutcome::Changed { changed: 1.. }) = (event, &outcome) {
+                        if let (Some(event), RequestOutcome::Changed { changed: 1.. }) =
+                            (event, &outcome)
+                        {
                             self.admin_events.push(self.stamp, account, event);
                         }
                         outcome
@@ -302,24 +316,36 @@ impl State {
             LogRequest::Cancel(cancel) => self.cancel(&cancel, applied).into(),
             LogRequest::RecordFile(recorded) => self.record_file(&recorded, by.account()).into(),
             LogRequest::Results(results) => self.results(&results, applied).into(),
-            LogRequest::Register(record) => RequestOutcome::Changed { changed: self.register(*record, applied) },
+            LogRequest::Register(record) => RequestOutcome::Changed {
+                changed: self.register(*record, applied),
+            },
             LogRequest::Lost(lost, items) => self.lost(&lost, items, applied).into(),
             LogRequest::Survived(items) => {
                 let mut forgive = |item: &ChunkItem| {
-                    self.change(item.job(), |job| job.forgive(item.range().first, item.attempt)).unwrap_or(false)
+                    self.change(item.job(), |job| {
+                        job.forgive(item.range().first, item.attempt)
+                    })
+                    .unwrap_or(false)
                 };
-                RequestOutcome::Changed { changed: items.iter().map(|item| u64::from(forgive(item))).sum() }
+                RequestOutcome::Changed {
+                    changed: items.iter().map(|item| u64::from(forgive(item))).sum(),
+                }
             }
             LogRequest::GrantEpoch(grant) => self.grant_epoch(grant, applied).into(),
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),
             LogRequest::ArchiveDefinition(archived) => self.archive_definition(&archived).into(),
-            LogRequest::ArchiveShard(archived) => self.archive_shard(&archived, &mut applied.journal),
+            LogRequest::ArchiveShard(archived) => {
+                self.archive_shard(&archived, &mut applied.journal)
+            }
             LogRequest::ArchiveJournal(file) => self.archive_journal(&file).into(),
             LogRequest::ChangeMaster(change) => self.change_master(change, applied).into(),
             LogRequest::SwitchBuild(build) => {
-                applied
-                    .journal
-                    .extend(self.ledger.as_mut().map(|ledger| ledger.change_rules().record).unwrap_or_default());
+                applied.journal.extend(
+                    self.ledger
+                        .as_mut()
+                        .map(|ledger| ledger.change_rules().record)
+                        .unwrap_or_default(),
+                );
                 applied.switch = Some(build);
                 RequestOutcome::Changed { changed: 1 }
             }
@@ -332,7 +358,9 @@ impl State {
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
-            LogRequest::StoreSecret(secret) => self.secrets.set(by.account(), *secret, self.stamp).into(),
+            LogRequest::StoreSecret(secret) => {
+                self.secrets.set(by.account(), *secret, self.stamp).into()
+            }
             LogRequest::ShareKey(shares) => self.secrets.share_key(shares).into(),
             LogRequest::ImportKeys(seeds) => {
                 let changed = self.directory.import(seeds, self.stamp);
@@ -348,12 +376,20 @@ impl State {
                 self.meter_progress(&report, applied);
                 RequestOutcome::Changed { changed: 0 }
             }
-            LogRequest::RunTask(command, submit) => self.run_task(command, &submit, by.account(), applied),
+            LogRequest::RunTask(command, submit) => {
+                self.run_task(command, &submit, by.account(), applied)
+            }
             LogRequest::FoundLedger(genesis) => self.found_ledger(&genesis, &mut applied.journal),
             LogRequest::TickLedger { alive, running } => {
                 let outcome = self.tick_ledger(&alive, &mut applied.journal);
                 self.serve_agreements(applied);
-                self.serve_reservations(Some(&services::Liveness { nodes: &alive, jobs: &running }), applied);
+                self.serve_reservations(
+                    Some(&services::Liveness {
+                        nodes: &alive,
+                        jobs: &running,
+                    }),
+                    applied,
+                );
                 outcome
             }
         }
@@ -368,7 +404,11 @@ impl State {
 
     /// The files that the ledger refers to.
     fn files_of_ledger(&self) -> impl Iterator<Item = FileId> {
-        self.shard_files.iter().chain(&self.image_files).copied().chain(self.journal.files())
+        self.shard_files
+            .iter()
+            .chain(&self.image_files)
+            .copied()
+            .chain(self.journal.files())
     }
 
     /// The caller with this key. `key` is zero for nodes and operators.
@@ -377,7 +417,10 @@ impl State {
     }
 
     fn billing_clock(&self) -> BillingClock {
-        BillingClock { stamp: self.stamp, stalled_at: self.stalled_at }
+        BillingClock {
+            stamp: self.stamp,
+            stalled_at: self.stalled_at,
+        }
     }
 
     /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if this aborts chunks.
@@ -389,11 +432,19 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) -> Option<JobChanges> {
         let (number, stamp) = (self.jobs[&parent].number, self.stamp);
-        let (released, changes) = self.change(job, |job| job.settle(parent, number, ended, stamp)).ok()?;
-        applied
-            .events
-            .extend(event_ranges(released).into_iter().map(|ranges| LogEvent::ChunksReleased { job, ranges }));
-        if self.jobs[&job].dependencies.jobs().all(|other| other != parent) {
+        let (released, changes) = self
+            .change(job, |job| job.settle(parent, number, ended, stamp))
+            .ok()?;
+        applied.events.extend(
+            event_ranges(released)
+                .into_iter()
+                .map(|ranges| LogEvent::ChunksReleased { job, ranges }),
+        );
+        if self.jobs[&job]
+            .dependencies
+            .jobs()
+            .all(|other| other != parent)
+        {
             self.forget_dependent(parent, job);
         }
         (changes.changed > 0).then_some(changes)
@@ -411,7 +462,10 @@ impl State {
     /// Changes how the chunks of a job are started.
     fn change_job(&mut self, change: JobChange, applied: &mut AppliedEntry<'_>) -> Changed<bool> {
         let id = change.job;
-        let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
         let (before, is_live) = (job.control, job.is_live());
         change.step.apply(&mut job.control);
         let control = job.control;
@@ -423,21 +477,34 @@ impl State {
             self.begins.remove(&(at, id));
         }
         self.begins.extend(control.begin_at.map(|at| (at, id)));
-        applied.events.push(LogEvent::JobChanged { job: id, control: job.dispatch_control() });
+        applied.events.push(LogEvent::JobChanged {
+            job: id,
+            control: job.dispatch_control(),
+        });
         for copy in job.copies.clone() {
-            self.change_job(JobChange { job: copy, step: change.step }, applied)?;
+            self.change_job(
+                JobChange {
+                    job: copy,
+                    step: change.step,
+                },
+                applied,
+            )?;
         }
         Ok(true)
     }
 
     /// The owner of a job, with the Unix user that runs it.
     pub fn owner_of(&self, job: &AcceptedJob) -> JobOwner {
-        self.directory.owner(job.owner).of_job(job.settings.uses_machine)
+        self.directory
+            .owner(job.owner)
+            .of_job(job.settings.uses_machine)
     }
 
     fn cancel(&mut self, cancel: &Cancel, applied: &mut AppliedEntry<'_>) -> Changed {
         let stamp = self.stamp;
-        let changes = self.change(cancel.job, |job| job.cancel(cancel.range, &cancel.running, stamp))?;
+        let changes = self.change(cancel.job, |job| {
+            job.cancel(cancel.range, &cancel.running, stamp)
+        })?;
         Ok(self.finish_changes(cancel.job, changes, applied))
     }
 
@@ -445,25 +512,46 @@ impl State {
     fn cancel_whole(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         // A job that ends deletes its copies.
         if let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) {
-            self.cancel(&Cancel { job, range, running: Vec::new() }, applied).expect("the job exists");
+            self.cancel(
+                &Cancel {
+                    job,
+                    range,
+                    running: Vec::new(),
+                },
+                applied,
+            )
+            .expect("the job exists");
         }
     }
 
     fn share(&mut self, share: JobShare) -> Changed<bool> {
-        let JobShare { job: id, sharing: Sharing { with, is_shared } } = share;
+        let JobShare {
+            job: id,
+            sharing: Sharing { with, is_shared },
+        } = share;
         if let Audience::Account(account) = with
             && !self.directory.has(account)
         {
-            return Err(RequestOutcome::refused(format!("no account {account}: see zg user list")));
+            return Err(RequestOutcome::refused(format!(
+                "no account {account}: see zg user list"
+            )));
         }
-        let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let is_another = is_shared && with != Audience::Everybody && !job.shared_with.contains(&with);
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let is_another =
+            is_shared && with != Audience::Everybody && !job.shared_with.contains(&with);
         if is_another && job.shared_with.len() >= SHARES_MAX {
             return Err(RequestOutcome::refused(format!(
                 "a job can be shared with {SHARES_MAX} accounts, or with all"
             )));
         }
-        let has_changed = if is_shared { job.shared_with.insert(with) } else { job.shared_with.remove(&with) };
+        let has_changed = if is_shared {
+            job.shared_with.insert(with)
+        } else {
+            job.shared_with.remove(&with)
+        };
         let files = job.references();
         if job.shared_with.is_empty() {
             self.hide_files(id, files)
@@ -474,31 +562,59 @@ impl State {
     }
 
     fn results(&mut self, results: &ResultBatch, applied: &mut AppliedEntry<'_>) -> Changed {
-        let ResultBatch { job: id, worker, boot, attempt, state, ref runs, .. } = *results;
+        let ResultBatch {
+            job: id,
+            worker,
+            boot,
+            attempt,
+            state,
+            ref runs,
+            ..
+        } = *results;
         let Some(job) = self.jobs.get(&id).filter(|job| !job.has_dismissed(worker)) else {
             self.meter_results(results, 0, applied);
-            return if self.jobs.contains_key(&id) { Ok(0) } else { Err(RequestOutcome::UnknownJob { job: id }) };
+            return if self.jobs.contains_key(&id) {
+                Ok(0)
+            } else {
+                Err(RequestOutcome::UnknownJob { job: id })
+            };
         };
         job.check_runs(runs)?;
         self.check_reused(job, results)?;
         let stamp = self.stamp;
         let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
-        let memory_max = if state == StatusState::Failed { self.memory_max(job.owner) } else { 0 };
+        let memory_max = if state == StatusState::Failed {
+            self.memory_max(job.owner)
+        } else {
+            0
+        };
         if is_copy && results.changes_chunks() {
-            self.jobs.get_mut(&id).expect("found above").keep_digests(runs);
+            self.jobs
+                .get_mut(&id)
+                .expect("found above")
+                .keep_digests(runs);
         }
         let mut changes = self.change(id, |job| match is_success {
             true => job.succeed(worker, attempt, runs, stamp),
             false if !results.changes_chunks() => JobChanges::default(),
             false => job.fail(worker, attempt, runs, memory_max, stamp),
         })?;
-        changes.holder = (state == StatusState::Failed).then_some(ChunkHolder { worker, boot, attempt_max: attempt });
+        changes.holder = (state == StatusState::Failed).then_some(ChunkHolder {
+            worker,
+            boot,
+            attempt_max: attempt,
+        });
         // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
         // can replace existing remains.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
-        let job = self.jobs.get_mut(&id).filter(|job| may_remain || !job.remains.is_empty());
-        let (remains, unused) = job.map(|job| job.keep_remains(worker, attempt, is_success, runs)).unwrap_or_default();
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .filter(|job| may_remain || !job.remains.is_empty());
+        let (remains, unused) = job
+            .map(|job| job.keep_remains(worker, attempt, is_success, runs))
+            .unwrap_or_default();
         self.meter_results(results, changes.changed, applied);
         if changes.changed > 0 {
             self.count_attempts(id, results);
@@ -511,7 +627,11 @@ impl State {
                 self.files.hold(file.file, job.owner);
             }
             // Keep the file for the job's lifetime only if it holds an accepted result, not just retried failures.
-            if is_stored && changes.changed > 0 && job.results.has_file(file.file) && job.files.insert(file.file) {
+            if is_stored
+                && changes.changed > 0
+                && job.results.has_file(file.file)
+                && job.files.insert(file.file)
+            {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
             }
@@ -537,32 +657,55 @@ impl State {
         for Alike { count, result } in results.runs.iter().flat_map(|run| &run.results) {
             let count = u64::from(*count);
             self.totals.ran.add(result.duration_us, count);
-            self.totals.cpu_us = self.totals.cpu_us.saturating_add(result.cpu_us.saturating_mul(count));
+            self.totals.cpu_us = self
+                .totals
+                .cpu_us
+                .saturating_add(result.cpu_us.saturating_mul(count));
             if let Some(started_at) = result.started_at.filter(|_| results.attempt == 1) {
-                self.totals.waited.add(started_at.0.saturating_sub(submitted_at), count);
+                self.totals
+                    .waited
+                    .add(started_at.0.saturating_sub(submitted_at), count);
             }
         }
-        let bytes = results.files.iter().map(|file| file.length).fold(0, u64::saturating_add);
+        let bytes = results
+            .files
+            .iter()
+            .map(|file| file.length)
+            .fold(0, u64::saturating_add);
         self.totals.output_bytes = self.totals.output_bytes.saturating_add(bytes);
     }
 
     /// Memory of the largest worker that runs jobs of this account, in bytes.
     fn memory_max(&self, account: AccountId) -> u64 {
-        let kinds = self.worker_kinds().filter(|(kind, _)| kind.account.is_none_or(|only| only == account));
+        let kinds = self
+            .worker_kinds()
+            .filter(|(kind, _)| kind.account.is_none_or(|only| only == account));
         kinds.map(|(kind, _)| kind.total.memory).max().unwrap_or(0)
     }
 
-    fn lost(&mut self, lost: &Lost, items: &[ChunkItem], applied: &mut AppliedEntry<'_>) -> Changed {
+    fn lost(
+        &mut self,
+        lost: &Lost,
+        items: &[ChunkItem],
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         self.epoch.check_sender(lost)?;
         // This boot has ended, so it no longer holds any chunk at any attempt.
-        let holder = ChunkHolder { worker: lost.worker_uuid, boot: lost.worker_boot, attempt_max: u32::MAX };
+        let holder = ChunkHolder {
+            worker: lost.worker_uuid,
+            boot: lost.worker_boot,
+            attempt_max: u32::MAX,
+        };
         let is_crash = !lost.was_stopped;
         let mut changed = 0;
         for item in items {
             let stamp = self.stamp;
             // A load balancer that lags may name a deleted job.
-            let change = |job: &mut AcceptedJob| job.lose(item.range(), item.attempt, is_crash, stamp);
-            let Ok(mut changes) = self.change(item.job(), change) else { continue };
+            let change =
+                |job: &mut AcceptedJob| job.lose(item.range(), item.attempt, is_crash, stamp);
+            let Ok(mut changes) = self.change(item.job(), change) else {
+                continue;
+            };
             changes.holder = Some(holder);
             changed += self.finish_changes(item.job(), changes, applied);
         }
@@ -570,23 +713,47 @@ impl State {
     }
 
     fn grant_epoch(&mut self, grant: EpochGrant, applied: &mut AppliedEntry<'_>) -> Changed {
-        let EpochGrant { load_balancer, boot, epoch } = grant;
+        let EpochGrant {
+            load_balancer,
+            boot,
+            epoch,
+        } = grant;
         if epoch <= self.epoch.number {
-            return Err(RequestOutcome::StaleEpoch { current: self.epoch.number });
+            return Err(RequestOutcome::StaleEpoch {
+                current: self.epoch.number,
+            });
         }
-        self.epoch = Epoch { number: epoch, load_balancer, boot };
-        applied.events.push(LogEvent::EpochGranted { load_balancer, boot, epoch });
+        self.epoch = Epoch {
+            number: epoch,
+            load_balancer,
+            boot,
+        };
+        applied.events.push(LogEvent::EpochGranted {
+            load_balancer,
+            boot,
+            epoch,
+        });
         Ok(1)
     }
 
     /// Replaces the records of a segment with a reference to the stored file, if its content matches this state.
     fn archive(&mut self, archived: &ArchivedSegment) -> Changed {
-        let ArchivedSegment { job: id, range, ref file } = *archived;
-        let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let ArchivedSegment {
+            job: id,
+            range,
+            ref file,
+        } = *archived;
+        let job = self
+            .jobs
+            .get(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
         if job.segments.with(range.first) == Some((range, file.file)) {
             return Ok(0);
         }
-        let bytes = job.segment(range).map_err(RequestOutcome::refused)?.encode();
+        let bytes = job
+            .segment(range)
+            .map_err(RequestOutcome::refused)?
+            .encode();
         if (content::hash_bytes(&bytes), bytes.len() as u64) != (file.hash, file.length) {
             let detail = format!("file {} is not {range:?} of job {}", file.file, job.number);
             return Err(RequestOutcome::refused(detail));
@@ -601,7 +768,10 @@ impl State {
 
     /// Changes a job, if it exists, and updates `record_bytes`.
     fn change<T>(&mut self, id: JobId, change: impl FnOnce(&mut AcceptedJob) -> T) -> Changed<T> {
-        let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
         let before = job.record_bytes();
         let changed = change(job);
         self.record_bytes = self.record_bytes - before + job.record_bytes();
@@ -610,7 +780,12 @@ impl State {
 
     /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does the same for
     /// dependent jobs that these changes have aborted. Returns the number of changed chunks of the first job.
-    fn finish_changes(&mut self, job: JobId, changes: JobChanges, applied: &mut AppliedEntry<'_>) -> u64 {
+    fn finish_changes(
+        &mut self,
+        job: JobId,
+        changes: JobChanges,
+        applied: &mut AppliedEntry<'_>,
+    ) -> u64 {
         let changed = changes.changed;
         let mut open = VecDeque::from([(job, changes)]);
         let mut compared = BTreeSet::new();
@@ -620,8 +795,14 @@ impl State {
                 compared.insert(job);
             }
             let dependents = self.dependents.get(&job).cloned().unwrap_or_default();
-            let ended = (!dependents.is_empty()).then(|| EndedChunks::in_change(&self.jobs[&job], &changes));
-            let count = |ranges: &Vec<ChunkRange>| ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
+            let ended = (!dependents.is_empty())
+                .then(|| EndedChunks::in_change(&self.jobs[&job], &changes));
+            let count = |ranges: &Vec<ChunkRange>| {
+                ranges
+                    .iter()
+                    .map(|range| u64::from(range.count))
+                    .sum::<u64>()
+            };
             let [finished, failed, canceled, aborted] = changes.ended().each_ref().map(count);
             self.totals.finished += finished;
             self.totals.failed += failed;
@@ -630,7 +811,10 @@ impl State {
             changes.events(job, &mut applied.events);
             self.end_job(job);
             for (dependent, ended) in dependents.into_iter().zip(ended.iter().cycle()) {
-                open.extend(self.settle(dependent, job, ended, applied).map(|changes| (dependent, changes)));
+                open.extend(
+                    self.settle(dependent, job, ended, applied)
+                        .map(|changes| (dependent, changes)),
+                );
             }
         }
         for job in compared {
@@ -689,17 +873,28 @@ impl State {
     /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
     fn archive_definition(&mut self, archived: &ArchivedDefinition) -> Changed {
         let ArchivedDefinition { job: id, ref file } = *archived;
-        let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let Some(definition) = job.definition().filter(|_| !job.is_live()) else { return Ok(0) };
+        let job = self
+            .jobs
+            .get(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let Some(definition) = job.definition().filter(|_| !job.is_live()) else {
+            return Ok(0);
+        };
         if (content::hash_bytes(definition), definition.len() as u64) != (file.hash, file.length) {
-            let detail = format!("file {} is not the definition of job {}", file.file, job.number);
+            let detail = format!(
+                "file {} is not the definition of job {}",
+                file.file, job.number
+            );
             return Err(RequestOutcome::refused(detail));
         }
         self.files.store(file, &[], self.stamp)?;
         self.files.set_class(file.file, FileClass::Segment);
         self.files.hold(file.file, self.jobs[&id].owner);
         self.drop_definition(id);
-        self.jobs.get_mut(&id).expect("it was found above").definition_file = Some(file.file);
+        self.jobs
+            .get_mut(&id)
+            .expect("it was found above")
+            .definition_file = Some(file.file);
         self.keep_for(id, file.file);
         Ok(1)
     }
@@ -716,26 +911,40 @@ impl State {
     }
 
     pub(super) fn find_graph_numbers(&self) -> BTreeMap<u64, JobId> {
-        self.graphs.values().map(|graph| (graph.number, graph.graph)).collect()
+        self.graphs
+            .values()
+            .map(|graph| (graph.number, graph.graph))
+            .collect()
     }
 
     pub(super) fn find_remains(&self) -> BTreeSet<(WallTime, JobId)> {
-        self.jobs_ended.iter().copied().filter(|(_, job)| !self.jobs[job].remains.is_empty()).collect()
+        self.jobs_ended
+            .iter()
+            .copied()
+            .filter(|(_, job)| !self.jobs[job].remains.is_empty())
+            .collect()
     }
 
     pub(super) fn find_redundant(&self) -> BTreeSet<JobId> {
-        self.jobs_live.iter().copied().filter(|job| self.jobs[job].settings.redundancy.is_some()).collect()
+        self.jobs_live
+            .iter()
+            .copied()
+            .filter(|job| self.jobs[job].settings.redundancy.is_some())
+            .collect()
     }
 
     pub(super) fn find_begins(&self) -> BTreeSet<(WallTime, JobId)> {
         let live = self.jobs.values().filter(|job| job.is_live());
-        live.filter_map(|job| Some((job.control.begin_at?, job.job))).collect()
+        live.filter_map(|job| Some((job.control.begin_at?, job.job)))
+            .collect()
     }
 
     pub(super) fn find_paid(&self) -> BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>> {
         let mut paid = BTreeMap::<_, BTreeSet<(u64, JobId)>>::new();
         for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {
-            let Some(protocol) = job.protocol() else { continue };
+            let Some(protocol) = job.protocol() else {
+                continue;
+            };
             paid.entry(protocol).or_default().insert((job.number, *id));
         }
         paid
@@ -743,7 +952,11 @@ impl State {
 
     pub(super) fn find_shared_files(&self) -> BTreeMap<FileId, BTreeSet<JobId>> {
         let mut found = BTreeMap::<FileId, BTreeSet<JobId>>::new();
-        for (id, job) in self.jobs.iter().filter(|(_, job)| !job.shared_with.is_empty()) {
+        for (id, job) in self
+            .jobs
+            .iter()
+            .filter(|(_, job)| !job.shared_with.is_empty())
+        {
             for file in job.references() {
                 found.entry(file).or_default().insert(*id);
             }
@@ -755,30 +968,81 @@ impl State {
     pub fn check_invariants(&self) {
         for (id, job) in &self.jobs {
             assert!(job.is_consistent(), "{job:?}");
-            assert_eq!(self.jobs_by_number.get(&job.number), Some(id), "job {id} is listed under its number");
-            assert_eq!(self.jobs_live.contains(id), job.is_live(), "job {id} is live exactly while it has open chunks");
+            assert_eq!(
+                self.jobs_by_number.get(&job.number),
+                Some(id),
+                "job {id} is listed under its number"
+            );
+            assert_eq!(
+                self.jobs_live.contains(id),
+                job.is_live(),
+                "job {id} is live exactly while it has open chunks"
+            );
         }
         let numbered = self.jobs.len() + self.graphs.len();
-        assert_eq!(numbered, self.jobs_by_number.len(), "every job and every graph has its own number");
+        assert_eq!(
+            numbered,
+            self.jobs_by_number.len(),
+            "every job and every graph has its own number"
+        );
         assert_eq!(self.graph_numbers, self.find_graph_numbers());
-        assert!(self.graphs.values().all(|graph| self.jobs_of(graph).next().is_some()), "graphs have jobs");
-        assert_eq!((&self.dependents, &self.begins), (&self.find_dependents(), &self.find_begins()));
-        assert_eq!((&self.shared_files, &self.paid), (&self.find_shared_files(), &self.find_paid()));
+        assert!(
+            self.graphs
+                .values()
+                .all(|graph| self.jobs_of(graph).next().is_some()),
+            "graphs have jobs"
+        );
+        assert_eq!(
+            (&self.dependents, &self.begins),
+            (&self.find_dependents(), &self.find_begins())
+        );
+        assert_eq!(
+            (&self.shared_files, &self.paid),
+            (&self.find_shared_files(), &self.find_paid())
+        );
         assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
-        assert_eq!((&self.with_remains, &self.redundant), (&self.find_remains(), &self.find_redundant()));
+        assert_eq!(
+            (&self.with_remains, &self.redundant),
+            (&self.find_remains(), &self.find_redundant())
+        );
         assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
         assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));
         let record_bytes: u64 = self.jobs.values().map(AcceptedJob::record_bytes).sum();
-        assert_eq!(self.record_bytes, record_bytes, "record_bytes is the sum over all jobs");
+        assert_eq!(
+            self.record_bytes, record_bytes,
+            "record_bytes is the sum over all jobs"
+        );
         let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());
-        assert!(segments.all(|(_, file)| self.files.get(file).is_some()), "the file of every segment exists");
-        let ended = self.jobs.values().filter(|job| !job.is_live()).map(|job| (job.ended_at(), job.job));
-        assert_eq!(ended.collect::<BTreeSet<_>>(), self.jobs_ended, "jobs_ended contains exactly the ended jobs");
-        assert!(self.jobs.keys().all(|job| !self.forgotten.names(*job)), "deleted jobs are not in the state");
+        assert!(
+            segments.all(|(_, file)| self.files.get(file).is_some()),
+            "the file of every segment exists"
+        );
+        let ended = self
+            .jobs
+            .values()
+            .filter(|job| !job.is_live())
+            .map(|job| (job.ended_at(), job.job));
+        assert_eq!(
+            ended.collect::<BTreeSet<_>>(),
+            self.jobs_ended,
+            "jobs_ended contains exactly the ended jobs"
+        );
+        assert!(
+            self.jobs.keys().all(|job| !self.forgotten.names(*job)),
+            "deleted jobs are not in the state"
+        );
         let needs = self.jobs.values().flat_map(AcceptedJob::references);
-        self.files.check_invariants(needs.chain(self.files_of_ledger()));
-        self.ledger.iter().for_each(::ledger::Ledger::check_invariants);
+        self.files
+            .check_invariants(needs.chain(self.files_of_ledger()));
+        self.ledger
+            .iter()
+            .for_each(::ledger::Ledger::check_invariants);
         self.usage.check_invariants();
-        assert!(self.removed.keys().all(|node| !self.members.contains_key(node)), "removed masters are not members");
+        assert!(
+            self.removed
+                .keys()
+                .all(|node| !self.members.contains_key(node)),
+            "removed masters are not members"
+        );
     }
 }

@@ -44,28 +44,48 @@ impl StateHashes {
 
     /// Sends the newest hash again, once every `RESEND_TICKS`.
     pub(super) fn resend(&mut self, state: &State, tick: Duration, turn: &mut Turn<'_>) {
-        if self.sent_at.is_none_or(|at| turn.now.since(at) >= tick * RESEND_TICKS) {
+        if self
+            .sent_at
+            .is_none_or(|at| turn.now.since(at) >= tick * RESEND_TICKS)
+        {
             self.sent_at = Some(turn.now);
             self.send(state, turn);
         }
     }
 
     fn send(&self, state: &State, turn: &mut Turn<'_>) {
-        let Some((index, hash)) = self.own.back() else { return };
-        let frame = StateHash { index: *index, hash: *hash, ..StateHash::DEFAULT }.frame(turn.node, b"");
+        let Some((index, hash)) = self.own.back() else {
+            return;
+        };
+        let frame = StateHash {
+            index: *index,
+            hash: *hash,
+            ..StateHash::DEFAULT
+        }
+        .frame(turn.node, b"");
         let node = turn.node;
         let others = state.members.keys().filter(|member| **member != node);
         others.for_each(|to| turn.send_to_master(*to, frame.clone()));
     }
 
     /// Handles the hash of another master.
-    pub(super) fn on_received(&mut self, from: NodeId, received: (u64, Hash), state: &State, turn: &mut Turn<'_>) {
+    pub(super) fn on_received(
+        &mut self,
+        from: NodeId,
+        received: (u64, Hash),
+        state: &State,
+        turn: &mut Turn<'_>,
+    ) {
         self.others.insert(from, received);
         self.compare(state, turn);
     }
 
     fn compare(&self, state: &State, turn: &mut Turn<'_>) {
-        let others = state.members.keys().filter(|member| **member != turn.node).count();
+        let others = state
+            .members
+            .keys()
+            .filter(|member| **member != turn.node)
+            .count();
         for (index, own) in &self.own {
             let mut different: BTreeMap<Hash, usize> = BTreeMap::new();
             for (member, (of, hash)) in &self.others {
@@ -74,7 +94,8 @@ impl StateHashes {
                 }
             }
             if different.values().any(|count| *count * 2 > others) {
-                let why = format!("the state at entry {index} differs from that of most other masters");
+                let why =
+                    format!("the state at entry {index} differs from that of most other masters");
                 return turn.actions.push(Action::Halt { why });
             }
         }

@@ -30,14 +30,17 @@ pub(super) struct Succession {
 
 impl Succession {
     fn is_held(&self, now: Instant) -> bool {
-        self.replaced.is_some_and(|(at, hold_down)| now.since(at) < hold_down)
+        self.replaced
+            .is_some_and(|(at, hold_down)| now.since(at) < hold_down)
     }
 
     /// Records a replacement. The hold-down doubles if replacements follow each other quickly.
     fn replace(&mut self, now: Instant, hold_down_min: Duration) {
         let is_flapping = |(at, hold_down): &(Instant, Duration)| now.since(*at) < *hold_down * 2;
         let before = self.replaced.filter(is_flapping);
-        let hold_down = before.map_or(hold_down_min, |(_, hold_down)| (hold_down * 2).min(HOLD_DOWN_MAX));
+        let hold_down = before.map_or(hold_down_min, |(_, hold_down)| {
+            (hold_down * 2).min(HOLD_DOWN_MAX)
+        });
         self.replaced = Some((now, hold_down.max(hold_down_min)));
     }
 
@@ -51,11 +54,19 @@ impl Succession {
         now: Instant,
     ) -> Option<EpochGrant> {
         let (timings, release) = (&config.timings, config.build.release());
-        let Epoch { number, load_balancer: primary, boot: primary_boot } = state.epoch;
-        let is_primary = |record: &NodeRecord| record.node == primary && record.boot == primary_boot;
+        let Epoch {
+            number,
+            load_balancer: primary,
+            boot: primary_boot,
+        } = state.epoch;
+        let is_primary =
+            |record: &NodeRecord| record.node == primary && record.boot == primary_boot;
         let silence_max = timings.load_balancer_silence_ms;
-        let workers_of =
-            |record: &NodeRecord| presence.balancer(record.node, record.boot).map_or(0, |view| view.workers_seen);
+        let workers_of = |record: &NodeRecord| {
+            presence
+                .balancer(record.node, record.boot)
+                .map_or(0, |view| view.workers_seen)
+        };
         let candidates = state.listed_nodes().filter(|record| {
             record.role == Role::LoadBalancer
                 && record.version == release
@@ -65,22 +76,32 @@ impl Succession {
         });
         // Drained load balancers are the last choice. Among equal ones, the lowest uuid wins.
         let is_drained = |record: &NodeRecord| record.state == NodeState::Draining;
-        let Some(next) = candidates.rev().max_by_key(|record| (!is_drained(record), workers_of(record))) else {
+        let Some(next) = candidates
+            .rev()
+            .max_by_key(|record| (!is_drained(record), workers_of(record)))
+        else {
             self.outnumbered_since = None;
             return None;
         };
-        if let Some(record) = state.nodes.get(&primary).filter(|record| number != 0 && is_primary(record)) {
+        if let Some(record) = state
+            .nodes
+            .get(&primary)
+            .filter(|record| number != 0 && is_primary(record))
+        {
             // In a large cluster, a difference of a few workers is no reason to replace the primary.
-            let is_clearly_more = |one: u32, other: u32| one > other && u64::from(one) * 4 >= u64::from(other) * 5;
+            let is_clearly_more =
+                |one: u32, other: u32| one > other && u64::from(one) * 4 >= u64::from(other) * 5;
             let is_outnumbered = is_clearly_more(workers_of(next), workers_of(record));
             let since = self.outnumbered_since.filter(|_| is_outnumbered);
             self.outnumbered_since = since.or(is_outnumbered.then_some(now));
             let is_outnumbered_for_long =
                 since.is_some_and(|since| now.since(since.max(leading_since)) >= OUTNUMBERED_MAX);
             let heartbeat_at = presence.last_contact(primary).unwrap_or(leading_since);
-            let is_silent = now.since(heartbeat_at) >= silence_max && now.since(leading_since) >= LEADER_GRACE;
-            let is_relieved =
-                is_drained(record) && !is_drained(next) && !is_clearly_more(workers_of(record), workers_of(next));
+            let is_silent =
+                now.since(heartbeat_at) >= silence_max && now.since(leading_since) >= LEADER_GRACE;
+            let is_relieved = is_drained(record)
+                && !is_drained(next)
+                && !is_clearly_more(workers_of(record), workers_of(next));
             let is_relieved = is_relieved || record.version != release;
             if !(is_silent || is_outnumbered_for_long || is_relieved) || self.is_held(now) {
                 return None;
@@ -88,6 +109,10 @@ impl Succession {
             self.replace(now, timings.epoch_hold_down_ms);
         }
         self.outnumbered_since = None;
-        Some(EpochGrant { load_balancer: next.node, boot: next.boot, epoch: number + 1 })
+        Some(EpochGrant {
+            load_balancer: next.node,
+            boot: next.boot,
+            epoch: number + 1,
+        })
     }
 }

@@ -52,26 +52,44 @@ pub(super) enum Departure {
 impl Core {
     /// Refuses a switch unless every voter has registered with this build as its next one.
     pub(super) fn check_voters_have(&self, build: &BuildName) -> Result<(), ErrorReply> {
-        let voters = self.state.members.iter().filter(|(_, membership)| **membership == Membership::Voter);
+        let voters = self
+            .state
+            .members
+            .iter()
+            .filter(|(_, membership)| **membership == Membership::Voter);
         let record = |node: &NodeId| self.state.nodes.get(node);
         let lacking: Vec<String> = voters
-            .filter(|(node, _)| record(node).is_none_or(|record| record.next_build.as_ref() != Some(build)))
+            .filter(|(node, _)| {
+                record(node).is_none_or(|record| record.next_build.as_ref() != Some(build))
+            })
             .map(|(node, _)| record(node).map_or(node.to_string(), |record| record.name.clone()))
             .collect();
         if lacking.is_empty() {
             return Ok(());
         }
-        let detail = format!("build {build} is not ready on {}: install it there, and restart", lacking.join(", "));
+        let detail = format!(
+            "build {build} is not ready on {}: install it there, and restart",
+            lacking.join(", ")
+        );
         Err(ErrorReply::new(ErrorCode::InvalidRequest, detail))
     }
 
     pub(super) fn begin_switch(&mut self, build: BuildName, reply: PendingReply, request: Vec<u8>) {
-        self.switch = Some(PendingSwitch { build, reply, stage: SwitchStage::Draining { request } });
+        self.switch = Some(PendingSwitch {
+            build,
+            reply,
+            stage: SwitchStage::Draining { request },
+        });
     }
 
     /// Starts the check, once everything is applied.
     pub(super) fn consider_switch(&mut self, turn: &mut Turn<'_>) {
-        let Some(PendingSwitch { build, reply, stage: SwitchStage::Draining { request } }) = &self.switch else {
+        let Some(PendingSwitch {
+            build,
+            reply,
+            stage: SwitchStage::Draining { request },
+        }) = &self.switch
+        else {
             return;
         };
         if self.state.index < self.raft.proposed_index() {
@@ -91,14 +109,34 @@ impl Core {
         }
         let snapshot = encode_snapshot(self.raft.term(), &after, &self.config.build, build);
         let (ticket, build, reply) = (turn.next_ticket(), build.clone(), *reply);
-        turn.log(LogLevel::Info, format!("checking whether build {build} can load the state"));
-        turn.actions.push(Action::CheckBuild { ticket, build: build.clone(), snapshot });
-        self.switch = Some(PendingSwitch { build, reply, stage: SwitchStage::Checking { ticket, entry } });
+        turn.log(
+            LogLevel::Info,
+            format!("checking whether build {build} can load the state"),
+        );
+        turn.actions.push(Action::CheckBuild {
+            ticket,
+            build: build.clone(),
+            snapshot,
+        });
+        self.switch = Some(PendingSwitch {
+            build,
+            reply,
+            stage: SwitchStage::Checking { ticket, entry },
+        });
     }
 
-    pub(super) fn on_build_checked(&mut self, done: Ticket, refusal: Option<&str>, turn: &mut Turn<'_>) {
-        let Some(PendingSwitch { build, stage, .. }) = &mut self.switch else { return };
-        let SwitchStage::Checking { ticket, entry } = stage else { return };
+    pub(super) fn on_build_checked(
+        &mut self,
+        done: Ticket,
+        refusal: Option<&str>,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(PendingSwitch { build, stage, .. }) = &mut self.switch else {
+            return;
+        };
+        let SwitchStage::Checking { ticket, entry } = stage else {
+            return;
+        };
         if *ticket != done {
             return;
         }
@@ -107,10 +145,20 @@ impl Core {
             turn.log(LogLevel::Warn, detail.clone());
             return self.abandon_switch(ErrorReply::new(ErrorCode::InvalidRequest, detail), turn);
         }
-        assert_eq!(self.raft.proposed_index(), self.state.index, "nothing is proposed during the check");
-        match self.raft.propose(log::with_build(&self.config.build, entry)) {
+        assert_eq!(
+            self.raft.proposed_index(),
+            self.state.index,
+            "nothing is proposed during the check"
+        );
+        match self
+            .raft
+            .propose(log::with_build(&self.config.build, entry))
+        {
             Some(_) => *stage = SwitchStage::Proposed,
-            None => self.abandon_switch(ErrorReply::new(ErrorCode::NotReady, "another master takes over"), turn),
+            None => self.abandon_switch(
+                ErrorReply::new(ErrorCode::NotReady, "another master takes over"),
+                turn,
+            ),
         }
     }
 
@@ -124,15 +172,34 @@ impl Core {
     pub(super) fn on_switched(&mut self, build: BuildName, term: u64, turn: &mut Turn<'_>) {
         let index = self.state.index;
         if let Some(switch) = self.switch.take() {
-            self.answer(&switch.reply, &RequestOutcome::Changed { changed: 1 }, index, turn);
+            self.answer(
+                &switch.reply,
+                &RequestOutcome::Changed { changed: 1 },
+                index,
+                turn,
+            );
         }
         if self.is_ready() {
             self.resign(turn);
         }
-        turn.log(LogLevel::Info, format!("switching to build {build} at index {index}"));
-        let (ticket, bytes) = (turn.next_ticket(), encode_snapshot(term, &self.state, &self.config.build, &build));
-        turn.actions.push(Action::KeepBackup { index, bytes: self.backup_of(bytes.clone()).encode() });
-        turn.actions.push(Action::SaveSnapshot { ticket, index, term, bytes });
+        turn.log(
+            LogLevel::Info,
+            format!("switching to build {build} at index {index}"),
+        );
+        let (ticket, bytes) = (
+            turn.next_ticket(),
+            encode_snapshot(term, &self.state, &self.config.build, &build),
+        );
+        turn.actions.push(Action::KeepBackup {
+            index,
+            bytes: self.backup_of(bytes.clone()).encode(),
+        });
+        turn.actions.push(Action::SaveSnapshot {
+            ticket,
+            index,
+            term,
+            bytes,
+        });
         self.departure = Some(Departure::Saving { ticket, build });
     }
 
@@ -152,7 +219,9 @@ impl Core {
         // The first leader of a new group decides its build.
         let is_new = self.state.stamp == WallTime(0) && self.snapshots.index == 0;
         match error {
-            EntryError::OtherBuild { build, .. } if is_new => self.depart(Action::RunBuild { build }, turn),
+            EntryError::OtherBuild { build, .. } if is_new => {
+                self.depart(Action::RunBuild { build }, turn)
+            }
             EntryError::OtherBuild { .. } | EntryError::Unreadable { .. } => {
                 self.depart(Action::RefuseEntry { error }, turn);
             }

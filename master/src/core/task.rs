@@ -9,8 +9,12 @@ use super::entry::run_task_frame;
 /// Returns a log request that combines a signed command to start a task with the job that runs it. `None` if the
 /// command is invalid or of another kind.
 pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
-    let parsed = SignedCommand::decode(command).ok().filter(|parsed| parsed.kind == Kind::RunTask as u16)?;
-    let run = ledger.check_run(parsed.account, &parsed.digest(), parsed.body).ok()?;
+    let parsed = SignedCommand::decode(command)
+        .ok()
+        .filter(|parsed| parsed.kind == Kind::RunTask as u16)?;
+    let run = ledger
+        .check_run(parsed.account, &parsed.digest(), parsed.body)
+        .ok()?;
     let task = ledger.task(run.task).ok()?;
     let hash = Hash(task.digest?);
     let text = |text: &String| text.as_bytes().to_vec();
@@ -21,8 +25,13 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         arguments.insert(0, text(&task.name));
     }
     let mut spec = JobSpec::of_command(arguments);
-    spec.name = task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec();
-    spec.command.environment = run.parameters.iter().map(|(name, value)| (text(name), text(value))).collect();
+    spec.name =
+        task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec();
+    spec.command.environment = run
+        .parameters
+        .iter()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect();
     spec.array = ArraySpec::plain(count);
     spec.inputs.files.push(Input {
         hash,
@@ -37,9 +46,17 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         spec.inputs.image = Some(0);
     }
     if let Some(researcher) = run.researcher {
-        spec.payment = Some(JobPayment { researcher: researcher.account(), protocol: None });
+        spec.payment = Some(JobPayment {
+            researcher: researcher.account(),
+            protocol: None,
+        });
     }
-    let fixed = SubmitJob { job_uuid: JobId(run.job), num_input_files: 1, chunk_count: count, ..SubmitJob::DEFAULT };
+    let fixed = SubmitJob {
+        job_uuid: JobId(run.job),
+        num_input_files: 1,
+        chunk_count: count,
+        ..SubmitJob::DEFAULT
+    };
     let submit = fixed.frame(sender, &JobBody::encode(b"", &[FileId::of(hash)], &spec));
     Some(run_task_frame(command, &submit))
 }

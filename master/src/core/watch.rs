@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::event::LogEvent;
 use wire::limit::{BLOCK_SIZE, FRAME_SIZE_MAX, KIB, WATCH_BATCH_SIZE_MAX};
 use wire::{
-    ChunkRange, ChunkSet, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, PeerId, Record, Watch, WatchBatch,
-    Writer,
+    ChunkRange, ChunkSet, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, PeerId, Record,
+    Watch, WatchBatch, Writer,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -81,19 +81,36 @@ pub(super) struct Watchers {
 
 impl Watchers {
     pub(super) fn new(start: u64, size_max: usize, watches_max: usize) -> Self {
-        Self { start, size_max, watches_max, ..Self::default() }
+        Self {
+            start,
+            size_max,
+            watches_max,
+            ..Self::default()
+        }
     }
 
     /// Adds the events of the entry at `index`, and their topics to `topics`.
-    pub(super) fn push(&mut self, index: u64, events: &[LogEvent<'_>], topics: &mut BTreeSet<Topic>) {
+    pub(super) fn push(
+        &mut self,
+        index: u64,
+        events: &[LogEvent<'_>],
+        topics: &mut BTreeSet<Topic>,
+    ) {
         if events.is_empty() {
             return;
         }
         topics.insert(Topic::Dispatch);
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         topics.extend(events.iter().filter_map(|event| event.job).map(Topic::Job));
-        let size = events.iter().map(|event| event.bytes.len() + EVENT_COST).sum();
-        self.past.push_back(EntryEvents { index, events, size });
+        let size = events
+            .iter()
+            .map(|event| event.bytes.len() + EVENT_COST)
+            .sum();
+        self.past.push_back(EntryEvents {
+            index,
+            events,
+            size,
+        });
         self.size += size;
         while self.size > self.size_max
             && let Some(oldest) = self.past.pop_front()
@@ -123,7 +140,9 @@ impl Watchers {
             Topic::Job(job) => job,
         };
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        waiting.map(|watch| (watch.from, watch.request, job(watch.topic))).collect()
+        waiting
+            .map(|watch| (watch.from, watch.request, job(watch.topic)))
+            .collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -131,7 +150,12 @@ impl Watchers {
     }
 
     pub(super) fn on_peer_gone(&mut self, peer: PeerId) {
-        let gone: Vec<Topic> = self.waiting.keys().filter(|(_, of)| *of == peer).map(|(topic, _)| *topic).collect();
+        let gone: Vec<Topic> = self
+            .waiting
+            .keys()
+            .filter(|(_, of)| *of == peer)
+            .map(|(topic, _)| *topic)
+            .collect();
         for topic in gone {
             self.remove(topic, peer);
         }
@@ -170,12 +194,35 @@ impl Watchers {
         hold: Duration,
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
-        let Watch { request, after, job_uuid: job, is_fresh, .. } = *fixed;
-        let topic = if job.is_nil() { Topic::Dispatch } else { Topic::Job(job) };
-        if topic != Topic::Dispatch && !source.state.jobs.get(&job).is_some_and(|job| may_see(by, job)) {
+        let Watch {
+            request,
+            after,
+            job_uuid: job,
+            is_fresh,
+            ..
+        } = *fixed;
+        let topic = if job.is_nil() {
+            Topic::Dispatch
+        } else {
+            Topic::Job(job)
+        };
+        if topic != Topic::Dispatch
+            && !source
+                .state
+                .jobs
+                .get(&job)
+                .is_some_and(|job| may_see(by, job))
+        {
             return Err(ErrorReply::unknown_job(job));
         }
-        let watch = OpenWatch { from, owner: by.into(), request, topic, after, deadline: turn.now + hold };
+        let watch = OpenWatch {
+            from,
+            owner: by.into(),
+            request,
+            topic,
+            after,
+            deadline: turn.now + hold,
+        };
         // The watcher may have read a log that no longer exists.
         if is_fresh || after > source.state.index {
             source.send_snapshot(&watch, turn);
@@ -186,7 +233,10 @@ impl Watchers {
         }
         self.remove(topic, from);
         if !self.shares.has_room(watch.owner, 1, self.watches_max) {
-            return Err(ErrorReply::new(ErrorCode::Busy, "too many watches are open"));
+            return Err(ErrorReply::new(
+                ErrorCode::Busy,
+                "too many watches are open",
+            ));
         }
         self.shares.take(watch.owner, 1);
         self.deadlines.insert((watch.deadline, topic, from));
@@ -195,10 +245,19 @@ impl Watchers {
     }
 
     /// Answers the watches of topics that have new events.
-    pub(super) fn answer_topics(&mut self, topics: &BTreeSet<Topic>, source: WatchSource<'_>, turn: &mut Turn<'_>) {
+    pub(super) fn answer_topics(
+        &mut self,
+        topics: &BTreeSet<Topic>,
+        source: WatchSource<'_>,
+        turn: &mut Turn<'_>,
+    ) {
         for topic in topics {
             let of_topic = (*topic, PeerId(0))..=(*topic, PeerId(u64::MAX));
-            let watches: Vec<OpenWatch> = self.waiting.range(of_topic).map(|(_, watch)| *watch).collect();
+            let watches: Vec<OpenWatch> = self
+                .waiting
+                .range(of_topic)
+                .map(|(_, watch)| *watch)
+                .collect();
             for watch in watches {
                 if self.send_events(&watch, source, turn) {
                     self.remove(*topic, watch.from);
@@ -233,8 +292,16 @@ impl Watchers {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.waiting.len(), self.deadlines.len(), "each waiting watch has a deadline");
-        assert_eq!(self.waiting.len(), self.shares.total(), "each waiting watch has its share");
+        assert_eq!(
+            self.waiting.len(),
+            self.deadlines.len(),
+            "each waiting watch has a deadline"
+        );
+        assert_eq!(
+            self.waiting.len(),
+            self.shares.total(),
+            "each waiting watch has its share"
+        );
         assert_eq!(
             self.past.iter().map(|entry| entry.size).sum::<usize>(),
             self.size,
@@ -248,8 +315,13 @@ impl EncodedEvent {
         let mut to = Writer::new();
         event.encode(&mut to);
         // Watchers of a single job do not need its definition, and may not see its environment.
-        let job = event.job().filter(|_| !matches!(event, LogEvent::JobAccepted { .. }));
-        Self { job, bytes: to.bytes.into() }
+        let job = event
+            .job()
+            .filter(|_| !matches!(event, LogEvent::JobAccepted { .. }));
+        Self {
+            job,
+            bytes: to.bytes.into(),
+        }
     }
 
     fn is_of(&self, topic: Topic) -> bool {
@@ -278,7 +350,10 @@ impl WatchSource<'_> {
                     job_snapshot(self.state, job, &shown)
                 }
                 None => {
-                    let reply = ErrorReply::new(ErrorCode::UnknownJob, format!("job {id} has ended and was deleted"));
+                    let reply = ErrorReply::new(
+                        ErrorCode::UnknownJob,
+                        format!("job {id} has ended and was deleted"),
+                    );
                     return turn.refuse(watch.from, Kind::Watch, watch.request, id, &reply);
                 }
             },
@@ -286,13 +361,24 @@ impl WatchSource<'_> {
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         let events: Vec<&[u8]> = events.iter().map(|event| &*event.bytes).collect();
         let (request, index) = (watch.request, self.state.index);
-        let batch = WatchBatch { request, after: index, index, is_snapshot: true, ..WatchBatch::DEFAULT };
+        let batch = WatchBatch {
+            request,
+            after: index,
+            index,
+            is_snapshot: true,
+            ..WatchBatch::DEFAULT
+        };
         self.send_parts(watch.from, batch, &events, turn);
     }
 
     /// Sends the events up to `index`.
     fn send(&self, watch: &OpenWatch, index: u64, events: &[&[u8]], turn: &mut Turn<'_>) {
-        let batch = WatchBatch { request: watch.request, after: watch.after, index, ..WatchBatch::DEFAULT };
+        let batch = WatchBatch {
+            request: watch.request,
+            after: watch.after,
+            index,
+            ..WatchBatch::DEFAULT
+        };
         self.send_parts(watch.from, batch, events, turn);
     }
 
@@ -301,7 +387,13 @@ impl WatchSource<'_> {
         let all = parts(events);
         for (part, events) in (0..).zip(&all) {
             let (num_events, parts) = (events.len() as u32, all.len() as u16);
-            let fixed = WatchBatch { term: self.term, num_events, part, parts, ..batch };
+            let fixed = WatchBatch {
+                term: self.term,
+                num_events,
+                part,
+                parts,
+                ..batch
+            };
             turn.send(to, fixed.frame(turn.node, &events.concat()));
         }
     }
@@ -323,15 +415,32 @@ fn parts<'a>(events: &'a [&'a [u8]]) -> Vec<&'a [&'a [u8]]> {
 
 /// Everything that a newly started load balancer needs.
 fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
-    let mut events: Vec<_> = state.nodes.values().map(|node| LogEvent::NodeRegistered { node: node.clone() }).collect();
-    events.push(LogEvent::QuotasChanged { quotas: state.quotas.clone() });
-    let Epoch { number: epoch, load_balancer, boot } = state.epoch;
+    let mut events: Vec<_> = state
+        .nodes
+        .values()
+        .map(|node| LogEvent::NodeRegistered { node: node.clone() })
+        .collect();
+    events.push(LogEvent::QuotasChanged {
+        quotas: state.quotas.clone(),
+    });
+    let Epoch {
+        number: epoch,
+        load_balancer,
+        boot,
+    } = state.epoch;
     if epoch > 0 {
-        events.push(LogEvent::EpochGranted { load_balancer, boot, epoch });
+        events.push(LogEvent::EpochGranted {
+            load_balancer,
+            boot,
+            epoch,
+        });
     }
     let mut live: Vec<&AcceptedJob> = state.jobs_live.iter().map(|job| &state.jobs[job]).collect();
     live.sort_unstable_by_key(|job| job.number);
-    events.extend(live.into_iter().flat_map(|job| job_snapshot(state, job, &job.frame)));
+    events.extend(
+        live.into_iter()
+            .flat_map(|job| job_snapshot(state, job, &job.frame)),
+    );
     events
 }
 
@@ -339,8 +448,15 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
 fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<LogEvent<'a>> {
     let owner = state.owner_of(job);
     let (id, number, submitted_at) = (job.job, state.number_for_programs(job), job.submitted_at);
-    let ended: Vec<_> = job.ended_sets().map(|(state, set)| (state, set.clone())).collect();
-    let attempts: Vec<(ChunkRange, u32)> = job.tries.iter().map(|(range, tries)| (range, tries.attempt)).collect();
+    let ended: Vec<_> = job
+        .ended_sets()
+        .map(|(state, set)| (state, set.clone()))
+        .collect();
+    let attempts: Vec<(ChunkRange, u32)> = job
+        .tries
+        .iter()
+        .map(|(range, tries)| (range, tries.attempt))
+        .collect();
     let (control, blocked) = (job.dispatch_control(), job.dependencies.blocked());
     let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
         number,
@@ -358,23 +474,40 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         events.push(whole);
     } else {
         // Too large for one event: first the job as it was submitted, then the changes.
-        let whole = ChunkSet::full(if blocked.is_empty() { 0 } else { job.settings.chunk_count });
+        let whole = ChunkSet::full(if blocked.is_empty() {
+            0
+        } else {
+            job.settings.chunk_count
+        });
         events.push(snapshot(Vec::new(), Vec::new(), &whole));
         let mut released = whole;
         released.subtract(&blocked);
         let lists = event_ranges(released.ranges()).into_iter();
         events.extend(lists.map(|ranges| LogEvent::ChunksReleased { job: id, ranges }));
         for (range, attempt) in attempts {
-            events.push(LogEvent::ChunksWaiting { job: id, attempt, wait_ms: 0, ranges: vec![range] });
+            events.push(LogEvent::ChunksWaiting {
+                job: id,
+                attempt,
+                wait_ms: 0,
+                ranges: vec![range],
+            });
         }
         for (state, set) in job.ended_sets() {
             let lists = event_ranges(set.ranges()).into_iter();
-            events.extend(lists.map(|ranges| LogEvent::ChunksEnded { job: id, state, ranges }));
+            events.extend(lists.map(|ranges| LogEvent::ChunksEnded {
+                job: id,
+                state,
+                ranges,
+            }));
         }
     }
     events.extend(placed_event(job));
     if let Some(at) = job.finished_at {
-        events.push(LogEvent::JobEnded { job: id, state: job.counts().job_state(), at });
+        events.push(LogEvent::JobEnded {
+            job: id,
+            state: job.counts().job_state(),
+            at,
+        });
     }
     events
 }

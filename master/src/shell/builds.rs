@@ -43,10 +43,15 @@ pub(super) struct ProgramReport {
 impl ProgramReport {
     fn of(dir: &Path, installed: BuildName) -> Self {
         let is_kept = |build: &BuildName| program_path(dir, build).exists();
-        let missing = [own_build(), &installed].into_iter().find(|build| !is_kept(build));
+        let missing = [own_build(), &installed]
+            .into_iter()
+            .find(|build| !is_kept(build));
         Self {
-            trouble: missing
-                .map(|build| format!("it has no copy of build {build}, so it cannot be upgraded. Is its disk full?")),
+            trouble: missing.map(|build| {
+                format!(
+                    "it has no copy of build {build}, so it cannot be upgraded. Is its disk full?"
+                )
+            }),
             next_build: Some(installed).filter(|build| build != own_build() && is_kept(build)),
         }
     }
@@ -64,7 +69,10 @@ pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn E
         tracing::warn!(path = %path.display(), %error, "cannot keep a copy of this program, which an upgrade needs");
     }
     let Some(needed) = programs::build_of(dir) else {
-        programs::set_first_build(dir, own).map_err(|source| LoadError::Io { path: dir.clone(), source })?;
+        programs::set_first_build(dir, own).map_err(|source| LoadError::Io {
+            path: dir.clone(),
+            source,
+        })?;
         return Ok(Duty::Run(ProgramReport::of(dir, installed)));
     };
     // A damaged header could name any build. The damage is reported when the log is opened.
@@ -97,16 +105,36 @@ pub(super) struct BuildChecks {
 impl BuildChecks {
     pub(super) fn new(dir: &Path, bell: &Bell) -> Self {
         let (outbox, done) = to_owner(1, bell);
-        Self { dir: dir.to_owned(), outbox, done }
+        Self {
+            dir: dir.to_owned(),
+            outbox,
+            done,
+        }
     }
 
     pub(super) fn start(&self, ticket: Ticket, build: BuildName, snapshot: Vec<u8>) {
         let (dir, outbox) = (self.dir.clone(), self.outbox.clone());
         thread::spawn(move || {
-            let failed = |error| format!("cannot run {}: {error}", program_path(&dir, &build).display());
-            let check =
-                |program: KeptProgram| try_program(program.command(Role::Master).arg(CHECK_SNAPSHOT), &snapshot, "");
-            let _ = outbox.send((ticket, KeptProgram::open(&dir, &build).map_err(failed).and_then(check).err()));
+            let failed = |error| {
+                format!(
+                    "cannot run {}: {error}",
+                    program_path(&dir, &build).display()
+                )
+            };
+            let check = |program: KeptProgram| {
+                try_program(
+                    program.command(Role::Master).arg(CHECK_SNAPSHOT),
+                    &snapshot,
+                    "",
+                )
+            };
+            let _ = outbox.send((
+                ticket,
+                KeptProgram::open(&dir, &build)
+                    .map_err(failed)
+                    .and_then(check)
+                    .err(),
+            ));
         });
     }
 }
@@ -116,5 +144,9 @@ pub(super) fn keep_backup(dir: &Path, index: u64, bytes: &[u8]) -> io::Result<()
     let dir = dir.join(BACKUPS);
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     node::disk::replace_file(&dir.join(format!("{index}.backup")), bytes, 0o600)?;
-    numbered_files(&dir, ".backup")?.iter().rev().skip(BACKUPS_KEPT).try_for_each(|(_, old)| fs::remove_file(old))
+    numbered_files(&dir, ".backup")?
+        .iter()
+        .rev()
+        .skip(BACKUPS_KEPT)
+        .try_for_each(|(_, old)| fs::remove_file(old))
 }

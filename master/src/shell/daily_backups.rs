@@ -38,20 +38,29 @@ impl DailyBackups {
     }
 }
 
-fn run(dir: &Path, suffix: &str, news: &Outbox<BackupNews>, backups: &Receiver<Vec<u8>>) -> Option<()> {
+fn run(
+    dir: &Path,
+    suffix: &str,
+    news: &Outbox<BackupNews>,
+    backups: &Receiver<Vec<u8>>,
+) -> Option<()> {
     loop {
-        let today = chrono::DateTime::from_timestamp_micros(Clock::new().wall().0 as i64)?.date_naive();
+        let today =
+            chrono::DateTime::from_timestamp_micros(Clock::new().wall().0 as i64)?.date_naive();
         let path = dir.join(format!("{today}{suffix}"));
         if !path.exists() {
             news.send(BackupNews::Wanted).ok()?;
             match write(dir, &path, suffix, &backups.recv().ok()?) {
                 Ok(()) => tracing::info!(path = %path.display(), "wrote the daily backup"),
-                Err(error) => tracing::error!(path = %path.display(), %error, "cannot write the daily backup"),
+                Err(error) => {
+                    tracing::error!(path = %path.display(), %error, "cannot write the daily backup")
+                }
             }
         }
         let written_at = path.metadata().and_then(|file| file.modified()).ok();
         if let Some(age) = written_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
-            news.send(BackupNews::Exists(WallTime(age.as_micros() as u64))).ok()?;
+            news.send(BackupNews::Exists(WallTime(age.as_micros() as u64)))
+                .ok()?;
         }
         if backups.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return None;
@@ -63,12 +72,24 @@ fn run(dir: &Path, suffix: &str, news: &Outbox<BackupNews>, backups: &Receiver<V
 fn write(dir: &Path, path: &Path, suffix: &str, bytes: &[u8]) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     node::disk::replace_file(path, bytes, 0o600)?;
-    let is_own = |name: &str| name.strip_suffix(suffix).is_some_and(|day| day.parse::<chrono::NaiveDate>().is_ok());
-    let files = fs::read_dir(dir)?.flatten().filter(|file| file.file_name().to_str().is_some_and(is_own));
+    let is_own = |name: &str| {
+        name.strip_suffix(suffix)
+            .is_some_and(|day| day.parse::<chrono::NaiveDate>().is_ok())
+    };
+    let files = fs::read_dir(dir)?
+        .flatten()
+        .filter(|file| file.file_name().to_str().is_some_and(is_own));
     // Days after today are from a wrong clock, and must not push today's backup out.
-    let mut older: Vec<PathBuf> = files.map(|file| file.path()).filter(|other| other.as_path() < path).collect();
+    let mut older: Vec<PathBuf> = files
+        .map(|file| file.path())
+        .filter(|other| other.as_path() < path)
+        .collect();
     older.sort();
-    older.iter().rev().skip(KEPT - 1).try_for_each(fs::remove_file)
+    older
+        .iter()
+        .rev()
+        .skip(KEPT - 1)
+        .try_for_each(fs::remove_file)
 }
 
 #[cfg(test)]
@@ -78,7 +99,11 @@ mod tests {
     #[test]
     fn the_last_seven_of_this_master_are_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let others = ["2020-01-01.m2.backup", "mine.m1.backup", "2099-01-01.m1.backup"];
+        let others = [
+            "2020-01-01.m2.backup",
+            "mine.m1.backup",
+            "2099-01-01.m1.backup",
+        ];
         for name in others {
             fs::write(dir.path().join(name), "").unwrap();
         }
@@ -86,7 +111,12 @@ mod tests {
         for day in 1..=10 {
             write(dir.path(), &path(day), ".m1.backup", b"state").unwrap();
         }
-        assert_eq!((1..=10).filter(|day| path(*day).exists()).collect::<Vec<_>>(), [4, 5, 6, 7, 8, 9, 10]);
+        assert_eq!(
+            (1..=10)
+                .filter(|day| path(*day).exists())
+                .collect::<Vec<_>>(),
+            [4, 5, 6, 7, 8, 9, 10]
+        );
         assert!(others.iter().all(|name| dir.path().join(name).exists()));
     }
 }

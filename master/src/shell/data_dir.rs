@@ -40,7 +40,11 @@ pub enum DataDirError {
     #[error("{} contains '{value}', expected one uuid per line", path.display())]
     Damaged { path: PathBuf, value: String },
     #[error("{}: {what}: {source}", path.display())]
-    Io { path: PathBuf, what: &'static str, source: io::Error },
+    Io {
+        path: PathBuf,
+        what: &'static str,
+        source: io::Error,
+    },
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
@@ -68,21 +72,37 @@ impl DataDir {
                 for needed in ["NODE", LOG] {
                     let missing = dir.join(needed);
                     if !missing.exists() {
-                        return Err(DataDirError::Torn { missing, beside: members_path });
+                        return Err(DataDirError::Torn {
+                            missing,
+                            beside: members_path,
+                        });
                     }
                 }
                 parse(text, &members_path)?
             }
             None => match &text {
                 Some(text) => parse(text, &founders_path)?,
-                None => return Err(DataDirError::Empty { dir: dir.to_owned() }),
+                None => {
+                    return Err(DataDirError::Empty {
+                        dir: dir.to_owned(),
+                    });
+                }
             },
         };
         let identity = NodeIdentity::open(dir, node)?;
         let is_joiner = text.is_some_and(|text| text.trim() == JOINED);
         let is_alone = founders.is_empty() && !is_joiner;
-        let founders = if is_alone { vec![identity.node] } else { founders };
-        Ok(Self { dir: dir.to_owned(), identity, founders, is_new: known.is_none() })
+        let founders = if is_alone {
+            vec![identity.node]
+        } else {
+            founders
+        };
+        Ok(Self {
+            dir: dir.to_owned(),
+            identity,
+            founders,
+            is_new: known.is_none(),
+        })
     }
 
     /// Writes `MEMBERS` at the first start. Identity and log must exist.
@@ -91,9 +111,21 @@ impl DataDir {
             return Ok(());
         }
         let path = self.dir.join(MEMBERS);
-        let lines: String = self.founders.iter().map(|founder| format!("{founder}\n")).collect();
-        let text = if lines.is_empty() { format!("{JOINED}\n") } else { lines };
-        write_new(&path, text.as_bytes()).map_err(|source| DataDirError::Io { path, what: "cannot write", source })?;
+        let lines: String = self
+            .founders
+            .iter()
+            .map(|founder| format!("{founder}\n"))
+            .collect();
+        let text = if lines.is_empty() {
+            format!("{JOINED}\n")
+        } else {
+            lines
+        };
+        write_new(&path, text.as_bytes()).map_err(|source| DataDirError::Io {
+            path,
+            what: "cannot write",
+            source,
+        })?;
         // `FOUNDERS` is ignored from now on, so a failure to delete it does no harm.
         let _ = fs::remove_file(self.dir.join(FOUNDERS));
         Ok(())
@@ -102,8 +134,13 @@ impl DataDir {
 
 /// The founders of the group of a master that has data. Empty if it has joined an existing group.
 pub(super) fn founders_of(dir: &Path) -> Result<Vec<NodeId>, DataDirError> {
-    let path = [MEMBERS, FOUNDERS].map(|name| dir.join(name)).into_iter().find(|path| path.exists());
-    let path = path.ok_or_else(|| DataDirError::Empty { dir: dir.to_owned() })?;
+    let path = [MEMBERS, FOUNDERS]
+        .map(|name| dir.join(name))
+        .into_iter()
+        .find(|path| path.exists());
+    let path = path.ok_or_else(|| DataDirError::Empty {
+        dir: dir.to_owned(),
+    })?;
     parse(&read(&path)?.unwrap_or_default(), &path)
 }
 
@@ -111,7 +148,11 @@ fn read(path: &Path) -> Result<Option<String>, DataDirError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(DataDirError::Io { path: path.to_owned(), what: "cannot read", source }),
+        Err(source) => Err(DataDirError::Io {
+            path: path.to_owned(),
+            what: "cannot read",
+            source,
+        }),
     }
 }
 
@@ -120,7 +161,10 @@ fn parse(text: &str, path: &Path) -> Result<Vec<NodeId>, DataDirError> {
         return Ok(Vec::new());
     }
     let uuids: Result<Vec<NodeId>, _> = text.lines().map(str::parse).collect();
-    uuids.map_err(|_| DataDirError::Damaged { path: path.to_owned(), value: text.trim().to_owned() })
+    uuids.map_err(|_| DataDirError::Damaged {
+        path: path.to_owned(),
+        value: text.trim().to_owned(),
+    })
 }
 
 /// The files in `dir` whose names consist of a number and `suffix`, in order of their numbers.
@@ -128,8 +172,14 @@ pub(super) fn numbered_files(dir: &Path, suffix: &str) -> io::Result<Vec<(u64, P
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(suffix));
-        files.extend(name.and_then(|name| name.parse().ok()).map(|number| (number, path)));
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .and_then(|name| name.strip_suffix(suffix));
+        files.extend(
+            name.and_then(|name| name.parse().ok())
+                .map(|number| (number, path)),
+        );
     }
     files.sort();
     Ok(files)
@@ -165,13 +215,19 @@ mod tests {
     fn a_master_starts_in_an_empty_directory_only_if_it_founds_or_joins_a_group() {
         let dir = tempfile::tempdir().unwrap();
         let refused = open(dir.path()).err().expect("it is refused");
-        assert!(refused.contains("zg cluster init") && refused.contains("zg invite master"), "{refused}");
+        assert!(
+            refused.contains("zg cluster init") && refused.contains("zg invite master"),
+            "{refused}"
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
         fs::write(dir.path().join(FOUNDERS), "").unwrap();
         let first = first_start(dir.path());
         assert_eq!(first.founders, [first.identity.node]);
-        assert!(!dir.path().join(FOUNDERS).exists(), "FOUNDERS is deleted after the first start");
+        assert!(
+            !dir.path().join(FOUNDERS).exists(),
+            "FOUNDERS is deleted after the first start"
+        );
         drop(first);
         let again = open(dir.path()).unwrap_or_else(|refused| panic!("{refused}"));
         assert_eq!(again.founders, [again.identity.node]);
@@ -190,7 +246,11 @@ mod tests {
         drop(first_start(dir.path()));
         for entry in fs::read_dir(dir.path()).unwrap() {
             let path = entry.unwrap().path();
-            if path.is_dir() { fs::remove_dir_all(&path).unwrap() } else { fs::remove_file(&path).unwrap() }
+            if path.is_dir() {
+                fs::remove_dir_all(&path).unwrap()
+            } else {
+                fs::remove_file(&path).unwrap()
+            }
         }
         let refused = open(dir.path()).err().expect("it is refused");
         assert!(refused.contains("zg node remove-master"), "{refused}");
@@ -221,6 +281,9 @@ mod tests {
             fs::create_dir(dir.path().join(needed)).unwrap();
         }
         let refused = open(dir.path()).err().expect("it is refused");
-        assert!(refused.contains("MEMBERS") && refused.contains("m1"), "{refused}");
+        assert!(
+            refused.contains("MEMBERS") && refused.contains("m1"),
+            "{refused}"
+        );
     }
 }

@@ -102,8 +102,17 @@ impl MessageExt for LogEntries {
 
 impl DiskThreads {
     /// Reads the log and the newest snapshot, and starts the threads.
-    pub(super) fn open(dir: &Path, free_bytes_min: u64, bell: &Bell) -> Result<(Self, Recovered), LoadError> {
-        let OpenedDisk { engine, last_write, mark, recovered } = OpenedDisk::read(dir, engine_config())?;
+    pub(super) fn open(
+        dir: &Path,
+        free_bytes_min: u64,
+        bell: &Bell,
+    ) -> Result<(Self, Recovered), LoadError> {
+        let OpenedDisk {
+            engine,
+            last_write,
+            mark,
+            recovered,
+        } = OpenedDisk::read(dir, engine_config())?;
         let (outbox, done) = to_owner(COMMANDS_MAX, bell);
         let (commands, command_rx) = to_helper(COMMANDS_MAX);
         let (saves, save_rx) = to_helper(1);
@@ -119,11 +128,23 @@ impl DiskThreads {
             writes: log_writes.clone(),
         };
         let log_thread = spawn("master-log", move || log.run(&command_rx))?;
-        let saver = SnapshotThread { dir: dir.to_owned(), free_bytes_min, done: outbox };
+        let saver = SnapshotThread {
+            dir: dir.to_owned(),
+            free_bytes_min,
+            done: outbox,
+        };
         let snapshot_thread = spawn("master-snapshot", move || saver.run(&save_rx))?;
         let threads = [log_thread, snapshot_thread];
         let (waiting, waiting_saves) = (VecDeque::new(), VecDeque::new());
-        let disk = Self { commands, waiting, saves, waiting_saves, done, log_writes, threads };
+        let disk = Self {
+            commands,
+            waiting,
+            saves,
+            waiting_saves,
+            done,
+            log_writes,
+            threads,
+        };
         Ok((disk, recovered))
     }
 
@@ -136,7 +157,11 @@ impl DiskThreads {
     }
 
     pub(super) fn save_snapshot(&mut self, ticket: Ticket, index: u64, bytes: Vec<u8>) {
-        self.waiting_saves.push_back(SnapshotCommand { ticket, index, bytes });
+        self.waiting_saves.push_back(SnapshotCommand {
+            ticket,
+            index,
+            bytes,
+        });
     }
 
     /// Moves queued commands to the threads.
@@ -152,7 +177,13 @@ impl DiskThreads {
     /// Waits for the threads to exit. Commands that were not forwarded to them are dropped, which is safe because they
     /// were never acknowledged.
     pub(super) fn close(self) {
-        let Self { commands, saves, done, threads, .. } = self;
+        let Self {
+            commands,
+            saves,
+            done,
+            threads,
+            ..
+        } = self;
         drop((commands, saves, done));
         for thread in threads {
             // A panic in the thread has aborted the process already.
@@ -179,7 +210,10 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<
         let _guard = node::AbortOnPanic;
         work();
     };
-    thread::Builder::new().name(name.into()).spawn(guarded).map_err(LoadError::Thread)
+    thread::Builder::new()
+        .name(name.into())
+        .spawn(guarded)
+        .map_err(LoadError::Thread)
 }
 
 /// The settings of raft-engine, except the directory.
@@ -207,22 +241,44 @@ impl OpenedDisk {
         check_heads(&path)?;
         // raft-engine panics on some damaged files.
         let (engine, entries, hard_state) = panics::caught(|| {
-            let engine = Engine::open(raft_engine::Config { dir: path.to_string_lossy().into_owned(), ..config })?;
+            let engine = Engine::open(raft_engine::Config {
+                dir: path.to_string_lossy().into_owned(),
+                ..config
+            })?;
             let (entries, hard_state) = read_log(&engine)?;
             Ok((engine, entries, hard_state))
         })
         .unwrap_or_else(|panic| Err(raft_engine::Error::Corruption(panic.message)))
         .map_err(|source| {
-            if is_damage(&source) { damaged(&path, &source) } else { LoadError::Log { path: path.clone(), source } }
+            if is_damage(&source) {
+                damaged(&path, &source)
+            } else {
+                LoadError::Log {
+                    path: path.clone(),
+                    source,
+                }
+            }
         })?;
         let (last_write, compacted) = (number(&engine, WRITE), number(&engine, COMPACTED));
         let mark = SyncMark::open(dir, last_write == 0)?;
         if last_write < mark.synced {
-            let what = format!("it ends at write {last_write}, but write {} was acknowledged", mark.synced);
+            let what = format!(
+                "it ends at write {last_write}, but write {} was acknowledged",
+                mark.synced
+            );
             return Err(damaged(&path, &what));
         }
         let snapshot = snapshot::load(dir, compacted)?;
-        Ok(Self { engine, last_write, mark, recovered: Recovered { snapshot, entries, hard_state } })
+        Ok(Self {
+            engine,
+            last_write,
+            mark,
+            recovered: Recovered {
+                snapshot,
+                entries,
+                hard_state,
+            },
+        })
     }
 }
 
@@ -233,7 +289,10 @@ fn damaged(log: &Path, what: &dyn Display) -> LoadError {
 /// Refuses log files whose header has a nonzero alignment. This program never writes one, so the header is damaged, and
 /// raft-engine would allocate a buffer of that size.
 fn check_heads(log: &Path) -> Result<(), LoadError> {
-    let failed = |source: io::Error| LoadError::Log { path: log.to_owned(), source: source.into() };
+    let failed = |source: io::Error| LoadError::Log {
+        path: log.to_owned(),
+        source: source.into(),
+    };
     let files = match fs::read_dir(log) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -242,7 +301,11 @@ fn check_heads(log: &Path) -> Result<(), LoadError> {
     for file in files {
         let path = file.map_err(failed)?.path();
         let mut head = [0; FILE_HEAD.len() + 8];
-        let is_read = path.is_file() && File::open(&path).map_err(failed)?.read_exact(&mut head).is_ok();
+        let is_read = path.is_file()
+            && File::open(&path)
+                .map_err(failed)?
+                .read_exact(&mut head)
+                .is_ok();
         if is_read && head.starts_with(FILE_HEAD) && head[FILE_HEAD.len()..] != [0; 8] {
             return Err(damaged(&path, &"the file header is invalid"));
         }
@@ -260,10 +323,14 @@ fn is_damage(error: &raft_engine::Error) -> bool {
     use io::ErrorKind as K;
     use raft_engine::Error as E;
     match error {
-        E::Corruption(_) | E::Codec(_) | E::Protobuf(_) | E::EntryCompacted | E::EntryNotFound => true,
+        E::Corruption(_) | E::Codec(_) | E::Protobuf(_) | E::EntryCompacted | E::EntryNotFound => {
+            true
+        }
         E::Io(error) => {
-            matches!(error.kind(), K::UnexpectedEof | K::InvalidData | K::InvalidInput)
-                || error.raw_os_error() == Some(libc::EIO)
+            matches!(
+                error.kind(),
+                K::UnexpectedEof | K::InvalidData | K::InvalidInput
+            ) || error.raw_os_error() == Some(libc::EIO)
         }
         // Any other error of this kind means that another process uses the directory.
         E::Other(error) => error.to_string().contains("Decompression failed"),
@@ -276,12 +343,17 @@ fn read_log(engine: &Engine) -> raft_engine::Result<(Vec<Entry>, HardState)> {
     if let (Some(first), Some(last)) = (engine.first_index(GROUP), engine.last_index(GROUP)) {
         engine.fetch_entries_to::<LogEntries>(GROUP, first, last + 1, None, &mut entries)?;
     }
-    Ok((entries, engine.get_message(GROUP, HARD_STATE)?.unwrap_or_default()))
+    Ok((
+        entries,
+        engine.get_message(GROUP, HARD_STATE)?.unwrap_or_default(),
+    ))
 }
 
 /// Reads a number. 0 if it does not exist.
 fn number(engine: &Engine, name: &[u8]) -> u64 {
-    let number = engine.get(GROUP, name).and_then(|bytes| bytes.try_into().ok());
+    let number = engine
+        .get(GROUP, name)
+        .and_then(|bytes| bytes.try_into().ok());
     number.map_or(0, u64::from_le_bytes)
 }
 
@@ -307,7 +379,11 @@ impl LogThread {
             for command in std::iter::once(first).chain(commands.try_iter()) {
                 match command {
                     LogCommand::Persist(persist) => {
-                        size += persist.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+                        size += persist
+                            .entries
+                            .iter()
+                            .map(|entry| entry.data.len())
+                            .sum::<usize>();
                         persists.push(persist);
                     }
                     LogCommand::Compact { index } => compact = Some(index),
@@ -333,7 +409,10 @@ impl LogThread {
 
     /// Waits for a command. While space is low, it also polls the free space: new jobs are refused then, so no command
     /// may arrive to trigger a check.
-    fn next_command(&mut self, commands: &node::channel::Receiver<LogCommand>) -> Option<LogCommand> {
+    fn next_command(
+        &mut self,
+        commands: &node::channel::Receiver<LogCommand>,
+    ) -> Option<LogCommand> {
         loop {
             if !self.is_low {
                 return commands.recv().ok();
@@ -372,7 +451,9 @@ impl LogThread {
         let needed = (self.free_bytes_min / UNTOUCHED_PART).saturating_add(size);
         let mut is_reported = false;
         loop {
-            let Some(free) = self.look() else { return false };
+            let Some(free) = self.look() else {
+                return false;
+            };
             if free >= needed {
                 return true;
             }
@@ -393,16 +474,33 @@ impl LogThread {
             if let Some((index, _)) = persist.snapshot {
                 // `Clean` also deletes the hard state and the numbers, which are written again below.
                 batch.add_command(GROUP, Command::Clean);
-                batch.put(GROUP, COMPACTED.to_vec(), index.to_le_bytes().to_vec()).expect("the key is valid");
+                batch
+                    .put(GROUP, COMPACTED.to_vec(), index.to_le_bytes().to_vec())
+                    .expect("the key is valid");
             }
-            batch.add_entries::<LogEntries>(GROUP, &persist.entries).expect("the entries are consecutive");
+            batch
+                .add_entries::<LogEntries>(GROUP, &persist.entries)
+                .expect("the entries are consecutive");
         }
-        let hard_state = &persists.last().expect("a write has at least one `Persist`").hard_state;
-        batch.put_message(GROUP, HARD_STATE.to_vec(), hard_state).expect("a hard state can be encoded");
+        let hard_state = &persists
+            .last()
+            .expect("a write has at least one `Persist`")
+            .hard_state;
+        batch
+            .put_message(GROUP, HARD_STATE.to_vec(), hard_state)
+            .expect("a hard state can be encoded");
         let (clock, began_at) = (Clock::new(), Clock::new().now());
         self.last_write += 1;
-        batch.put(GROUP, WRITE.to_vec(), self.last_write.to_le_bytes().to_vec()).expect("the key is valid");
-        self.engine.write(&mut batch, true).expect("a failed write aborts the process");
+        batch
+            .put(
+                GROUP,
+                WRITE.to_vec(),
+                self.last_write.to_le_bytes().to_vec(),
+            )
+            .expect("the key is valid");
+        self.engine
+            .write(&mut batch, true)
+            .expect("a failed write aborts the process");
         self.mark.set(self.last_write);
         self.writes.observe(clock.now().since(began_at));
     }
@@ -411,7 +509,9 @@ impl LogThread {
     fn compact(&self, index: u64) {
         let mut batch = LogBatch::default();
         batch.add_command(GROUP, Command::Compact { index: index + 1 });
-        batch.put(GROUP, COMPACTED.to_vec(), index.to_le_bytes().to_vec()).expect("the key is valid");
+        batch
+            .put(GROUP, COMPACTED.to_vec(), index.to_le_bytes().to_vec())
+            .expect("the key is valid");
         let written = self.engine.write(&mut batch, false).map(drop);
         if let Err(error) = written.and_then(|()| self.engine.purge_expired_files().map(drop)) {
             // The log is intact. It only takes more space than necessary.
@@ -429,7 +529,11 @@ struct SnapshotThread {
 impl SnapshotThread {
     fn run(self, commands: &node::channel::Receiver<SnapshotCommand>) {
         let mut waiting = VecDeque::new();
-        while let Some(SnapshotCommand { ticket, index, bytes }) = waiting.pop_front().or_else(|| commands.recv().ok())
+        while let Some(SnapshotCommand {
+            ticket,
+            index,
+            bytes,
+        }) = waiting.pop_front().or_else(|| commands.recv().ok())
         {
             if !self.wait_for_room(bytes.len() as u64, commands, &mut waiting) {
                 return;

@@ -10,7 +10,10 @@ pub enum LoadError {
     #[error("{0}")]
     Damaged(String),
     #[error("log {}: {source}", path.display())]
-    Log { path: PathBuf, source: raft_engine::Error },
+    Log {
+        path: PathBuf,
+        source: raft_engine::Error,
+    },
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("cannot start the disk threads: {0}")]

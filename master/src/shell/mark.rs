@@ -27,10 +27,16 @@ impl SyncMark {
     /// Opens the mark. Creates it if it is missing and `is_new` is true, that is, if the log is empty.
     pub(super) fn open(dir: &Path, is_new: bool) -> Result<Self, LoadError> {
         let path = dir.join(NAME);
-        let failed = |source| LoadError::Io { path: path.clone(), source };
+        let failed = |source| LoadError::Io {
+            path: path.clone(),
+            source,
+        };
         if !path.try_exists().map_err(failed)? {
             if !is_new {
-                return Err(LoadError::Damaged(format!("{} is missing, but the log is not empty", path.display())));
+                return Err(LoadError::Damaged(format!(
+                    "{} is missing, but the log is not empty",
+                    path.display()
+                )));
             }
             write_new(&path, &encode(0)).map_err(failed)?;
         }
@@ -78,8 +84,14 @@ mod tests {
     #[test]
     fn a_missing_mark_is_an_error_if_the_log_is_not_empty() {
         let dir = tempfile::tempdir().unwrap();
-        let refused = SyncMark::open(dir.path(), false).err().expect("it is refused").to_string();
-        assert!(refused.contains(NAME) && refused.contains("missing"), "{refused}");
+        let refused = SyncMark::open(dir.path(), false)
+            .err()
+            .expect("it is refused")
+            .to_string();
+        assert!(
+            refused.contains(NAME) && refused.contains("missing"),
+            "{refused}"
+        );
     }
 
     #[test]
@@ -88,7 +100,10 @@ mod tests {
         SyncMark::open(dir.path(), true).unwrap();
         for damaged in [&[0u8; 16][..], b"", b"7"] {
             std::fs::write(dir.path().join(NAME), damaged).unwrap();
-            let refused = SyncMark::open(dir.path(), true).err().expect("it is refused").to_string();
+            let refused = SyncMark::open(dir.path(), true)
+                .err()
+                .expect("it is refused")
+                .to_string();
             assert!(refused.contains(NAME), "{refused}");
         }
     }

@@ -23,17 +23,25 @@ pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = panic::take_hook();
-        panic::set_hook(Box::new(move |panic| match panic.location().filter(|_| IS_CAUGHT.get()) {
-            Some(line) => PLACE.set(format!("{line}\n{}", Backtrace::capture())),
-            None => usual(panic),
+        panic::set_hook(Box::new(move |panic| {
+            match panic.location().filter(|_| IS_CAUGHT.get()) {
+                Some(line) => PLACE.set(format!("{line}\n{}", Backtrace::capture())),
+                None => usual(panic),
+            }
         }));
     });
     let was_caught = IS_CAUGHT.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     IS_CAUGHT.set(was_caught);
     result.map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        CaughtPanic { message: text.unwrap_or("no message").to_owned(), place: PLACE.take() }
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        CaughtPanic {
+            message: text.unwrap_or("no message").to_owned(),
+            place: PLACE.take(),
+        }
     })
 }
 
@@ -57,9 +65,14 @@ mod tests {
         panic::set_hook(Box::new(|_| {
             SEEN.fetch_add(1, Ordering::Relaxed);
         }));
-        let panic = caught(|| panic!("at byte {}", 7)).map(|()| 0).expect_err("it panics");
+        let panic = caught(|| panic!("at byte {}", 7))
+            .map(|()| 0)
+            .expect_err("it panics");
         assert!(panic.message == "at byte 7" && panic.place.contains("panics.rs"));
-        assert_eq!((caught(|| 7).ok(), SEEN.load(Ordering::Relaxed)), (Some(7), 0));
+        assert_eq!(
+            (caught(|| 7).ok(), SEEN.load(Ordering::Relaxed)),
+            (Some(7), 0)
+        );
         assert!(panic::catch_unwind(|| panic!()).is_err());
         assert_eq!(SEEN.load(Ordering::Relaxed), 1);
     }

@@ -41,8 +41,15 @@ pub fn own_build() -> &'static BuildName {
     static OWN: LazyLock<BuildName> = LazyLock::new(|| {
         let suffixed = || {
             let (file, mut tail) = (File::open(RUNNING).ok()?, [0; 64]);
-            file.read_exact_at(&mut tail, file.metadata().ok()?.len().checked_sub(64)?).ok()?;
-            format!("{}.{}", compiled_build(), String::from_utf8_lossy(&tail).rsplit_once(SUFFIX_MARK)?.1).parse().ok()
+            file.read_exact_at(&mut tail, file.metadata().ok()?.len().checked_sub(64)?)
+                .ok()?;
+            format!(
+                "{}.{}",
+                compiled_build(),
+                String::from_utf8_lossy(&tail).rsplit_once(SUFFIX_MARK)?.1
+            )
+            .parse()
+            .ok()
         };
         suffixed().unwrap_or_else(compiled_build)
     });
@@ -51,13 +58,22 @@ pub fn own_build() -> &'static BuildName {
 
 /// The build that was installed when this process was started.
 pub(super) fn installed_build() -> BuildName {
-    std::env::var(KEPT_FOR_VARIABLE).ok().and_then(|name| name.parse().ok()).unwrap_or_else(|| own_build().clone())
+    std::env::var(KEPT_FOR_VARIABLE)
+        .ok()
+        .and_then(|name| name.parse().ok())
+        .unwrap_or_else(|| own_build().clone())
 }
 
 /// The build that must run in this data directory. `None` before the first start.
 pub fn build_of(dir: &Path) -> Option<BuildName> {
     let of_snapshot = snapshot::header(dir).map(|header| header.successor);
-    of_snapshot.or_else(|| fs::read_to_string(dir.join(BUILD)).ok()?.trim().parse().ok())
+    of_snapshot.or_else(|| {
+        fs::read_to_string(dir.join(BUILD))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    })
 }
 
 /// Sets the build that runs while there is no snapshot.
@@ -74,10 +90,16 @@ pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
     let (path, fresh) = (program_path(dir, own_build()), dir.join(DIR).join("new"));
     // The open file stays the same even if another program is installed meanwhile.
     let mut own = File::open(RUNNING)?;
-    if File::open(&path).and_then(|kept| has_same_bytes(&kept, &File::open(RUNNING)?)).unwrap_or(false) {
+    if File::open(&path)
+        .and_then(|kept| has_same_bytes(&kept, &File::open(RUNNING)?))
+        .unwrap_or(false)
+    {
         return Ok(());
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(dir.join(DIR))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir.join(DIR))?;
     let _ = fs::remove_file(&fresh);
     remove_old(dir)?;
     let link = || rustix::fs::linkat(CWD, RUNNING, CWD, &fresh, AtFlags::SYMLINK_FOLLOW);
@@ -85,8 +107,14 @@ pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
         if node::disk::free_bytes(dir) < free_bytes_min.saturating_add(own.metadata()?.len()) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut copy = File::options().write(true).create_new(true).mode(0o700).open(&fresh)?;
-        io::copy(&mut own, &mut copy).and_then(|_| copy.sync_all()).inspect_err(|_| drop(fs::remove_file(&fresh)))?;
+        let mut copy = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o700)
+            .open(&fresh)?;
+        io::copy(&mut own, &mut copy)
+            .and_then(|_| copy.sync_all())
+            .inspect_err(|_| drop(fs::remove_file(&fresh)))?;
     }
     fs::rename(&fresh, &path)?;
     File::open(dir.join(DIR))?.sync_all()?;
@@ -98,7 +126,8 @@ fn has_same_bytes(one: &File, other: &File) -> io::Result<bool> {
     if a.len() != b.len() || (a.dev(), a.ino()) == (b.dev(), b.ino()) {
         return Ok(a.len() == b.len());
     }
-    let [mut one, mut other] = [one, other].map(|file| BufReader::with_capacity(wire::limit::MIB, file));
+    let [mut one, mut other] =
+        [one, other].map(|file| BufReader::with_capacity(wire::limit::MIB, file));
     loop {
         let (a, b) = (one.fill_buf()?, other.fill_buf()?);
         let length = a.len().min(b.len());
@@ -111,11 +140,20 @@ fn has_same_bytes(one: &File, other: &File) -> io::Result<bool> {
 }
 
 fn remove_old(dir: &Path) -> io::Result<()> {
-    let needed = [build_of(dir), Some(own_build().clone())].map(|build| build.map(|it| program_path(dir, &it)));
-    let files = fs::read_dir(dir.join(DIR))?.flatten().filter(|file| !needed.contains(&Some(file.path())));
-    let mut others: Vec<_> = files.filter_map(|file| Some((file.metadata().ok()?.ctime(), file.path()))).collect();
+    let needed = [build_of(dir), Some(own_build().clone())]
+        .map(|build| build.map(|it| program_path(dir, &it)));
+    let files = fs::read_dir(dir.join(DIR))?
+        .flatten()
+        .filter(|file| !needed.contains(&Some(file.path())));
+    let mut others: Vec<_> = files
+        .filter_map(|file| Some((file.metadata().ok()?.ctime(), file.path())))
+        .collect();
     others.sort();
-    others.iter().rev().skip(OTHERS_KEPT).try_for_each(|(_, path)| fs::remove_file(path))
+    others
+        .iter()
+        .rev()
+        .skip(OTHERS_KEPT)
+        .try_for_each(|(_, path)| fs::remove_file(path))
 }
 
 /// A kept program that can be started.
@@ -138,15 +176,26 @@ impl KeptProgram {
             io::copy(&mut file, copy)?;
             path = format!("/proc/self/fd/{}", copy.as_raw_fd()).into();
         }
-        let program = Self { build: build.clone(), path, _in_memory };
-        try_program(program.command(Role::Master).arg(PRINT_BUILD), &[], build.as_str()).map_err(io::Error::other)?;
+        let program = Self {
+            build: build.clone(),
+            path,
+            _in_memory,
+        };
+        try_program(
+            program.command(Role::Master).arg(PRINT_BUILD),
+            &[],
+            build.as_str(),
+        )
+        .map_err(io::Error::other)?;
         Ok(program)
     }
 
     /// The command that runs a role. It works only while `self` exists.
     pub fn command(&self, role: Role) -> Command {
         let (mut command, installed) = (Command::new(&self.path), installed_build());
-        command.arg0(format!("zg-{role}")).env_remove(KEPT_FOR_VARIABLE);
+        command
+            .arg0(format!("zg-{role}"))
+            .env_remove(KEPT_FOR_VARIABLE);
         if self.build != installed {
             command.env(KEPT_FOR_VARIABLE, installed.as_str());
         }

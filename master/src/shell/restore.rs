@@ -42,7 +42,9 @@ pub enum RestoreError {
     NotInLog { before: u64, first: u64, last: u64 },
     #[error("{}", panics::poisoned(*index, *account))]
     Poisoned { index: u64, account: AccountId },
-    #[error("log entry {index} is unreadable. To drop the log from this entry on, add --before {index}")]
+    #[error(
+        "log entry {index} is unreadable. To drop the log from this entry on, add --before {index}"
+    )]
     Unreadable { index: u64 },
     #[error("only build {build} may apply this log. Run this command with its zg, such as {}", program.display())]
     OtherBuild { build: BuildName, program: PathBuf },
@@ -58,8 +60,16 @@ impl StoppedMaster {
     /// Fails if the master runs.
     pub fn open(dir: &Path) -> Result<Self, RestoreError> {
         let _lock = node::identity::lock(dir)?;
-        let master = Self { dir: dir.to_owned(), _lock };
-        master.settle().map_err(|source| RestoreError::Interrupted { path: dir.join(PARTIAL), source })?;
+        let master = Self {
+            dir: dir.to_owned(),
+            _lock,
+        };
+        master
+            .settle()
+            .map_err(|source| RestoreError::Interrupted {
+                path: dir.join(PARTIAL),
+                source,
+            })?;
         Ok(master)
     }
 
@@ -69,31 +79,53 @@ impl StoppedMaster {
     pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), RestoreError> {
         let founders = founders_of(&self.dir)?;
         let recovered = disk::read(&self.dir)?;
-        let other_build = |build| RestoreError::OtherBuild { program: program_path(&self.dir, &build), build };
+        let other_build = |build| RestoreError::OtherBuild {
+            program: program_path(&self.dir, &build),
+            build,
+        };
         if let Some(build) = recovered.successor().filter(|build| build != own_build()) {
             return Err(other_build(build));
         }
         let (mut state, term, entries) = recovered.into_unapplied(&founders)?;
         let last = entries.last().map_or(state.index, |entry| entry.index);
         if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
-            return Err(RestoreError::NotInLog { before, first: state.index + 1, last });
+            return Err(RestoreError::NotInLog {
+                before,
+                first: state.index + 1,
+                last,
+            });
         }
         let mut switch = None;
-        for entry in entries.iter().take_while(|entry| before.is_none_or(|before| entry.index < before)) {
+        for entry in entries
+            .iter()
+            .take_while(|entry| before.is_none_or(|before| entry.index < before))
+        {
             let data = match (entry::payload(entry, own_build()), &switch) {
                 (Ok(data), _) => data,
                 (Err(EntryError::OtherBuild { build, .. }), Some((index, snapshot))) => {
                     // That build has written an entry, so the switch was committed, and it can go on from there.
                     let saved = snapshot::save(&self.dir, *index, Vec::clone(snapshot));
-                    saved.map_err(|source| LoadError::Io { path: self.dir.clone(), source })?;
+                    saved.map_err(|source| LoadError::Io {
+                        path: self.dir.clone(),
+                        source,
+                    })?;
                     return Err(other_build(build));
                 }
-                (Err(EntryError::OtherBuild { build, .. }), None) => return Err(other_build(build)),
-                (Err(EntryError::Unreadable { index }), _) => return Err(RestoreError::Unreadable { index }),
+                (Err(EntryError::OtherBuild { build, .. }), None) => {
+                    return Err(other_build(build));
+                }
+                (Err(EntryError::Unreadable { index }), _) => {
+                    return Err(RestoreError::Unreadable { index });
+                }
             };
             match panics::caught(|| state.apply(entry.index, data).switch) {
                 Ok(None) => {}
-                Ok(Some(next)) => switch = Some((entry.index, encode_snapshot(entry.term, &state, own_build(), &next))),
+                Ok(Some(next)) => {
+                    switch = Some((
+                        entry.index,
+                        encode_snapshot(entry.term, &state, own_build(), &next),
+                    ))
+                }
                 Err(_) => {
                     return Err(RestoreError::Poisoned {
                         index: entry.index,
@@ -102,7 +134,10 @@ impl StoppedMaster {
                 }
             }
         }
-        let used = UsedNumbers { index: last, ..UsedNumbers::of(&state, term) };
+        let used = UsedNumbers {
+            index: last,
+            ..UsedNumbers::of(&state, term)
+        };
         Ok((state, used))
     }
 
@@ -114,7 +149,11 @@ impl StoppedMaster {
             File::open(&self.dir)?.sync_all()?;
         }
         let kept = self.kept(state.generation());
-        if has_data { Ok(Some(kept)) } else { fs::remove_dir_all(kept).map(|()| None) }
+        if has_data {
+            Ok(Some(kept))
+        } else {
+            fs::remove_dir_all(kept).map(|()| None)
+        }
     }
 
     fn kept(&self, generation: u64) -> PathBuf {
@@ -122,17 +161,35 @@ impl StoppedMaster {
     }
 
     /// The steps of `replace`. A crash may happen after each.
-    fn steps<'a>(&'a self, node: NodeId, state: &'a State, term: u64) -> Vec<Box<dyn Fn() -> io::Result<()> + 'a>> {
+    fn steps<'a>(
+        &'a self,
+        node: NodeId,
+        state: &'a State,
+        term: u64,
+    ) -> Vec<Box<dyn Fn() -> io::Result<()> + 'a>> {
         let partial = || self.dir.join(PARTIAL);
-        let mut steps: Vec<Box<dyn Fn() -> io::Result<()>>> = vec![Box::new(move || fs::create_dir(partial()))];
-        steps.extend(DATA.map(|name| Box::new(move || move_if_there(name, &self.dir, &partial())) as Box<_>));
+        let mut steps: Vec<Box<dyn Fn() -> io::Result<()>>> =
+            vec![Box::new(move || fs::create_dir(partial()))];
+        steps.extend(
+            DATA.map(|name| Box::new(move || move_if_there(name, &self.dir, &partial())) as Box<_>),
+        );
         steps.extend([
-            Box::new(move || write_new(&partial().join(MOVED), state.generation().to_string().as_bytes())) as Box<_>,
+            Box::new(move || {
+                write_new(
+                    &partial().join(MOVED),
+                    state.generation().to_string().as_bytes(),
+                )
+            }) as Box<_>,
             Box::new(|| fs::create_dir(self.dir.join(snapshot::DIR))) as Box<_>,
             Box::new(move || {
-                snapshot::save(&self.dir, state.index, encode_snapshot(term, state, own_build(), own_build()))
+                snapshot::save(
+                    &self.dir,
+                    state.index,
+                    encode_snapshot(term, state, own_build(), own_build()),
+                )
             }) as Box<_>,
-            Box::new(move || write_new(&self.dir.join(FOUNDERS), format!("{node}\n").as_bytes())) as Box<_>,
+            Box::new(move || write_new(&self.dir.join(FOUNDERS), format!("{node}\n").as_bytes()))
+                as Box<_>,
             Box::new(|| self.settle()) as Box<dyn Fn() -> io::Result<()>>,
         ]);
         steps
@@ -145,19 +202,28 @@ impl StoppedMaster {
             return Ok(());
         }
         if let Ok(generation) = fs::read_to_string(partial.join(MOVED)) {
-            if [FOUNDERS, MEMBERS].iter().any(|name| self.dir.join(name).exists()) {
+            if [FOUNDERS, MEMBERS]
+                .iter()
+                .any(|name| self.dir.join(name).exists())
+            {
                 return fs::rename(&partial, self.kept(generation.parse().unwrap_or(0)));
             }
             node::remove::remove_tree(&self.dir.join(snapshot::DIR))?;
             fs::remove_file(partial.join(MOVED))?;
         }
-        DATA.iter().rev().try_for_each(|name| move_if_there(name, &partial, &self.dir))?;
+        DATA.iter()
+            .rev()
+            .try_for_each(|name| move_if_there(name, &partial, &self.dir))?;
         fs::remove_dir_all(partial)
     }
 }
 
 fn move_if_there(name: &str, from: &Path, to: &Path) -> io::Result<()> {
-    if from.join(name).exists() { fs::rename(from.join(name), to.join(name)) } else { Ok(()) }
+    if from.join(name).exists() {
+        fs::rename(from.join(name), to.join(name))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -175,13 +241,25 @@ mod tests {
         let data = DataDir::open(dir, Some(NODE)).ok()?;
         let recovered = disk::read(dir).unwrap();
         data.mark_initialized().unwrap();
-        Some(recovered.into_unapplied(&data.founders).unwrap().0.generation())
+        Some(
+            recovered
+                .into_unapplied(&data.founders)
+                .unwrap()
+                .0
+                .generation(),
+        )
     }
 
     fn of_generation(generation: u64) -> State {
         let mut state = State::founded(&[NODE]);
         let none = UsedNumbers::default();
-        state.begin_generation(NODE, AdmittedKey::default(), none, none, WallTime(generation * 1_000_000));
+        state.begin_generation(
+            NODE,
+            AdmittedKey::default(),
+            none,
+            none,
+            WallTime(generation * 1_000_000),
+        );
         state
     }
 
@@ -191,7 +269,13 @@ mod tests {
         let mut found = Vec::new();
         for count in 0..=DATA.len() + 6 {
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(StoppedMaster::open(dir.path()).unwrap().replace(NODE, &old, 1).unwrap(), None);
+            assert_eq!(
+                StoppedMaster::open(dir.path())
+                    .unwrap()
+                    .replace(NODE, &old, 1)
+                    .unwrap(),
+                None
+            );
             assert_eq!(start(dir.path()), Some(5));
             let master = StoppedMaster::open(dir.path()).unwrap();
             for step in &master.steps(NODE, &new, 2)[..count] {
@@ -199,9 +283,20 @@ mod tests {
             }
             drop(master);
             let started = start(dir.path());
-            let settled = StoppedMaster::open(dir.path()).unwrap().read(None).unwrap().0.generation();
-            assert!(started.is_none_or(|started| started == settled) && start(dir.path()) == Some(settled));
-            assert_eq!(dir.path().join("replaced-9").join(LOG).exists(), settled == 9);
+            let settled = StoppedMaster::open(dir.path())
+                .unwrap()
+                .read(None)
+                .unwrap()
+                .0
+                .generation();
+            assert!(
+                started.is_none_or(|started| started == settled)
+                    && start(dir.path()) == Some(settled)
+            );
+            assert_eq!(
+                dir.path().join("replaced-9").join(LOG).exists(),
+                settled == 9
+            );
             found.push(settled);
         }
         assert_eq!(found, [5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 9, 9]);

@@ -32,16 +32,39 @@ pub(super) struct SegmentStore {
 }
 
 impl SegmentStore {
-    pub(super) fn start(node: NodeId, boot: BootNonce, certificate: Certificate, bell: &Bell) -> io::Result<Self> {
+    pub(super) fn start(
+        node: NodeId,
+        boot: BootNonce,
+        certificate: Certificate,
+        bell: &Bell,
+    ) -> io::Result<Self> {
         let (orders, waiting) = channel::to_helper::<SegmentUpload>(1);
         let (outbox, done) = channel::to_owner(1, bell);
-        let holders = Holders::new(LocalIdentity { node, boot, certificate });
-        thread::Builder::new().name("segments".into()).spawn(move || run(holders, &waiting, &outbox))?;
-        Ok(Self { orders, done, refused: Vec::new() })
+        let holders = Holders::new(LocalIdentity {
+            node,
+            boot,
+            certificate,
+        });
+        thread::Builder::new()
+            .name("segments".into())
+            .spawn(move || run(holders, &waiting, &outbox))?;
+        Ok(Self {
+            orders,
+            done,
+            refused: Vec::new(),
+        })
     }
 
     pub(super) fn store(&mut self, ticket: Ticket, bytes: Vec<u8>, nodes: Vec<NodeRecord>) {
-        if self.orders.try_send(SegmentUpload { ticket, bytes, nodes }).is_err() {
+        if self
+            .orders
+            .try_send(SegmentUpload {
+                ticket,
+                bytes,
+                nodes,
+            })
+            .is_err()
+        {
             self.refused.push(ticket);
         }
     }
@@ -53,9 +76,17 @@ impl SegmentStore {
 }
 
 fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &Outbox<Stored>) {
-    while let Ok(SegmentUpload { ticket, bytes, nodes }) = waiting.recv() {
+    while let Ok(SegmentUpload {
+        ticket,
+        bytes,
+        nodes,
+    }) = waiting.recv()
+    {
         holders.keep_only(&nodes.iter().map(HolderAddress::of_node).collect::<Vec<_>>());
-        if done.send((ticket, put(&mut holders, Source::of_bytes(bytes), &nodes))).is_err() {
+        if done
+            .send((ticket, put(&mut holders, Source::of_bytes(bytes), &nodes)))
+            .is_err()
+        {
             return;
         }
     }
@@ -66,16 +97,24 @@ fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &
 fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Option<StoredFile> {
     let hash = source.hash().expect("reading memory cannot fail");
     let first = usize::from(hash.0[0]);
-    let mut order: Vec<&NodeRecord> = (0..nodes.len()).map(|at| &nodes[(first + at) % nodes.len()]).collect();
+    let mut order: Vec<&NodeRecord> = (0..nodes.len())
+        .map(|at| &nodes[(first + at) % nodes.len()])
+        .collect();
     order.sort_by_key(|node| node.state == NodeState::Draining);
     for node in order {
-        let put = |holder: &mut Holder| holder.put_hashed(&mut source, hash, FileClass::Segment, PUT_TIMEOUT);
+        let put = |holder: &mut Holder| {
+            holder.put_hashed(&mut source, hash, FileClass::Segment, PUT_TIMEOUT)
+        };
         let connected = holders.to(&HolderAddress::of_node(node));
-        let connected =
-            connected.map_err(|error| PutError::Local { what: node.endpoint.clone(), why: error.to_string() });
+        let connected = connected.map_err(|error| PutError::Local {
+            what: node.endpoint.clone(),
+            why: error.to_string(),
+        });
         match connected.and_then(put) {
             Ok(stored) => return Some(stored),
-            Err(error) => tracing::warn!(node = node.name, %error, "cannot store a segment, trying the next node"),
+            Err(error) => {
+                tracing::warn!(node = node.name, %error, "cannot store a segment, trying the next node")
+            }
         }
     }
     None

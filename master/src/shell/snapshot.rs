@@ -32,14 +32,19 @@ pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadEr
             return Ok(None);
         }
         let dir = dir.display();
-        let what = format!("{dir} has no snapshot at index {compacted} or later, which the log requires");
+        let what =
+            format!("{dir} has no snapshot at index {compacted} or later, which the log requires");
         return Err(LoadError::Damaged(what));
     };
     let mut bytes = fs::read(&path).map_err(failed(&path))?;
     let content_size = bytes.len().checked_sub(HASH_SIZE);
-    let is_whole = content_size.is_some_and(|size| content::hash_bytes(&bytes[..size]).0 == bytes[size..]);
+    let is_whole =
+        content_size.is_some_and(|size| content::hash_bytes(&bytes[..size]).0 == bytes[size..]);
     if !is_whole {
-        return Err(LoadError::Damaged(format!("{} is damaged: the hash does not match", path.display())));
+        return Err(LoadError::Damaged(format!(
+            "{} is damaged: the hash does not match",
+            path.display()
+        )));
     }
     bytes.truncate(bytes.len() - HASH_SIZE);
     Ok(Some(bytes))
@@ -49,7 +54,11 @@ pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadEr
 pub(super) fn header(dir: &Path) -> Option<SnapshotHeader> {
     let (_, path) = numbered_files(&dir.join(DIR), SUFFIX).ok()?.pop()?;
     let mut bytes = Vec::new();
-    fs::File::open(path).ok()?.take(SnapshotHeader::SIZE_MAX as u64).read_to_end(&mut bytes).ok()?;
+    fs::File::open(path)
+        .ok()?
+        .take(SnapshotHeader::SIZE_MAX as u64)
+        .read_to_end(&mut bytes)
+        .ok()?;
     SnapshotHeader::decode(&bytes).ok()
 }
 
@@ -79,7 +88,10 @@ mod tests {
         }
         assert_eq!(load(dir.path(), 100).unwrap().unwrap(), b"state 100");
         let refused = load(dir.path(), 101).unwrap_err().to_string();
-        assert!(refused.contains("no snapshot at index 101 or later"), "{refused}");
+        assert!(
+            refused.contains("no snapshot at index 101 or later"),
+            "{refused}"
+        );
         assert_eq!(fs::read_dir(dir.path().join(DIR)).unwrap().count(), KEPT);
     }
 
@@ -89,7 +101,10 @@ mod tests {
         load(dir.path(), 0).unwrap();
         save(dir.path(), 1, b"old".to_vec()).unwrap();
         save(dir.path(), 2, b"new".to_vec()).unwrap();
-        let (_, newest) = numbered_files(&dir.path().join(DIR), SUFFIX).unwrap().pop().unwrap();
+        let (_, newest) = numbered_files(&dir.path().join(DIR), SUFFIX)
+            .unwrap()
+            .pop()
+            .unwrap();
         for damaged in [&b"nEw"[..], b""] {
             let mut bytes = fs::read(&newest).unwrap();
             bytes.truncate(bytes.len().min(HASH_SIZE + 3));

@@ -38,7 +38,15 @@ pub struct Member {
 impl Member {
     fn new(config: CoreConfig, disk: Recovered) -> Self {
         let (unwritten, segments) = (VecDeque::new(), VecDeque::new());
-        Self { core: None, checked: None, config, disk, unwritten, halted: None, segments }
+        Self {
+            core: None,
+            checked: None,
+            config,
+            disk,
+            unwritten,
+            halted: None,
+            segments,
+        }
     }
 }
 
@@ -104,7 +112,8 @@ impl Group {
 
     pub fn start(&mut self, n: usize) {
         let member = &mut self.members[n];
-        let core = Core::new(member.config.clone(), member.disk.clone(), self.now).expect("the disk is undamaged");
+        let core = Core::new(member.config.clone(), member.disk.clone(), self.now)
+            .expect("the disk is undamaged");
         (member.core, member.checked) = (Some(core), None);
         self.step(n, Event::Tick);
     }
@@ -146,7 +155,10 @@ impl Group {
     }
 
     pub fn core(&self, n: usize) -> &Core {
-        self.members[n].core.as_ref().expect("the master is running")
+        self.members[n]
+            .core
+            .as_ref()
+            .expect("the master is running")
     }
 
     pub fn step(&mut self, n: usize, event: Event<'_>) {
@@ -154,14 +166,24 @@ impl Group {
         let Some(core) = &mut member.core else { return };
         let mut actions = Vec::new();
         let ahead = self.clocks_ahead.get(&n).copied().unwrap_or_default();
-        core.step(event, self.now, WallTime((WALL + self.now.0).strict_add_signed(ahead)), &mut actions);
+        core.step(
+            event,
+            self.now,
+            WallTime((WALL + self.now.0).strict_add_signed(ahead)),
+            &mut actions,
+        );
         core.check_invariants(&mut member.checked);
         for action in actions {
             match action {
                 // A reply to another master.
                 Action::Send { to, frame } if to.0 >= MASTER_PEERS => {
                     let to = (to.0 - MASTER_PEERS) as usize;
-                    self.messages.push_back(PeerMessage { from: n, to, frame, payload: Vec::new() });
+                    self.messages.push_back(PeerMessage {
+                        from: n,
+                        to,
+                        frame,
+                        payload: Vec::new(),
+                    });
                 }
                 Action::Send { to, frame } => {
                     self.replies.push((n, describe(to, &frame)));
@@ -171,14 +193,25 @@ impl Group {
                         Ok(_) | Err(_) => None,
                     });
                 }
-                Action::ConnectMaster { .. } | Action::DisconnectMaster { .. } | Action::Admit { .. } => {}
+                Action::ConnectMaster { .. }
+                | Action::DisconnectMaster { .. }
+                | Action::Admit { .. } => {}
                 Action::ToMaster { to, frame, payload } => {
                     let to = (0..).find(|n| master(*n) == to).expect("a member");
-                    self.messages.push_back(PeerMessage { from: n, to, frame, payload });
+                    self.messages.push_back(PeerMessage {
+                        from: n,
+                        to,
+                        frame,
+                        payload,
+                    });
                 }
-                Action::Persist(_) | Action::SaveSnapshot { .. } => member.unwritten.push_back(action),
+                Action::Persist(_) | Action::SaveSnapshot { .. } => {
+                    member.unwritten.push_back(action)
+                }
                 Action::Compact { index } => member.disk.compact(index),
-                Action::StoreSegment { ticket, bytes, .. } => member.segments.push_back((ticket, bytes)),
+                Action::StoreSegment { ticket, bytes, .. } => {
+                    member.segments.push_back((ticket, bytes))
+                }
                 Action::RefuseEntry { error } => member.halted = Some(error.to_string()),
                 Action::RunBuild { build } => member.halted = Some(format!("runs {build}")),
                 Action::CheckBuild { .. } | Action::KeepBackup { .. } => panic!("nobody switches"),
@@ -196,7 +229,12 @@ impl Group {
         match self.members[n].unwritten.pop_front() {
             Some(Action::Persist(persist)) => {
                 self.members[n].disk.persist(&persist);
-                self.step(n, Event::Persisted { ticket: persist.ticket });
+                self.step(
+                    n,
+                    Event::Persisted {
+                        ticket: persist.ticket,
+                    },
+                );
             }
             Some(Action::SaveSnapshot { ticket, bytes, .. }) => {
                 self.members[n].disk.snapshot = Some(bytes);
@@ -211,11 +249,32 @@ impl Group {
             return;
         }
         let (from, peer) = (master(self.name_of(message.from)), peer_of(message.from));
-        let copies: Vec<usize> = self.copies.iter().filter(|(_, of)| **of == message.to).map(|(n, _)| *n).collect();
+        let copies: Vec<usize> = self
+            .copies
+            .iter()
+            .filter(|(_, of)| **of == message.to)
+            .map(|(n, _)| *n)
+            .collect();
         for copy in copies {
-            self.step(copy, Event::FromMaster { peer, from, frame: &message.frame, payload: &message.payload });
+            self.step(
+                copy,
+                Event::FromMaster {
+                    peer,
+                    from,
+                    frame: &message.frame,
+                    payload: &message.payload,
+                },
+            );
         }
-        self.step(message.to, Event::FromMaster { peer, from, frame: &message.frame, payload: &message.payload });
+        self.step(
+            message.to,
+            Event::FromMaster {
+                peer,
+                from,
+                frame: &message.frame,
+                payload: &message.payload,
+            },
+        );
     }
 
     /// Delivers all messages, finishes all writes, and advances the time.
@@ -224,7 +283,11 @@ impl Group {
     }
 
     /// Like `run`. `network` may change each message, and drops it by returning false.
-    pub fn run_with(&mut self, duration: Duration, mut network: impl FnMut(&mut PeerMessage) -> bool) {
+    pub fn run_with(
+        &mut self,
+        duration: Duration,
+        mut network: impl FnMut(&mut PeerMessage) -> bool,
+    ) {
         let end = self.now + duration;
         loop {
             while let Some(mut message) = self.messages.pop_front() {
@@ -232,17 +295,31 @@ impl Group {
                     self.deliver(&message);
                 }
             }
-            let writers: Vec<usize> = (0..self.members.len()).filter(|n| !self.stalled.contains(n)).collect();
+            let writers: Vec<usize> = (0..self.members.len())
+                .filter(|n| !self.stalled.contains(n))
+                .collect();
             writers.iter().for_each(|n| self.write_one(*n));
-            let is_busy = !self.messages.is_empty() || writers.iter().any(|n| !self.members[*n].unwritten.is_empty());
+            let is_busy = !self.messages.is_empty()
+                || writers
+                    .iter()
+                    .any(|n| !self.members[*n].unwritten.is_empty());
             if is_busy {
                 continue;
             }
-            let deadlines = self.members.iter().filter_map(|member| member.core.as_ref()?.next_deadline());
-            let Some(next) = deadlines.min().filter(|next| *next <= end) else { break };
+            let deadlines = self
+                .members
+                .iter()
+                .filter_map(|member| member.core.as_ref()?.next_deadline());
+            let Some(next) = deadlines.min().filter(|next| *next <= end) else {
+                break;
+            };
             self.now = next.max(self.now);
             for n in 0..self.members.len() {
-                if self.members[n].core.as_ref().is_some_and(|core| core.next_deadline() <= Some(self.now)) {
+                if self.members[n]
+                    .core
+                    .as_ref()
+                    .is_some_and(|core| core.next_deadline() <= Some(self.now))
+                {
                     self.step(n, Event::Tick);
                 }
             }
@@ -251,7 +328,15 @@ impl Group {
     }
 
     pub fn ask(&mut self, n: usize, frame: &[u8]) {
-        self.step(n, Event::Received { from: CLIENT_PEER, role: None, key: ClientKey::default(), frame });
+        self.step(
+            n,
+            Event::Received {
+                from: CLIENT_PEER,
+                role: None,
+                key: ClientKey::default(),
+                frame,
+            },
+        );
         self.step(n, Event::Tick);
     }
 
@@ -273,7 +358,9 @@ impl Group {
 
     /// The only leader.
     pub fn leader(&self) -> usize {
-        let leads = |n: &usize| self.members[*n].core.as_ref().is_some_and(Core::is_ready) && !self.cut.contains(n);
+        let leads = |n: &usize| {
+            self.members[*n].core.as_ref().is_some_and(Core::is_ready) && !self.cut.contains(n)
+        };
         let leaders: Vec<usize> = (0..self.members.len()).filter(leads).collect();
         assert_eq!(leaders.len(), 1, "there is one leader");
         leaders[0]
@@ -281,15 +368,25 @@ impl Group {
 
     pub fn follower(&self) -> usize {
         let leader = self.leader();
-        (0..self.members.len()).find(|n| *n != leader).expect("a follower")
+        (0..self.members.len())
+            .find(|n| *n != leader)
+            .expect("a follower")
     }
 
     /// Checks that all running masters have the same state.
     pub fn check_equal(&self) {
-        let states: Vec<_> = self.members.iter().filter_map(|member| Some(member.core.as_ref()?.state())).collect();
+        let states: Vec<_> = self
+            .members
+            .iter()
+            .filter_map(|member| Some(member.core.as_ref()?.state()))
+            .collect();
         for pair in states.windows(2) {
             assert_eq!(pair[0].index, pair[1].index);
-            assert!(pair[0].encode() == pair[1].encode(), "states differ at index {}", pair[0].index);
+            assert!(
+                pair[0].encode() == pair[1].encode(),
+                "states differ at index {}",
+                pair[0].index
+            );
         }
     }
 }

@@ -3,15 +3,18 @@
 use wire::change::{AccessChange, JobStep, NewInvitation, NodeStep, PinStep, Sharing};
 use wire::graph::GraphBody;
 use wire::job::{JobAdditions, JobBody, JobSpec};
-use wire::record::{ChunkItem, InputCounts, NodeRecord, Receipt, Seal, StoredFile, holding, records_bytes};
+use wire::record::{
+    ChunkItem, InputCounts, NodeRecord, Receipt, Seal, StoredFile, holding, records_bytes,
+};
 use wire::result::ChunkResult;
 use wire::run::{Run, encode_results};
 use wire::running::encode_running;
 use wire::{
-    AccountId, ArraySpec, Audience, BootNonce, CancelJob, Cause, ChangeAccess, ChangeJob, ChangeNode, ChunkRange,
-    ClientKey, Duration, Executor, FileClass, FileId, FixedPart, ForgetJob, Hash, JobId, LoadBalancerHeartbeat, Lost,
-    NodeHello, NodeId, NodeNames, PinFile, Record, RecordFile, Role, SandboxLevel, ShareJob, SubmitGraph, SubmitJob,
-    WallTime, Watch, WorkerStatus, Writer,
+    AccountId, ArraySpec, Audience, BootNonce, CancelJob, Cause, ChangeAccess, ChangeJob,
+    ChangeNode, ChunkRange, ClientKey, Duration, Executor, FileClass, FileId, FixedPart, ForgetJob,
+    Hash, JobId, LoadBalancerHeartbeat, Lost, NodeHello, NodeId, NodeNames, PinFile, Record,
+    RecordFile, Role, SandboxLevel, ShareJob, SubmitGraph, SubmitJob, WallTime, Watch,
+    WorkerStatus, Writer,
 };
 
 pub const CLIENT: NodeId = NodeId([0xC1; 16]);
@@ -30,7 +33,10 @@ pub fn boot(start_counter: u32) -> BootNonce {
 
 /// A job of `count` chunks that runs `true`.
 pub fn a_spec(count: u32) -> JobSpec {
-    JobSpec { array: ArraySpec::plain(count), ..JobSpec::of_command(["true"]) }
+    JobSpec {
+        array: ArraySpec::plain(count),
+        ..JobSpec::of_command(["true"])
+    }
 }
 
 pub fn submit(request: u64, job: JobId, spec: &JobSpec) -> Vec<u8> {
@@ -55,17 +61,41 @@ pub fn submit_with_additions(job: JobId, spec: &JobSpec, additions: &JobAddition
 
 /// A graph of jobs without inputs.
 pub fn submit_graph(request: u64, graph: JobId, name: &[u8], jobs: &[(JobId, JobSpec)]) -> Vec<u8> {
-    let jobs = jobs.iter().map(|(job, spec)| submit(0, *job, spec)).collect();
-    let body = GraphBody { name: name.to_vec(), jobs }.encode();
-    SubmitGraph { request, job_uuid: graph, ..SubmitGraph::DEFAULT }.frame(CLIENT, &body)
+    let jobs = jobs
+        .iter()
+        .map(|(job, spec)| submit(0, *job, spec))
+        .collect();
+    let body = GraphBody {
+        name: name.to_vec(),
+        jobs,
+    }
+    .encode();
+    SubmitGraph {
+        request,
+        job_uuid: graph,
+        ..SubmitGraph::DEFAULT
+    }
+    .frame(CLIENT, &body)
 }
 
 pub fn cancel(request: u64, job: JobId, first: u32, count: u32) -> Vec<u8> {
-    CancelJob { request, job_uuid: job, first, count, ..CancelJob::DEFAULT }.frame(CLIENT, b"")
+    CancelJob {
+        request,
+        job_uuid: job,
+        first,
+        count,
+        ..CancelJob::DEFAULT
+    }
+    .frame(CLIENT, b"")
 }
 
 pub fn forget(request: u64, job: JobId) -> Vec<u8> {
-    ForgetJob { request, job_uuid: job, ..ForgetJob::DEFAULT }.frame(CLIENT, b"")
+    ForgetJob {
+        request,
+        job_uuid: job,
+        ..ForgetJob::DEFAULT
+    }
+    .frame(CLIENT, b"")
 }
 
 /// A successful result.
@@ -101,7 +131,11 @@ pub fn a_finished_chunk(chunk: u32, result: ChunkResult) -> wire::record::ChunkR
 }
 
 pub fn exit(code: u8) -> ChunkResult {
-    ChunkResult { exit_code: Some(code), cause: Cause::Exit, ..a_result() }
+    ChunkResult {
+        exit_code: Some(code),
+        cause: Cause::Exit,
+        ..a_result()
+    }
 }
 
 pub fn a_run(first: u32, results: &[ChunkResult]) -> Run {
@@ -127,8 +161,20 @@ pub fn failed(worker: NodeId, job: JobId, attempt: u32, runs: &[Run]) -> Batch {
 }
 
 fn batch(worker: NodeId, job: JobId, state: u8, runs: &[Run]) -> Batch {
-    let fixed = WorkerStatus { job_uuid: job, state, boot: boot(1), epoch: 1, batch: 1, ..WorkerStatus::DEFAULT };
-    Batch { fixed, worker, files: Vec::new(), runs: runs.to_vec() }
+    let fixed = WorkerStatus {
+        job_uuid: job,
+        state,
+        boot: boot(1),
+        epoch: 1,
+        batch: 1,
+        ..WorkerStatus::DEFAULT
+    };
+    Batch {
+        fixed,
+        worker,
+        files: Vec::new(),
+        runs: runs.to_vec(),
+    }
 }
 
 impl Batch {
@@ -144,9 +190,14 @@ impl Batch {
 
     /// The frame with these seals, as a real worker sends it.
     pub fn sealed(&self, seals: &[Seal]) -> Vec<u8> {
-        let fixed = WorkerStatus { num_seals: seals.len() as u32, num_runs: self.runs.len() as u32, ..self.fixed };
+        let fixed = WorkerStatus {
+            num_seals: seals.len() as u32,
+            num_runs: self.runs.len() as u32,
+            ..self.fixed
+        };
         let mut body = Writer::new();
-        body.plain(seals).raw(&encode_results(&self.files, &self.runs));
+        body.plain(seals)
+            .raw(&encode_results(&self.files, &self.runs));
         fixed.frame(self.worker, &body.bytes)
     }
 
@@ -165,23 +216,49 @@ impl Batch {
 
 /// A worker's heartbeat.
 pub fn heartbeat(worker: NodeId, boot: BootNonce) -> Vec<u8> {
-    WorkerStatus { boot, ..WorkerStatus::DEFAULT }.frame(worker, b"")
+    WorkerStatus {
+        boot,
+        ..WorkerStatus::DEFAULT
+    }
+    .frame(worker, b"")
 }
 
 /// A worker's heartbeat with running chunks and how long they have been running.
-pub fn heartbeat_running(worker: NodeId, boot: BootNonce, items: &[ChunkItem], ages: &[Duration]) -> Vec<u8> {
+pub fn heartbeat_running(
+    worker: NodeId,
+    boot: BootNonce,
+    items: &[ChunkItem],
+    ages: &[Duration],
+) -> Vec<u8> {
     let num_items = items.len() as u32;
-    WorkerStatus { boot, num_items, ..WorkerStatus::DEFAULT }
-        .frame(worker, &encode_running(items, ages.iter().map(|age| (*age, None))))
+    WorkerStatus {
+        boot,
+        num_items,
+        ..WorkerStatus::DEFAULT
+    }
+    .frame(
+        worker,
+        &encode_running(items, ages.iter().map(|age| (*age, None))),
+    )
 }
 
 /// A worker's heartbeat with statistics about inputs.
 pub fn heartbeat_counting(worker: NodeId, boot: BootNonce, counts: InputCounts) -> Vec<u8> {
-    counts.add_to(WorkerStatus { boot, ..WorkerStatus::DEFAULT }).frame(worker, b"")
+    counts
+        .add_to(WorkerStatus {
+            boot,
+            ..WorkerStatus::DEFAULT
+        })
+        .frame(worker, b"")
 }
 
 pub fn an_item(job: JobId, first: u32, count: u32, attempt: u32) -> ChunkItem {
-    ChunkItem::new(job, ChunkRange::new(first, count), attempt, holding::RUNNING)
+    ChunkItem::new(
+        job,
+        ChunkRange::new(first, count),
+        attempt,
+        holding::RUNNING,
+    )
 }
 
 /// A load balancer's report that a worker process is lost.
@@ -229,14 +306,25 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         subject: record.node,
         ..NodeHello::DEFAULT
     };
-    let NodeRecord { name, endpoint, bulk_endpoint, placement, offer, .. } = record.clone();
+    let NodeRecord {
+        name,
+        endpoint,
+        bulk_endpoint,
+        placement,
+        offer,
+        ..
+    } = record.clone();
     let names = NodeNames {
         name,
         endpoint,
         bulk_endpoint,
         failure_domain: placement.failure_domain,
         offer,
-        version: if record.version.is_empty() { wire::health::VERSION.into() } else { record.version.clone() },
+        version: if record.version.is_empty() {
+            wire::health::VERSION.into()
+        } else {
+            record.version.clone()
+        },
         next_build: None,
         program_trouble: None,
     };
@@ -249,13 +337,23 @@ pub fn a_file(content: &[u8]) -> StoredFile {
     let file = FileId::of(hash);
     let length = content.len() as u64;
     let mac = content::receipt(&RECEIPT_KEY, STORAGE, file, hash, length);
-    StoredFile { file, hash, length, class: FileClass::Input, receipts: vec![Receipt { node: STORAGE, mac }] }
+    StoredFile {
+        file,
+        hash,
+        length,
+        class: FileClass::Input,
+        receipts: vec![Receipt { node: STORAGE, mac }],
+    }
 }
 
 pub fn record_file(request: u64, file: &StoredFile) -> Vec<u8> {
     let mut body = Writer::new();
     file.encode(&mut body);
-    RecordFile { request, ..RecordFile::DEFAULT }.frame(CLIENT, &body.bytes)
+    RecordFile {
+        request,
+        ..RecordFile::DEFAULT
+    }
+    .frame(CLIENT, &body.bytes)
 }
 
 pub fn balancer_heartbeat(boot: BootNonce, epoch: u64, suspects: &[NodeId]) -> Vec<u8> {
@@ -270,24 +368,48 @@ pub fn balancer_heartbeat(boot: BootNonce, epoch: u64, suspects: &[NodeId]) -> V
 }
 
 pub fn change_job(job: JobId, step: JobStep) -> Vec<u8> {
-    ChangeJob { request: 1, job_uuid: job, ..ChangeJob::DEFAULT }.frame(CLIENT, &step.to_record())
+    ChangeJob {
+        request: 1,
+        job_uuid: job,
+        ..ChangeJob::DEFAULT
+    }
+    .frame(CLIENT, &step.to_record())
 }
 
 pub fn share_job(job: JobId, with: Audience, is_shared: bool) -> Vec<u8> {
     let sharing = Sharing { with, is_shared };
-    ShareJob { request: 1, job_uuid: job, ..ShareJob::DEFAULT }.frame(CLIENT, &sharing.to_record())
+    ShareJob {
+        request: 1,
+        job_uuid: job,
+        ..ShareJob::DEFAULT
+    }
+    .frame(CLIENT, &sharing.to_record())
 }
 
 pub fn pin_file(file: FileId, step: PinStep) -> Vec<u8> {
-    PinFile { request: 1, file_uuid: file, ..PinFile::DEFAULT }.frame(CLIENT, &step.to_record())
+    PinFile {
+        request: 1,
+        file_uuid: file,
+        ..PinFile::DEFAULT
+    }
+    .frame(CLIENT, &step.to_record())
 }
 
 pub fn change_node(request: u64, node: NodeId, step: NodeStep) -> Vec<u8> {
-    ChangeNode { request, subject: node, ..ChangeNode::DEFAULT }.frame(CLIENT, &step.to_record())
+    ChangeNode {
+        request,
+        subject: node,
+        ..ChangeNode::DEFAULT
+    }
+    .frame(CLIENT, &step.to_record())
 }
 
 pub fn change_access(change: AccessChange) -> Vec<u8> {
-    ChangeAccess { request: 1, ..ChangeAccess::DEFAULT }.frame(CLIENT, &change.to_record())
+    ChangeAccess {
+        request: 1,
+        ..ChangeAccess::DEFAULT
+    }
+    .frame(CLIENT, &change.to_record())
 }
 
 pub fn account(name: &str) -> AccountId {
@@ -296,19 +418,38 @@ pub fn account(name: &str) -> AccountId {
 
 /// Creates an invitation that admits one key within a minute.
 pub fn invite(key: ClientKey, name: &str, role: Role) -> Vec<u8> {
-    change_access(AccessChange::Invite(NewInvitation::new(account(name), key, role, 60)))
+    change_access(AccessChange::Invite(NewInvitation::new(
+        account(name),
+        key,
+        role,
+        60,
+    )))
 }
 
 pub fn join(key: ClientKey, node: NodeId) -> Vec<u8> {
-    change_access(AccessChange::Join { key, node, is_guest: false })
+    change_access(AccessChange::Join {
+        key,
+        node,
+        is_guest: false,
+    })
 }
 
 pub fn remove_account(name: &str, heir: Option<&str>) -> Vec<u8> {
-    change_access(AccessChange::Remove { account: account(name), heir: heir.map(account) })
+    change_access(AccessChange::Remove {
+        account: account(name),
+        heir: heir.map(account),
+    })
 }
 
 pub fn watch(request: u64, after: u64, job: Option<JobId>, is_fresh: bool) -> Vec<u8> {
-    Watch { request, after, job_uuid: job.unwrap_or(JobId::NIL), is_fresh, ..Watch::DEFAULT }.frame(BALANCER, b"")
+    Watch {
+        request,
+        after,
+        job_uuid: job.unwrap_or(JobId::NIL),
+        is_fresh,
+        ..Watch::DEFAULT
+    }
+    .frame(BALANCER, b"")
 }
 
 /// An arbitrary hash.

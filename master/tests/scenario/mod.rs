@@ -13,8 +13,8 @@ use wire::event::LogEvent;
 use wire::query::{LedgerAnswer, Question};
 use wire::record::NodeRecord;
 use wire::{
-    ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Record, Role, WallTime,
-    WatchBatch, bytes_text,
+    ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Record, Role,
+    WallTime, WatchBatch, bytes_text,
 };
 
 pub const MASTER: NodeId = NodeId([0xA1; 16]);
@@ -32,7 +32,11 @@ pub fn a_master() -> Builder {
     config.name = "m1".into();
     // Log results at once instead of batching them, unless a test sets an interval.
     config.timings.results_interval_ms = Duration::ZERO;
-    Builder { config, disk: Recovered::default(), waits_for_disk: false }
+    Builder {
+        config,
+        disk: Recovered::default(),
+        waits_for_disk: false,
+    }
 }
 
 pub struct Builder {
@@ -74,7 +78,8 @@ impl Builder {
     }
 
     fn build_at(self, now: Instant) -> Scenario {
-        let core = Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
+        let core =
+            Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
         let mut master = Scenario {
             action_count: 0,
             set_back_us: 0,
@@ -127,14 +132,22 @@ impl Scenario {
 
     /// Handles messages of one turn.
     pub fn receives_all(&mut self, messages: &[(PeerId, Vec<u8>)]) -> Vec<String> {
-        self.receives_frames(messages).iter().map(|(to, frame)| describe(*to, frame)).collect()
+        self.receives_frames(messages)
+            .iter()
+            .map(|(to, frame)| describe(*to, frame))
+            .collect()
     }
 
     /// Handles messages of one turn and returns the replies.
     pub fn receives_frames(&mut self, messages: &[(PeerId, Vec<u8>)]) -> Vec<(PeerId, Vec<u8>)> {
         let mut sent = Vec::new();
         for (from, frame) in messages {
-            sent.extend(self.step(Event::Received { from: *from, role: None, key: ClientKey::default(), frame }));
+            sent.extend(self.step(Event::Received {
+                from: *from,
+                role: None,
+                key: ClientKey::default(),
+                frame,
+            }));
         }
         sent.extend(self.tick_frames());
         sent
@@ -142,13 +155,23 @@ impl Scenario {
 
     /// Handles a message from a client with this key.
     pub fn receives_from(&mut self, key: ClientKey, frame: Vec<u8>) -> Vec<String> {
-        let mut sent = self.step(Event::Received { from: CLIENT_PEER, role: Some(Role::Client), key, frame: &frame });
+        let mut sent = self.step(Event::Received {
+            from: CLIENT_PEER,
+            role: Some(Role::Client),
+            key,
+            frame: &frame,
+        });
         sent.extend(self.tick_frames());
-        sent.iter().map(|(to, frame)| describe(*to, frame)).collect()
+        sent.iter()
+            .map(|(to, frame)| describe(*to, frame))
+            .collect()
     }
 
     pub fn tick(&mut self) -> Vec<String> {
-        self.tick_frames().iter().map(|(to, frame)| describe(*to, frame)).collect()
+        self.tick_frames()
+            .iter()
+            .map(|(to, frame)| describe(*to, frame))
+            .collect()
     }
 
     fn tick_frames(&mut self) -> Vec<(PeerId, Vec<u8>)> {
@@ -164,7 +187,11 @@ impl Scenario {
     pub fn wait(&mut self, duration: Duration) -> Vec<String> {
         let end = self.now + duration;
         let mut all = Vec::new();
-        while let Some(deadline) = self.core.next_deadline().filter(|deadline| *deadline <= end) {
+        while let Some(deadline) = self
+            .core
+            .next_deadline()
+            .filter(|deadline| *deadline <= end)
+        {
             self.now = deadline.max(self.now);
             all.extend(self.tick());
         }
@@ -175,7 +202,9 @@ impl Scenario {
     /// Finishes the oldest write.
     pub fn persist_one(&mut self) -> Vec<String> {
         let sent = self.write_one();
-        sent.iter().map(|(to, frame)| describe(*to, frame)).collect()
+        sent.iter()
+            .map(|(to, frame)| describe(*to, frame))
+            .collect()
     }
 
     /// Finishes all writes.
@@ -194,7 +223,9 @@ impl Scenario {
         match self.unwritten.pop_front().expect("a pending write") {
             Action::Persist(persist) => {
                 self.disk.persist(&persist);
-                self.step(Event::Persisted { ticket: persist.ticket })
+                self.step(Event::Persisted {
+                    ticket: persist.ticket,
+                })
             }
             Action::SaveSnapshot { ticket, bytes, .. } => {
                 self.disk.snapshot = Some(bytes);
@@ -228,7 +259,9 @@ impl Scenario {
             self.action_count += 1;
             match action {
                 Action::Send { to, frame } => sent.push((to, frame)),
-                Action::Persist(_) | Action::SaveSnapshot { .. } => self.unwritten.push_back(action),
+                Action::Persist(_) | Action::SaveSnapshot { .. } => {
+                    self.unwritten.push_back(action)
+                }
                 Action::ToMaster { .. }
                 | Action::ConnectMaster { .. }
                 | Action::DisconnectMaster { .. }
@@ -237,12 +270,22 @@ impl Scenario {
                 | Action::KeepBackup { .. }
                 | Action::RunBuild { .. }
                 | Action::RefuseEntry { .. } => panic!("there is no other build"),
-                Action::StoreSegment { ticket, bytes, nodes } => {
-                    assert!(nodes.iter().all(|node| node.role == Role::Storage) && !nodes.is_empty());
+                Action::StoreSegment {
+                    ticket,
+                    bytes,
+                    nodes,
+                } => {
+                    assert!(
+                        nodes.iter().all(|node| node.role == Role::Storage) && !nodes.is_empty()
+                    );
                     self.segments.push_back((ticket, bytes));
                 }
                 Action::Admit { keys } => {
-                    self.admitted = keys.into_iter().filter(|key| key.role != 0).map(|key| key.key).collect()
+                    self.admitted = keys
+                        .into_iter()
+                        .filter(|key| key.role != 0)
+                        .map(|key| key.key)
+                        .collect()
                 }
                 Action::Compact { index } => self.disk.compact(index),
                 Action::Log { line, .. } => self.log.push(line),
@@ -265,21 +308,37 @@ impl Scenario {
     fn crashed(self) -> Builder {
         let mut config = self.config;
         config.boot = wire::BootNonce(config.boot.0 + (1 << 32));
-        Builder { config, disk: self.disk, waits_for_disk: self.waits_for_disk }
+        Builder {
+            config,
+            disk: self.disk,
+            waits_for_disk: self.waits_for_disk,
+        }
     }
 
     pub fn registers(&mut self, from: PeerId, record: &NodeRecord) -> &mut Self {
         let replies = self.receives(from, hello(1, record));
-        assert!(replies.iter().any(|words| words.contains("welcome #1")), "{replies:?}");
+        assert!(
+            replies.iter().any(|words| words.contains("welcome #1")),
+            "{replies:?}"
+        );
         self
     }
 
     /// Registers the load balancer's n-th boot and makes it the primary. Returns its epoch.
     pub fn makes_primary(&mut self, start_counter: u32) -> u64 {
-        self.registers(BALANCER_PEER, &a_node(BALANCER, Role::LoadBalancer, start_counter));
-        self.receives(BALANCER_PEER, balancer_heartbeat(boot(start_counter), 0, &[]));
+        self.registers(
+            BALANCER_PEER,
+            &a_node(BALANCER, Role::LoadBalancer, start_counter),
+        );
+        self.receives(
+            BALANCER_PEER,
+            balancer_heartbeat(boot(start_counter), 0, &[]),
+        );
         let epoch = self.core.state().epoch;
-        assert_eq!((epoch.load_balancer, epoch.boot), (BALANCER, boot(start_counter)));
+        assert_eq!(
+            (epoch.load_balancer, epoch.boot),
+            (BALANCER, boot(start_counter))
+        );
         epoch.number
     }
 
@@ -291,7 +350,9 @@ impl Scenario {
     pub fn runs_all(&mut self, runs: &[(JobId, u32, u32, NodeId)]) {
         for (worker, peer) in [(W1, W1_PEER), (W2, W2_PEER)] {
             let own = runs.iter().filter(|(.., node)| *node == worker);
-            let items: Vec<_> = own.map(|(job, first, count, _)| an_item(*job, *first, *count, 1)).collect();
+            let items: Vec<_> = own
+                .map(|(job, first, count, _)| an_item(*job, *first, *count, 1))
+                .collect();
             if items.is_empty() {
                 continue;
             }
@@ -308,8 +369,14 @@ impl Scenario {
 pub fn describe(to: PeerId, frame: &[u8]) -> String {
     let to = to.0;
     match Message::decode(frame).expect("a valid message") {
-        Message::JobAccepted(fixed, _) => format!("{to}: job_accepted #{} number {}", fixed.request, fixed.number),
-        Message::Committed(fixed, _) => format!("{to}: committed #{} changed {}", fixed.request, fixed.changed),
+        Message::JobAccepted(fixed, _) => format!(
+            "{to}: job_accepted #{} number {}",
+            fixed.request, fixed.number
+        ),
+        Message::Committed(fixed, _) => format!(
+            "{to}: committed #{} changed {}",
+            fixed.request, fixed.changed
+        ),
         Message::ResultConfirmed(fixed, _) => format!("{to}: confirmed {}", fixed.batch),
         Message::LeaderHeartbeat(fixed, _) => format!("{to}: heartbeat epoch {}", fixed.epoch),
         Message::NodeWelcome(fixed, body) => {
@@ -319,32 +386,67 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
         }
         Message::Error(fixed, detail) => {
             let code = ErrorCode::from_number(fixed.code).expect("a known code");
-            format!("{to}: error {code} #{}: {}", fixed.request, String::from_utf8_lossy(detail))
+            format!(
+                "{to}: error {code} #{}: {}",
+                fixed.request,
+                String::from_utf8_lossy(detail)
+            )
         }
         Message::WatchBatch(fixed, body) => {
             let events: Vec<String> = events(&fixed, body).iter().map(event_word).collect();
-            let kind = if fixed.is_snapshot { "snapshot" } else { "batch" };
-            format!("{to}: {kind} #{} ({}, {}] {}", fixed.request, fixed.after, fixed.index, events.join("; "))
+            let kind = if fixed.is_snapshot {
+                "snapshot"
+            } else {
+                "batch"
+            };
+            format!(
+                "{to}: {kind} #{} ({}, {}] {}",
+                fixed.request,
+                fixed.after,
+                fixed.index,
+                events.join("; ")
+            )
         }
         Message::LedgerReply(fixed, reply) => {
             let reply = ledger::Reply::decode(reply).expect("a valid reply");
-            let outcome = reply.outcome.map_or_else(|rejection| rejection.code.into_owned(), |_| "done".into());
-            format!("{to}: reply #{} {outcome}{}", fixed.request, if reply.is_replayed { " before" } else { "" })
+            let outcome = reply
+                .outcome
+                .map_or_else(|rejection| rejection.code.into_owned(), |_| "done".into());
+            format!(
+                "{to}: reply #{} {outcome}{}",
+                fixed.request,
+                if reply.is_replayed { " before" } else { "" }
+            )
         }
         Message::RequeueChunk(fixed, _) => {
-            format!("{to}: requeue #{} chunk {} attempt {}", fixed.request, fixed.chunk, fixed.attempt)
+            format!(
+                "{to}: requeue #{} chunk {} attempt {}",
+                fixed.request, fixed.chunk, fixed.attempt
+            )
         }
-        Message::ChunkRequeued(fixed, _) => format!("{to}: requeued #{} {}", fixed.request, fixed.was_running),
+        Message::ChunkRequeued(fixed, _) => {
+            format!("{to}: requeued #{} {}", fixed.request, fixed.was_running)
+        }
         Message::ReadOutput(fixed, _) => {
-            format!("{to}: read #{} chunk {} attempt {} at {}", fixed.request, fixed.chunk, fixed.attempt, fixed.offset)
+            format!(
+                "{to}: read #{} chunk {} attempt {} at {}",
+                fixed.request, fixed.chunk, fixed.attempt, fixed.offset
+            )
         }
         Message::OutputRead(fixed, bytes) => {
-            format!("{to}: output #{} attempt {} '{}'", fixed.request, fixed.attempt, String::from_utf8_lossy(bytes))
+            format!(
+                "{to}: output #{} attempt {} '{}'",
+                fixed.request,
+                fixed.attempt,
+                String::from_utf8_lossy(bytes)
+            )
         }
         // Tests that read other answers use `asks`.
         Message::Answer(fixed, body) => match LedgerAnswer::from_record(body) {
             Ok(LedgerAnswer::View { json, .. }) => format!("{to}: shown #{} {json}", fixed.request),
-            Ok(LedgerAnswer::Rejected { code, message }) => format!("{to}: shown #{} {code}{message}", fixed.request),
+            Ok(LedgerAnswer::Rejected { code, message }) => {
+                format!("{to}: shown #{} {code}{message}", fixed.request)
+            }
             Err(_) => format!("{to}: answer #{}", fixed.request),
         },
         other => panic!("a master does not send {:?}", other.kind()),
@@ -353,7 +455,9 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
 
 pub fn events<'a>(fixed: &WatchBatch, body: &'a [u8]) -> Vec<LogEvent<'a>> {
     let mut from = Reader::new(body);
-    let read = (0..fixed.num_events).map(|_| LogEvent::decode(&mut from).expect("an event")).collect();
+    let read = (0..fixed.num_events)
+        .map(|_| LogEvent::decode(&mut from).expect("an event"))
+        .collect();
     assert!(from.is_empty());
     read
 }
@@ -364,7 +468,9 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
         LogEvent::GraphAccepted { number, .. } => format!("accepted graph {number}"),
         LogEvent::ChunksEnded { state, ranges, .. } => format!("{state} {}", ranges[0].first),
         LogEvent::HolderFreed { ranges, .. } => format!("freed {}", ranges[0].first),
-        LogEvent::ChunksWaiting { attempt, ranges, .. } => format!("waiting {} for {attempt}", ranges[0].first),
+        LogEvent::ChunksWaiting {
+            attempt, ranges, ..
+        } => format!("waiting {} for {attempt}", ranges[0].first),
         LogEvent::JobEnded { state, .. } => format!("job {state}"),
         LogEvent::EpochGranted { epoch, .. } => format!("epoch {epoch}"),
         LogEvent::NodeRegistered { node } => format!("node {}", node.name),
@@ -372,8 +478,17 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
         LogEvent::JobChanged { control, .. } => format!("changed to priority {}", control.priority),
         LogEvent::JobPlaced { nodes, .. } => format!("placed on {} nodes", nodes.len()),
         LogEvent::QuotasChanged { .. } => "quotas".into(),
-        LogEvent::JobSnapshot { number, ended, attempts, .. } => {
-            format!("job {number} with {} sets, {} attempts", ended.len(), attempts.len())
+        LogEvent::JobSnapshot {
+            number,
+            ended,
+            attempts,
+            ..
+        } => {
+            format!(
+                "job {number} with {} sets, {} attempts",
+                ended.len(),
+                attempts.len()
+            )
         }
     }
 }
@@ -394,15 +509,21 @@ impl Scenario {
         question: Q,
     ) -> Result<Q::Answer, (ErrorCode, String)> {
         let frame = question.frame(CLIENT, 1, 0);
-        let mut sent = self.step(Event::Received { from: CLIENT_PEER, role: Some(role), key, frame: &frame });
+        let mut sent = self.step(Event::Received {
+            from: CLIENT_PEER,
+            role: Some(role),
+            key,
+            frame: &frame,
+        });
         sent.extend(self.step(Event::Tick));
         sent.retain(|(to, _)| *to == CLIENT_PEER);
         assert_eq!(sent.len(), 1);
         match Message::decode(&sent[0].1).expect("a valid message") {
             Message::Answer(_, body) => Ok(Q::Answer::from_record(body).expect("a valid answer")),
-            Message::Error(error, detail) => {
-                Err((ErrorCode::from_number(error.code).expect("a code"), bytes_text(detail)))
-            }
+            Message::Error(error, detail) => Err((
+                ErrorCode::from_number(error.code).expect("a code"),
+                bytes_text(detail),
+            )),
             other => panic!("answered by {:?}", other.kind()),
         }
     }

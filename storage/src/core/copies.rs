@@ -22,18 +22,32 @@ impl Storage {
         if is_copy {
             return self.send_receipts(&client, &[]);
         }
-        self.continue_copies(AwaitedCopies { client, asked: Vec::new(), stored_by: Vec::new() });
+        self.continue_copies(AwaitedCopies {
+            client,
+            asked: Vec::new(),
+            stored_by: Vec::new(),
+        });
     }
 
     /// Sends the file to the next node. If there are enough copies or no nodes are left, sends the client its receipts.
     fn continue_copies(&mut self, mut copies: AwaitedCopies) {
         let file = copies.client.sealed.file;
         let is_complete = copies.stored_by.len() + 1 >= self.copy_targets.copies;
-        let next = self.copy_targets.next(file, &copies.asked).filter(|_| !is_complete);
-        match next.filter(|node| !self.copy_targets.unavailable.contains(&node.node)).cloned() {
+        let next = self
+            .copy_targets
+            .next(file, &copies.asked)
+            .filter(|_| !is_complete);
+        match next
+            .filter(|node| !self.copy_targets.unavailable.contains(&node.node))
+            .cloned()
+        {
             Some(to) => {
                 copies.asked.push(to.node);
-                let order = DiskOrder::Copy { to: Box::new(to), files: vec![file], is_awaited: true };
+                let order = DiskOrder::Copy {
+                    to: Box::new(to),
+                    files: vec![file],
+                    is_awaited: true,
+                };
                 self.order(PendingOrder::Copy { copies }, order);
             }
             None => self.send_receipts(&copies.client, &copies.stored_by),
@@ -42,7 +56,10 @@ impl Storage {
 
     pub(super) fn on_copied(&mut self, mut copies: AwaitedCopies, result: DiskResult) {
         let node = *copies.asked.last().expect("a node was asked");
-        if self.count_copies(node, result).contains(&copies.client.sealed) {
+        if self
+            .count_copies(node, result)
+            .contains(&copies.client.sealed)
+        {
             copies.stored_by.push(node);
         }
         self.continue_copies(copies);
@@ -50,13 +67,18 @@ impl Storage {
 
     /// Counts the copies that a node has stored, and notes whether it is available. Returns the files.
     fn count_copies(&mut self, node: NodeId, result: DiskResult) -> Vec<Sealed> {
-        let Ok(DiskOutput::Copied { files, is_unavailable }) = result else {
+        let Ok(DiskOutput::Copied {
+            files,
+            is_unavailable,
+        }) = result
+        else {
             unreachable!("a copy returned {result:?}")
         };
         self.counts.copies += files.len() as u64;
         if is_unavailable {
             self.copy_targets.unavailable.insert(node);
-            self.timers.set_earlier(Timer::Unavailable, self.now + RETRY_INTERVAL);
+            self.timers
+                .set_earlier(Timer::Unavailable, self.now + RETRY_INTERVAL);
         } else {
             self.copy_targets.unavailable.remove(&node);
         }
@@ -68,7 +90,12 @@ impl Storage {
     pub(super) fn on_unavailable_due(&mut self) {
         let targets = &self.copy_targets;
         let is_unavailable = |node: &&NodeRecord| targets.unavailable.contains(&node.node);
-        let unavailable: Vec<NodeRecord> = targets.others.iter().filter(is_unavailable).cloned().collect();
+        let unavailable: Vec<NodeRecord> = targets
+            .others
+            .iter()
+            .filter(is_unavailable)
+            .cloned()
+            .collect();
         for to in unavailable {
             self.copy_in_background(to, Vec::new());
         }
@@ -76,17 +103,32 @@ impl Storage {
 
     fn copy_in_background(&mut self, to: NodeRecord, files: Vec<FileId>) {
         let pending = PendingOrder::BackgroundCopy { node: to.node };
-        self.order(pending, DiskOrder::Copy { to: Box::new(to), files, is_awaited: false });
+        self.order(
+            pending,
+            DiskOrder::Copy {
+                to: Box::new(to),
+                files,
+                is_awaited: false,
+            },
+        );
     }
 
     fn receipt(&self, node: NodeId, sealed: &Sealed) -> Receipt {
         let Sealed { file, hash, length } = *sealed;
-        Receipt { node, mac: content::receipt(&self.config.receipt_key, node, file, hash, length) }
+        Receipt {
+            node,
+            mac: content::receipt(&self.config.receipt_key, node, file, hash, length),
+        }
     }
 
     /// Sends `put_done` with receipts for this node and `others`.
     fn send_receipts(&mut self, client: &AwaitedReceipts, others: &[NodeId]) {
-        let AwaitedReceipts { key, request, to, sealed } = client;
+        let AwaitedReceipts {
+            key,
+            request,
+            to,
+            sealed,
+        } = client;
         let mut body = Writer::new();
         for node in [&[self.config.node], others].concat() {
             body.plain(&self.receipt(node, sealed));
@@ -105,8 +147,13 @@ impl Storage {
     /// Handles the leader's list of files with too few copies. A list that arrives while another is being copied is
     /// ignored, because the leader sends it again.
     pub(super) fn on_copy_files(&mut self, from: PeerId, num_files: u32, body: &[u8]) {
-        let Ok(files) = Reader::new(body).slice::<FileId>(num_files as usize) else { return };
-        let is_busy = self.pending.values().any(|order| matches!(order, PendingOrder::BackgroundCopy { .. }));
+        let Ok(files) = Reader::new(body).slice::<FileId>(num_files as usize) else {
+            return;
+        };
+        let is_busy = self
+            .pending
+            .values()
+            .any(|order| matches!(order, PendingOrder::BackgroundCopy { .. }));
         if self.leader() != Some(from) || is_busy {
             return;
         }
@@ -129,10 +176,22 @@ impl Storage {
         let Some(leader) = self.leader() else { return };
         for sealed in files {
             let Sealed { file, hash, length } = sealed;
-            let receipts = [self.config.node, node].map(|node| self.receipt(node, &sealed)).to_vec();
+            let receipts = [self.config.node, node]
+                .map(|node| self.receipt(node, &sealed))
+                .to_vec();
             let mut body = Writer::new();
-            StoredFile { file, hash, length, class: FileClass::Input, receipts }.encode(&mut body);
-            let fixed = RecordFile { request: self.next_request(), ..RecordFile::DEFAULT };
+            StoredFile {
+                file,
+                hash,
+                length,
+                class: FileClass::Input,
+                receipts,
+            }
+            .encode(&mut body);
+            let fixed = RecordFile {
+                request: self.next_request(),
+                ..RecordFile::DEFAULT
+            };
             self.send(leader, &fixed, &body.bytes);
         }
     }

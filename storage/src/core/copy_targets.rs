@@ -24,15 +24,26 @@ pub struct CopyTargets {
 
 impl CopyTargets {
     pub fn new(failure_domain: String) -> Self {
-        Self { copies: COPIES_DEFAULT as usize, others: Vec::new(), failure_domain, unavailable: BTreeSet::new() }
+        Self {
+            copies: COPIES_DEFAULT as usize,
+            others: Vec::new(),
+            failure_domain,
+            unavailable: BTreeSet::new(),
+        }
     }
 
     /// Applies a list of nodes from the masters. A node that has restarted counts as available again.
     pub fn update(&mut self, listed: Vec<NodeRecord>, own: NodeId, copies: u32) {
         self.copies = copies as usize;
-        let is_other = |node: &NodeRecord| node.role == Role::Storage && node.node != own && !node.endpoint.is_empty();
+        let is_other = |node: &NodeRecord| {
+            node.role == Role::Storage && node.node != own && !node.endpoint.is_empty()
+        };
         let others: Vec<NodeRecord> = listed.into_iter().filter(is_other).collect();
-        let is_known = |node: &NodeRecord| self.others.iter().any(|o| (o.node, o.boot) == (node.node, node.boot));
+        let is_known = |node: &NodeRecord| {
+            self.others
+                .iter()
+                .any(|o| (o.node, o.boot) == (node.node, node.boot))
+        };
         for node in others.iter().filter(|node| !is_known(node)) {
             self.unavailable.remove(&node.node);
         }
@@ -49,9 +60,22 @@ impl CopyTargets {
         let used: Vec<&String> = holders.map(domain).chain([&self.failure_domain]).collect();
         let is_apart = |node: &NodeRecord| domain(node).is_empty() || !used.contains(&domain(node));
         let is_staying = |node: &NodeRecord| node.state != NodeState::Draining;
-        let value = |node: &NodeRecord| (!self.unavailable.contains(&node.node), is_staying(node), is_apart(node));
-        let others = self.others.iter().filter(|node| !asked.contains(&node.node));
-        others.max_by(|a, b| value(a).cmp(&value(b)).then(score(file, a).total_cmp(&score(file, b))))
+        let value = |node: &NodeRecord| {
+            (
+                !self.unavailable.contains(&node.node),
+                is_staying(node),
+                is_apart(node),
+            )
+        };
+        let others = self
+            .others
+            .iter()
+            .filter(|node| !asked.contains(&node.node));
+        others.max_by(|a, b| {
+            value(a)
+                .cmp(&value(b))
+                .then(score(file, a).total_cmp(&score(file, b)))
+        })
     }
 
     /// All nodes that should store a copy of `file`, except this one.

@@ -22,11 +22,25 @@ pub struct Sealed {
 pub enum DiskOrder {
     /// Begin an upload with this number, unless the store has a file with this hash. With `is_checked`, a stored copy
     /// counts only after it has been checked. Only results of chunks (`is_result`) may use the reserved disk space.
-    Begin { upload: u64, length: Option<u64>, hash: Hash, is_result: bool, is_checked: bool },
+    Begin {
+        upload: u64,
+        length: Option<u64>,
+        hash: Hash,
+        is_result: bool,
+        is_checked: bool,
+    },
     /// Write the second frame of the current message, which has this length.
-    Write { upload: u64, offset: u64, length: u64 },
+    Write {
+        upload: u64,
+        offset: u64,
+        length: u64,
+    },
     /// Verify the content of an upload, and make it durable.
-    Commit { upload: u64, hash: Hash, length: u64 },
+    Commit {
+        upload: u64,
+        hash: Hash,
+        length: u64,
+    },
     /// Delete an unfinished upload.
     Abort { upload: u64 },
     /// Read the content that a peer asks for.
@@ -36,10 +50,19 @@ pub enum DiskOrder {
     /// Check the content of a file, and remove the file from the store if it is damaged.
     Check { file: FileId },
     /// Copy files to another storage node. With `is_awaited`, a client waits for the copy.
-    Copy { to: Box<NodeRecord>, files: Vec<FileId>, is_awaited: bool },
+    Copy {
+        to: Box<NodeRecord>,
+        files: Vec<FileId>,
+        is_awaited: bool,
+    },
     /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the masters' list. `group`
     /// identifies the group of masters. The first comparison binds the store to that group.
-    Compare { group: u64, after: FileId, last: FileId, files: Vec<FileId> },
+    Compare {
+        group: u64,
+        after: FileId,
+        last: FileId,
+        files: Vec<FileId>,
+    },
     /// Move files to the trash.
     Discard { files: Vec<FileId> },
     /// Delete files that have been in the trash for `age`.
@@ -68,16 +91,26 @@ pub enum DiskOutput {
     /// The file was checked. If it was damaged, it has been removed from the store.
     Checked { is_right: bool },
     /// The files that the other node now has. `is_unavailable` is true if that node did not answer or had no room.
-    Copied { files: Vec<Sealed>, is_unavailable: bool },
+    Copied {
+        files: Vec<Sealed>,
+        is_unavailable: bool,
+    },
     /// Listed files that are not in the store, and stored files that are not listed. If there are many differences, the
     /// lists are truncated, and the next comparison finds the rest.
-    Compared { missing: Vec<FileId>, unlisted: Vec<FileId> },
+    Compared {
+        missing: Vec<FileId>,
+        unlisted: Vec<FileId>,
+    },
     /// The files are in the trash.
     Discarded,
     /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new input files.
     TrashEmptied { is_full: bool },
     /// The file that was checked; nil if the end of the store was reached.
-    Scrubbed { file: FileId, length: u64, is_right: bool },
+    Scrubbed {
+        file: FileId,
+        length: u64,
+        is_right: bool,
+    },
 }
 
 /// Why an order was not performed.

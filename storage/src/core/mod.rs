@@ -4,7 +4,10 @@
 //! operation (an order) has a ticket, which comes back with the result. A reply that depends on an order is sent only
 //! after the result has arrived.
 
-#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 
 mod copies;
 mod copy_targets;
@@ -24,8 +27,8 @@ use content::{Ask, ServeRefusal, StoreError};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::record::Placement;
 use wire::{
-    BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FixedPart, Instant, JobId, Kind, MasterAction,
-    MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
+    BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FixedPart, Instant, JobId, Kind,
+    MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
 };
 
 pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
@@ -110,11 +113,22 @@ pub enum Event<'a> {
     /// The first frame of a message, and the length of the second one in bytes (0 = none). The shell drops the second
     /// frame after this event, unless an action uses it. `key` is the key of an account or a worker, or zero for
     /// other peers.
-    Received { from: PeerId, key: ClientKey, frame: &'a [u8], payload: u64 },
+    Received {
+        from: PeerId,
+        key: ClientKey,
+        frame: &'a [u8],
+        payload: u64,
+    },
     /// The disk has finished an order.
-    Performed { ticket: DiskTicket, result: DiskResult },
+    Performed {
+        ticket: DiskTicket,
+        result: DiskResult,
+    },
     /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
-    Connecting { peer: PeerId, address: MasterAddress },
+    Connecting {
+        peer: PeerId,
+        address: MasterAddress,
+    },
     /// The disk has no room for new input files. The core finds out itself when it has room again.
     DiskFull,
     /// Whether writes take many seconds.
@@ -131,7 +145,10 @@ pub enum Action {
     /// Send `frame`, followed by the content that the finished order has read.
     SendContent { to: PeerId, frame: Vec<u8> },
     /// Give an order to the disk. The answer is `Event::Performed`.
-    Order { ticket: DiskTicket, order: DiskOrder },
+    Order {
+        ticket: DiskTicket,
+        order: DiskOrder,
+    },
     /// Connect to a master. The answer is `Event::Connecting`.
     Connect { address: MasterAddress },
     /// Close the connection to a master.
@@ -275,9 +292,16 @@ impl Storage {
         self.now = now;
         let leader = self.leader();
         match event {
-            Event::Received { from, key, frame, payload } => self.on_frame(from, key, frame, payload),
+            Event::Received {
+                from,
+                key,
+                frame,
+                payload,
+            } => self.on_frame(from, key, frame, payload),
             Event::Performed { ticket, result } => self.on_performed(ticket, result),
-            Event::Connecting { peer, address } => self.masters.on_connecting(peer, address, &mut self.actions),
+            Event::Connecting { peer, address } => {
+                self.masters.on_connecting(peer, address, &mut self.actions)
+            }
             Event::DiskFull => self.set_full(true),
             Event::DiskStalled { is_stalled } => self.is_stalled = is_stalled,
             Event::Tick => {}
@@ -295,7 +319,11 @@ impl Storage {
 
     /// When `step` needs the next `Event::Tick`.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next_deadline().into_iter().chain(self.masters.next_deadline()).min()
+        self.timers
+            .next_deadline()
+            .into_iter()
+            .chain(self.masters.next_deadline())
+            .min()
     }
 
     pub fn counts(&self) -> StorageCounts {
@@ -315,7 +343,9 @@ impl Storage {
             Ok(message) => message,
             Err(error) => {
                 let refusal = wire::refusal(self.config.node, frame, error);
-                return self.actions.extend(refusal.map(|frame| Action::Send { to: from, frame }));
+                return self
+                    .actions
+                    .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
         let (sender, kind) = (message.header().sender(), message.kind());
@@ -332,17 +362,32 @@ impl Storage {
         }
         let may_read = |file: FileId| readable.as_ref().is_none_or(|files| files.contains(&file));
         // A block has no request number, so a refusal names the upload.
-        let request = if let ToStorage::PutBlock(block, _) = message { block.upload } else { message.request() };
+        let request = if let ToStorage::PutBlock(block, _) = message {
+            block.upload
+        } else {
+            message.request()
+        };
         let result = match message {
-            ToStorage::HaveRequest(have, body) => self.on_have_request(from, &have, body, is_worker, may_read),
+            ToStorage::HaveRequest(have, body) => {
+                self.on_have_request(from, &have, body, is_worker, may_read)
+            }
             // Senders turn to another node if this one is silent, as they do if it is dead.
-            ToStorage::PutBegin(..) | ToStorage::PutBlock(..) | ToStorage::PutCommit(..) if self.is_stalled => return,
-            ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => {
-                Err(refusal(ErrorCode::NotAllowed, "this key does not allow storing files"))
+            ToStorage::PutBegin(..) | ToStorage::PutBlock(..) | ToStorage::PutCommit(..)
+                if self.is_stalled =>
+            {
+                return;
             }
-            ToStorage::PutBegin(begin, _) => {
-                self.on_put_begin(from, account, sender, &begin, may_read(FileId::of(begin.hash)))
-            }
+            ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => Err(refusal(
+                ErrorCode::NotAllowed,
+                "this key does not allow storing files",
+            )),
+            ToStorage::PutBegin(begin, _) => self.on_put_begin(
+                from,
+                account,
+                sender,
+                &begin,
+                may_read(FileId::of(begin.hash)),
+            ),
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {
                 self.on_put_commit(from, sender, &commit, may_read(FileId::of(commit.hash)))
@@ -350,23 +395,38 @@ impl Storage {
             ToStorage::FileRequest(request, _) if !may_read(request.file_uuid) => {
                 // The job may just have ended. The worker must not conclude that the file is lost.
                 let why = match is_worker {
-                    true => refusal(ErrorCode::NotAllowed, "no live job of this worker needs the file"),
+                    true => refusal(
+                        ErrorCode::NotAllowed,
+                        "no live job of this worker needs the file",
+                    ),
                     false => StoreError::FileUnknown(request.file_uuid).into(),
                 };
                 let frame = Ask::of(&request).refusal(self.config.node, &why);
                 return self.actions.push(Action::Send { to: from, frame });
             }
-            ToStorage::FileRequest(request, _) => return self.on_file_request(from, Ask::of(&request)),
-            ToStorage::Answer(answer, body) if self.leader() == Some(from) => return self.on_answer(&answer, body),
+            ToStorage::FileRequest(request, _) => {
+                return self.on_file_request(from, Ask::of(&request));
+            }
+            ToStorage::Answer(answer, body) if self.leader() == Some(from) => {
+                return self.on_answer(&answer, body);
+            }
             ToStorage::Answer(..) => return,
-            ToStorage::NodeWelcome(welcome, body) => return self.on_node_welcome(from, &welcome, body),
+            ToStorage::NodeWelcome(welcome, body) => {
+                return self.on_node_welcome(from, &welcome, body);
+            }
             ToStorage::LeaderHeartbeat(heartbeat, _) => {
                 return self.masters.on_leader_heartbeat(from, &heartbeat, self.now);
             }
             ToStorage::Error(error, detail) => return self.on_error(from, &error, detail),
-            ToStorage::CopyFiles(fixed, body) => return self.on_copy_files(from, fixed.num_files, body),
-            ToStorage::ReconcileFiles(page, body) => return self.on_reconcile_files(from, &page, body),
-            ToStorage::Committed(committed, _) => return self.on_request_committed(committed.request),
+            ToStorage::CopyFiles(fixed, body) => {
+                return self.on_copy_files(from, fixed.num_files, body);
+            }
+            ToStorage::ReconcileFiles(page, body) => {
+                return self.on_reconcile_files(from, &page, body);
+            }
+            ToStorage::Committed(committed, _) => {
+                return self.on_request_committed(committed.request);
+            }
         };
         if let Err(refusal) = result {
             self.refuse(from, kind, request, &refusal);
@@ -374,22 +434,40 @@ impl Storage {
     }
 
     fn on_performed(&mut self, ticket: DiskTicket, result: DiskResult) {
-        let pending = self.pending.remove(&ticket).expect("the disk performs each order once");
+        let pending = self
+            .pending
+            .remove(&ticket)
+            .expect("the disk performs each order once");
         match pending {
             PendingOrder::Begin { key, request } => self.on_begun(key, request, result),
             PendingOrder::Write { key, upload } => self.on_written(key, upload, result),
-            PendingOrder::Commit { key, upload, request, to, is_copy } => {
+            PendingOrder::Commit {
+                key,
+                upload,
+                request,
+                to,
+                is_copy,
+            } => {
                 self.on_committed(key, upload, request, to, is_copy, result);
             }
             PendingOrder::Copy { copies } => self.on_copied(copies, result),
             PendingOrder::BackgroundCopy { node } => self.on_background_copied(node, result),
             PendingOrder::Read { to, ask } => self.on_read(to, ask, result),
-            PendingOrder::Have { to, request, num_files } => self.on_had(to, request, num_files, result),
+            PendingOrder::Have {
+                to,
+                request,
+                num_files,
+            } => self.on_had(to, request, num_files, result),
             PendingOrder::Check { file } => self.on_checked(file, result),
-            PendingOrder::Compare { to_go, is_removed } => self.on_compared(to_go, is_removed, result),
+            PendingOrder::Compare { to_go, is_removed } => {
+                self.on_compared(to_go, is_removed, result)
+            }
             PendingOrder::Discard => self.reconciler.dropping = None,
             PendingOrder::EmptyTrash => {
-                self.set_full(matches!(result, Ok(DiskOutput::TrashEmptied { is_full: true })));
+                self.set_full(matches!(
+                    result,
+                    Ok(DiskOutput::TrashEmptied { is_full: true })
+                ));
             }
             PendingOrder::Abort => {}
             PendingOrder::Scrub => self.on_scrubbed(result),
@@ -401,7 +479,12 @@ impl Storage {
             Timer::Heartbeat => self.on_heartbeat_due(),
             Timer::IdleUploads => self.on_idle_uploads(),
             Timer::Trash => self.on_trash_due(),
-            Timer::Scrub => self.order(PendingOrder::Scrub, DiskOrder::Scrub { after: self.reconciler.scrubbed }),
+            Timer::Scrub => self.order(
+                PendingOrder::Scrub,
+                DiskOrder::Scrub {
+                    after: self.reconciler.scrubbed,
+                },
+            ),
             Timer::Unavailable => self.on_unavailable_due(),
         }
     }
@@ -409,7 +492,10 @@ impl Storage {
     fn order(&mut self, pending: PendingOrder, order: DiskOrder) {
         self.last_ticket.0 += 1;
         self.pending.insert(self.last_ticket, pending);
-        self.actions.push(Action::Order { ticket: self.last_ticket, order });
+        self.actions.push(Action::Order {
+            ticket: self.last_ticket,
+            order,
+        });
     }
 
     /// Checks the content of a file, unless a check is already pending. Returns false if too many checks are pending.
@@ -426,7 +512,9 @@ impl Storage {
     }
 
     fn on_checked(&mut self, file: FileId, result: DiskResult) {
-        let Ok(DiskOutput::Checked { is_right }) = result else { unreachable!("a check returned {result:?}") };
+        let Ok(DiskOutput::Checked { is_right }) = result else {
+            unreachable!("a check returned {result:?}")
+        };
         self.checks.remove(&file);
         self.continue_uploads(file);
         if !is_right {
@@ -441,12 +529,22 @@ impl Storage {
     }
 
     fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
-        self.actions.push(Action::Send { to, frame: message.frame(self.config.node, body) });
+        self.actions.push(Action::Send {
+            to,
+            frame: message.frame(self.config.node, body),
+        });
     }
 
     fn refuse(&mut self, to: PeerId, kind: Kind, request: u64, refusal: &ServeRefusal) {
         let ServeRefusal { code, detail } = refusal;
-        let frame = wire::error_frame(self.config.node, *code, Some(kind), request, JobId::NIL, detail);
+        let frame = wire::error_frame(
+            self.config.node,
+            *code,
+            Some(kind),
+            request,
+            JobId::NIL,
+            detail,
+        );
         self.actions.push(Action::Send { to, frame });
     }
 
@@ -472,12 +570,16 @@ impl Storage {
         let blocks: u32 = writes.values().sum();
         assert_eq!(blocks, self.uploads.blocks_in_flight);
         assert!(blocks <= limits.blocks_in_flight_max);
-        self.uploads.check_invariants(&writes, &self.checks, limits.blocks_per_upload_max);
+        self.uploads
+            .check_invariants(&writes, &self.checks, limits.blocks_per_upload_max);
     }
 }
 
 fn refusal(code: ErrorCode, detail: impl Into<String>) -> ServeRefusal {
-    ServeRefusal { code, detail: detail.into() }
+    ServeRefusal {
+        code,
+        detail: detail.into(),
+    }
 }
 
 fn busy(detail: impl Into<String>) -> ServeRefusal {

@@ -30,16 +30,44 @@ pub struct AwaitedCopies {
 /// An order to the disk that is not finished, with the state needed to handle its result.
 #[derive(Clone, Debug)]
 pub enum PendingOrder {
-    Begin { key: UploadKey, request: u64 },
-    Write { key: UploadKey, upload: u64 },
-    Commit { key: UploadKey, upload: u64, request: u64, to: PeerId, is_copy: bool },
-    Copy { copies: AwaitedCopies },
-    BackgroundCopy { node: NodeId },
+    Begin {
+        key: UploadKey,
+        request: u64,
+    },
+    Write {
+        key: UploadKey,
+        upload: u64,
+    },
+    Commit {
+        key: UploadKey,
+        upload: u64,
+        request: u64,
+        to: PeerId,
+        is_copy: bool,
+    },
+    Copy {
+        copies: AwaitedCopies,
+    },
+    BackgroundCopy {
+        node: NodeId,
+    },
     Abort,
-    Read { to: PeerId, ask: Ask },
-    Have { to: PeerId, request: u64, num_files: u32 },
-    Check { file: FileId },
-    Compare { to_go: Vec<FileId>, is_removed: bool },
+    Read {
+        to: PeerId,
+        ask: Ask,
+    },
+    Have {
+        to: PeerId,
+        request: u64,
+        num_files: u32,
+    },
+    Check {
+        file: FileId,
+    },
+    Compare {
+        to_go: Vec<FileId>,
+        is_removed: bool,
+    },
     Discard,
     EmptyTrash,
     Scrub,

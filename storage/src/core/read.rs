@@ -17,12 +17,17 @@ impl Storage {
     pub(super) fn on_file_request(&mut self, from: PeerId, ask: Ask) {
         let size = ask.size_max();
         let limits = &self.config.limits;
-        if self.read_bytes + size > limits.read_bytes_max || self.requests_of(from) >= limits.reads_per_peer_max {
+        if self.read_bytes + size > limits.read_bytes_max
+            || self.requests_of(from) >= limits.reads_per_peer_max
+        {
             let frame = ask.refusal(self.config.node, &busy("too many simultaneous reads"));
             return self.actions.push(Action::Send { to: from, frame });
         }
         self.read_bytes += size;
-        self.order(PendingOrder::Read { to: from, ask }, DiskOrder::Read { ask });
+        self.order(
+            PendingOrder::Read { to: from, ask },
+            DiskOrder::Read { ask },
+        );
     }
 
     pub(super) fn on_read(&mut self, to: PeerId, ask: Ask, result: DiskResult) {
@@ -35,7 +40,10 @@ impl Storage {
             Ok(other) => unreachable!("a read returned {other:?}"),
             Err(error) => {
                 let refusal = self.refusal_of(error);
-                self.actions.push(Action::Send { to, frame: ask.refusal(self.config.node, &refusal) });
+                self.actions.push(Action::Send {
+                    to,
+                    frame: ask.refusal(self.config.node, &refusal),
+                });
             }
         }
     }
@@ -64,27 +72,47 @@ impl Storage {
         let (request, num_files) = (have.request, have.num_files);
         let (ids, rest) = body.as_chunks::<16>();
         if ids.len() as u64 != u64::from(num_files) || !rest.is_empty() {
-            let detail = format!("num_files is {num_files}, but the body has {} bytes", body.len());
+            let detail = format!(
+                "num_files is {num_files}, but the body has {} bytes",
+                body.len()
+            );
             return Err(refusal(ErrorCode::Malformed, detail));
         }
         if self.requests_of(from) >= self.config.limits.reads_per_peer_max {
             return Err(busy("too many simultaneous requests"));
         }
-        let shown = |id: &[u8; 16]| Some(FileId(*id)).filter(|file| may_read(*file)).unwrap_or(FileId::NIL);
+        let shown = |id: &[u8; 16]| {
+            Some(FileId(*id))
+                .filter(|file| may_read(*file))
+                .unwrap_or(FileId::NIL)
+        };
         let files: Vec<FileId> = ids.iter().map(shown).collect();
         let is_read = have.is_checked && (!is_worker || self.admit_worker_check(&files));
         // A request that only checks the files needs no lease.
-        if !is_read && !files.iter().filter(|file| !file.is_nil()).all(|file| self.renew_lease(*file)) {
+        if !is_read
+            && !files
+                .iter()
+                .filter(|file| !file.is_nil())
+                .all(|file| self.renew_lease(*file))
+        {
             return Err(busy("one of the files is being deleted"));
         }
-        self.order(PendingOrder::Have { to: from, request, num_files }, DiskOrder::Have { files, is_read });
+        self.order(
+            PendingOrder::Have {
+                to: from,
+                request,
+                num_files,
+            },
+            DiskOrder::Have { files, is_read },
+        );
         Ok(())
     }
 
     /// Returns true if a worker may have these files checked now, and records that.
     fn admit_worker_check(&mut self, files: &[FileId]) -> bool {
         let now = self.now;
-        self.worker_checks.retain(|_, at| now.since(*at) < WORKER_CHECK_INTERVAL);
+        self.worker_checks
+            .retain(|_, at| now.since(*at) < WORKER_CHECK_INTERVAL);
         let [file] = *files else { return false };
         let is_due = !file.is_nil() && !self.worker_checks.contains_key(&file);
         let is_admitted = is_due && self.worker_checks.len() < WORKER_CHECKS_MAX;
@@ -95,16 +123,26 @@ impl Storage {
     }
 
     pub(super) fn on_had(&mut self, to: PeerId, request: u64, num_files: u32, result: DiskResult) {
-        let Ok(DiskOutput::Had { bits, damaged }) = result else { unreachable!("a have returned {result:?}") };
+        let Ok(DiskOutput::Had { bits, damaged }) = result else {
+            unreachable!("a have returned {result:?}")
+        };
         assert_eq!(bits.len(), (num_files as usize).div_ceil(8));
         let lease_s = self.config.limits.lease.as_secs();
-        let fixed = HaveResponse { request, num_files, lease_s, ..HaveResponse::DEFAULT };
+        let fixed = HaveResponse {
+            request,
+            num_files,
+            lease_s,
+            ..HaveResponse::DEFAULT
+        };
         self.send(to, &fixed, &bits);
         damaged.into_iter().for_each(|file| self.on_damaged(file));
     }
 
     /// Number of requests from one peer that wait for the disk.
     pub(super) fn requests_of(&self, peer: PeerId) -> usize {
-        self.pending.values().filter(|order| order.peer() == Some(peer)).count()
+        self.pending
+            .values()
+            .filter(|order| order.peer() == Some(peer))
+            .count()
     }
 }

@@ -67,8 +67,15 @@ fn files_of(message: &ToStorage<'_>, is_worker: bool) -> Vec<FileId> {
         // A worker always sends all bytes, so that its uploads need no master.
         ToStorage::PutBegin(..) | ToStorage::PutCommit(..) if is_worker => Vec::new(),
         ToStorage::FileRequest(request, _) => vec![request.file_uuid],
-        ToStorage::HaveRequest(_, body) => body.as_chunks::<16>().0.iter().map(|id| FileId(*id)).collect(),
-        ToStorage::PutBegin(begin, _) if !begin.hash.is_nil() => vec![MAY_WRITE, FileId::of(begin.hash)],
+        ToStorage::HaveRequest(_, body) => body
+            .as_chunks::<16>()
+            .0
+            .iter()
+            .map(|id| FileId(*id))
+            .collect(),
+        ToStorage::PutBegin(begin, _) if !begin.hash.is_nil() => {
+            vec![MAY_WRITE, FileId::of(begin.hash)]
+        }
         ToStorage::PutBegin(..) => vec![MAY_WRITE],
         ToStorage::PutCommit(commit, _) => vec![FileId::of(commit.hash)],
         ToStorage::Error(..)
@@ -90,13 +97,20 @@ impl Storage {
         }
         // The masters sort their list. A key that it lacks counts with the operators' tokens.
         let keys = self.masters.keys();
-        let listed = keys.binary_search_by_key(&key, |listed| listed.key).ok().map(|position| keys[position]);
+        let listed = keys
+            .binary_search_by_key(&key, |listed| listed.key)
+            .ok()
+            .map(|position| keys[position]);
         let account = match listed.map(|listed| listed.account.get()) {
             Some(0) => None,
             None | Some(u64::MAX) => Some(LimitedAccount::Operators),
             Some(id) => Some(LimitedAccount::User(id)),
         };
-        Some(KeyedPeer { key, account, is_worker: listed.is_some_and(|listed| listed.role == Role::Worker as u8) })
+        Some(KeyedPeer {
+            key,
+            account,
+            is_worker: listed.is_some_and(|listed| listed.role == Role::Worker as u8),
+        })
     }
 
     /// Returns those files in a message that its sender may read. Returns `None` if the masters must be asked first;
@@ -112,46 +126,92 @@ impl Storage {
         let has_leader = self.leader().is_some();
         if now >= self.readers.sweep_at {
             self.readers.sweep_at = now + ANSWER_TIME;
-            self.readers.allowed.retain(|_, until| now < *until || !has_leader);
-            self.readers.waiting.retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
+            self.readers
+                .allowed
+                .retain(|_, until| now < *until || !has_leader);
+            self.readers
+                .waiting
+                .retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
         }
         let is_current = |until: &Instant| now < *until || sender.is_worker && !has_leader;
-        let known = |file: &FileId| match self.readers.allowed.get(&(key, *file)).is_some_and(is_current) {
+        let known = |file: &FileId| match self
+            .readers
+            .allowed
+            .get(&(key, *file))
+            .is_some_and(is_current)
+        {
             true => Some(true),
             false => self.readers.refused.contains(file).then_some(false),
         };
         // Sorted, without duplicates.
-        let unknown: BTreeSet<FileId> = files.iter().filter(|file| known(file).is_none()).copied().collect();
+        let unknown: BTreeSet<FileId> = files
+            .iter()
+            .filter(|file| known(file).is_none())
+            .copied()
+            .collect();
         if unknown.is_empty() {
-            return Some(files.into_iter().filter(|file| known(file) == Some(true)).collect());
+            return Some(
+                files
+                    .into_iter()
+                    .filter(|file| known(file) == Some(true))
+                    .collect(),
+            );
         }
         let may_ask = self.readers.waiting.len() < WAITING_MAX && unknown.len() <= FILES_MAX;
         let Some(leader) = self.leader().filter(|_| may_ask) else {
             let detail = "cannot ask the masters who may read this file: try again";
             let node = self.config.node;
             let (kind, request) = (message.kind(), message.request());
-            let frame = wire::error_frame(node, ErrorCode::Busy, Some(kind), request, wire::JobId::NIL, detail);
+            let frame = wire::error_frame(
+                node,
+                ErrorCode::Busy,
+                Some(kind),
+                request,
+                wire::JobId::NIL,
+                detail,
+            );
             self.actions.push(Action::Send { to: from, frame });
             return None;
         };
         let request = self.next_request();
         let files: Vec<FileId> = unknown.into_iter().collect();
-        let question = CheckReadable { key, files: files.clone() };
-        self.actions.push(Action::Send { to: leader, frame: question.frame(self.config.node, request, 0) });
-        let waiting = WaitingMessage { from, sender, frame: frame.to_vec(), files, since: now };
+        let question = CheckReadable {
+            key,
+            files: files.clone(),
+        };
+        self.actions.push(Action::Send {
+            to: leader,
+            frame: question.frame(self.config.node, request, 0),
+        });
+        let waiting = WaitingMessage {
+            from,
+            sender,
+            frame: frame.to_vec(),
+            files,
+            since: now,
+        };
         self.readers.waiting.insert(request, waiting);
         None
     }
 
     /// Handles the message that waited for this answer.
     pub(super) fn on_answer(&mut self, answer: &Answer, body: &[u8]) {
-        let Some(waiting) = self.readers.waiting.remove(&answer.request) else { return };
-        let Ok(FileVerdicts { are_allowed }) = CheckReadable::read_answer(body) else { return };
+        let Some(waiting) = self.readers.waiting.remove(&answer.request) else {
+            return;
+        };
+        let Ok(FileVerdicts { are_allowed }) = CheckReadable::read_answer(body) else {
+            return;
+        };
         if are_allowed.len() != waiting.files.len() {
             return;
         }
         let KeyedPeer { key, is_worker, .. } = waiting.sender;
-        let until = self.now + if is_worker { WORKER_ANSWER_TIME } else { ANSWER_TIME };
+        let until = self.now
+            + if is_worker {
+                WORKER_ANSWER_TIME
+            } else {
+                ANSWER_TIME
+            };
         for (file, is_allowed) in waiting.files.into_iter().zip(are_allowed) {
             if is_allowed {
                 self.readers.allowed.insert((key, file), until);

@@ -30,18 +30,33 @@ impl Storage {
     /// Renews the leases of all files. Needed after a restart or an outage of the masters, when any file may have been
     /// reported to a peer that has not yet been able to record it.
     pub(super) fn renew_all_leases(&mut self) {
-        self.reconciler.leases.renew_all(self.config.limits.lease, self.now);
-        self.reconciler.short_leases.renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
+        self.reconciler
+            .leases
+            .renew_all(self.config.limits.lease, self.now);
+        self.reconciler
+            .short_leases
+            .renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
     }
 
     /// Renews the lease of a file before it is reported to a peer as stored. Returns false if the file is being
     /// deleted.
     pub(super) fn renew_lease(&mut self, file: FileId) -> bool {
-        if self.reconciler.dropping.as_ref().is_some_and(|dropping| dropping.files.contains(&file)) {
+        if self
+            .reconciler
+            .dropping
+            .as_ref()
+            .is_some_and(|dropping| dropping.files.contains(&file))
+        {
             return false;
         }
-        self.reconciler.leases.renew(file, self.config.limits.lease, self.now);
-        self.reconciler.short_leases.renew(file, self.config.limits.lease.min(SHORT_LEASE), self.now);
+        self.reconciler
+            .leases
+            .renew(file, self.config.limits.lease, self.now);
+        self.reconciler.short_leases.renew(
+            file,
+            self.config.limits.lease.min(SHORT_LEASE),
+            self.now,
+        );
         true
     }
 
@@ -55,25 +70,45 @@ impl Storage {
         }
         let files: Vec<FileId> = ids[..count].iter().map(|id| FileId(*id)).collect();
         let bits = &body[count * 16..];
-        let to_go = files.iter().enumerate().filter(|(at, _)| bit(bits, *at)).map(|(_, file)| *file).collect();
+        let to_go = files
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| bit(bits, *at))
+            .map(|(_, file)| *file)
+            .collect();
         self.reconciler.keeps_all = page.keeps_all;
         self.reconciler.is_comparing = true;
-        let order = DiskOrder::Compare { group: page.group, after: page.after, last: page.last, files };
+        let order = DiskOrder::Compare {
+            group: page.group,
+            after: page.after,
+            last: page.last,
+            files,
+        };
         let is_removed = page.are_removed;
         self.order(PendingOrder::Compare { to_go, is_removed }, order);
     }
 
-    pub(super) fn on_compared(&mut self, mut to_go: Vec<FileId>, is_removed: bool, result: DiskResult) {
+    pub(super) fn on_compared(
+        &mut self,
+        mut to_go: Vec<FileId>,
+        is_removed: bool,
+        result: DiskResult,
+    ) {
         let Ok(DiskOutput::Compared { missing, unlisted }) = result else {
             unreachable!("a comparison returned {result:?}")
         };
         self.reconciler.is_comparing = false;
         let stored_meanwhile = std::mem::take(&mut self.reconciler.stored_meanwhile);
         let is_missing = |file: &FileId| !stored_meanwhile.contains(file) && !to_go.contains(file);
-        self.reconciler.damaged.extend(missing.into_iter().filter(is_missing));
+        self.reconciler
+            .damaged
+            .extend(missing.into_iter().filter(is_missing));
         to_go.extend(unlisted);
         let (leases, lease) = match is_removed {
-            true => (&mut self.reconciler.short_leases, self.config.limits.lease.min(SHORT_LEASE)),
+            true => (
+                &mut self.reconciler.short_leases,
+                self.config.limits.lease.min(SHORT_LEASE),
+            ),
             false => (&mut self.reconciler.leases, self.config.limits.lease),
         };
         leases.turn(lease, self.now);
@@ -106,7 +141,9 @@ impl Storage {
             return;
         }
         let damaged = &mut self.reconciler.damaged;
-        let damaged: Vec<FileId> = std::iter::from_fn(|| damaged.pop_first()).take(DROPPED_FILES_MAX).collect();
+        let damaged: Vec<FileId> = std::iter::from_fn(|| damaged.pop_first())
+            .take(DROPPED_FILES_MAX)
+            .collect();
         if !damaged.is_empty() {
             self.drop_files(damaged, true);
         }
@@ -115,14 +152,20 @@ impl Storage {
     fn drop_files(&mut self, mut files: Vec<FileId>, are_lost: bool) {
         files.truncate(DROPPED_FILES_MAX);
         let files: BTreeSet<FileId> = files.into_iter().collect();
-        self.reconciler.dropping =
-            Some(DropRequest { request: self.next_request(), files, are_lost, is_agreed: false });
+        self.reconciler.dropping = Some(DropRequest {
+            request: self.next_request(),
+            files,
+            are_lost,
+            is_agreed: false,
+        });
         self.ask_to_drop();
     }
 
     /// Sends the current `drop_files`. It is repeated with every heartbeat until the masters answer.
     pub(super) fn ask_to_drop(&mut self) {
-        let (Some(to), Some(dropping)) = (self.leader(), &self.reconciler.dropping) else { return };
+        let (Some(to), Some(dropping)) = (self.leader(), &self.reconciler.dropping) else {
+            return;
+        };
         if dropping.is_agreed {
             return;
         }
@@ -139,7 +182,12 @@ impl Storage {
 
     /// Completes the pending `drop_files` once the masters have committed it.
     pub(super) fn on_request_committed(&mut self, request: u64) {
-        let Some(dropping) = self.reconciler.dropping.as_mut().filter(|dropping| dropping.request == request) else {
+        let Some(dropping) = self
+            .reconciler
+            .dropping
+            .as_mut()
+            .filter(|dropping| dropping.request == request)
+        else {
             return;
         };
         if dropping.are_lost {
@@ -155,15 +203,25 @@ impl Storage {
     pub(super) fn on_request_refused(&mut self, request: u64, code: ErrorCode) {
         let is_final = !matches!(
             code,
-            ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader | ErrorCode::DiskFull | ErrorCode::UnknownNode
+            ErrorCode::Busy
+                | ErrorCode::NotReady
+                | ErrorCode::NotLeader
+                | ErrorCode::DiskFull
+                | ErrorCode::UnknownNode
         );
         if is_final {
-            self.reconciler.dropping.take_if(|dropping| dropping.request == request && !dropping.is_agreed);
+            self.reconciler
+                .dropping
+                .take_if(|dropping| dropping.request == request && !dropping.is_agreed);
         }
     }
 
     pub(super) fn on_trash_due(&mut self) {
-        let age = if self.reconciler.keeps_all { Duration::MAX } else { self.config.limits.trash_time };
+        let age = if self.reconciler.keeps_all {
+            Duration::MAX
+        } else {
+            self.config.limits.trash_time
+        };
         self.order(PendingOrder::EmptyTrash, DiskOrder::EmptyTrash { age });
         self.timers.set(Timer::Trash, self.now + TRASH_INTERVAL);
     }
@@ -172,19 +230,26 @@ impl Storage {
     pub(super) fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
         if is_full {
-            self.timers.set_earlier(Timer::Trash, self.now + FULL_TRASH_INTERVAL);
+            self.timers
+                .set_earlier(Timer::Trash, self.now + FULL_TRASH_INTERVAL);
         }
     }
 
     pub(super) fn on_scrubbed(&mut self, result: DiskResult) {
-        let Ok(DiskOutput::Scrubbed { file, length, is_right }) = result else {
+        let Ok(DiskOutput::Scrubbed {
+            file,
+            length,
+            is_right,
+        }) = result
+        else {
             unreachable!("a scrub returned {result:?}")
         };
         self.counts.scrubbed_files += u64::from(!file.is_nil());
         self.counts.scrubbed_bytes += length;
         // After the last file, `file` is nil, which restarts the scrub from the beginning.
         self.reconciler.scrubbed = file;
-        let pause = Duration::from_millis(length.saturating_mul(1_000) / SCRUB_RATE).max(SCRUB_PAUSE);
+        let pause =
+            Duration::from_millis(length.saturating_mul(1_000) / SCRUB_RATE).max(SCRUB_PAUSE);
         self.timers.set(Timer::Scrub, self.now + pause);
         if !is_right {
             self.on_damaged(file);

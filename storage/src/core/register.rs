@@ -1,8 +1,8 @@
 //! Registration with the masters, and heartbeats.
 
 use wire::{
-    Duration, ErrorCode, FixedPart, Instant, Kind, MasterLink, NodeHello, NodeNames, NodeWelcome, PeerId, Role,
-    WorkerStatus,
+    Duration, ErrorCode, FixedPart, Instant, Kind, MasterLink, NodeHello, NodeNames, NodeWelcome,
+    PeerId, Role, WorkerStatus,
 };
 
 use super::{Action, CoreConfig, Storage, Timer};
@@ -48,8 +48,12 @@ impl Storage {
     }
 
     pub(super) fn on_node_welcome(&mut self, from: PeerId, welcome: &NodeWelcome, body: &[u8]) {
-        if let Some(nodes) = self.masters.on_welcome(from, welcome, body, self.now, &mut self.actions) {
-            self.copy_targets.update(nodes, self.config.node, welcome.copies);
+        if let Some(nodes) =
+            self.masters
+                .on_welcome(from, welcome, body, self.now, &mut self.actions)
+        {
+            self.copy_targets
+                .update(nodes, self.config.node, welcome.copies);
         }
     }
 
@@ -57,18 +61,29 @@ impl Storage {
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
             let (boot, is_full, is_stalled) = (self.config.boot, self.is_full, self.is_stalled);
-            let frame =
-                WorkerStatus { boot, is_full, is_stalled, ..WorkerStatus::DEFAULT }.frame(self.config.node, &[]);
-            let send = |to| Action::Send { to, frame: frame.clone() };
-            self.actions.extend(self.masters.recipients().into_iter().map(send));
+            let frame = WorkerStatus {
+                boot,
+                is_full,
+                is_stalled,
+                ..WorkerStatus::DEFAULT
+            }
+            .frame(self.config.node, &[]);
+            let send = |to| Action::Send {
+                to,
+                frame: frame.clone(),
+            };
+            self.actions
+                .extend(self.masters.recipients().into_iter().map(send));
             self.ask_to_drop();
         }
-        self.timers.set(Timer::Heartbeat, self.now + HEARTBEAT_INTERVAL);
+        self.timers
+            .set(Timer::Heartbeat, self.now + HEARTBEAT_INTERVAL);
     }
 
     pub(super) fn on_error(&mut self, from: PeerId, error: &wire::Error, detail: &[u8]) {
         let code = ErrorCode::from_number(error.code);
-        self.masters.on_error(from, code, detail, self.now, &mut self.actions);
+        self.masters
+            .on_error(from, code, detail, self.now, &mut self.actions);
         if let Some(code) = code.filter(|_| error.regarding == Kind::DropFiles as u8) {
             self.on_request_refused(error.request, code);
         }

@@ -5,7 +5,10 @@
 
 use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
-use wire::{ErrorCode, FileClass, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
+use wire::{
+    ErrorCode, FileClass, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock,
+    PutCommit, PutGrant,
+};
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
@@ -40,7 +43,9 @@ impl Storage {
             return match (upload.state, is_same) {
                 // The grant follows when the disk is ready. Until then, `busy` shows that this node is alive.
                 (UploadState::Beginning, true) => Err(busy("disk space is being reserved")),
-                (UploadState::Checking { .. }, true) => Err(busy("the stored copy is being checked")),
+                (UploadState::Checking { .. }, true) => {
+                    Err(busy("the stored copy is being checked"))
+                }
                 (UploadState::Open | UploadState::Committing, true) => {
                     upload.active_at = self.now;
                     self.grant(key, request);
@@ -51,25 +56,44 @@ impl Storage {
                     self.abort_upload(key);
                     self.on_put_begin(from, account, sender, begin, may_read)
                 }
-                (UploadState::Beginning | UploadState::Checking { .. } | UploadState::Committing, false) => {
-                    Err(busy("another upload with this number is in progress"))
-                }
+                (
+                    UploadState::Beginning | UploadState::Checking { .. } | UploadState::Committing,
+                    false,
+                ) => Err(busy("another upload with this number is in progress")),
             };
         }
         let limits = &self.config.limits;
         if let Some(length) = length.filter(|length| *length > limits.file_size_max) {
-            let detail = format!("a file of {length} bytes exceeds the limit of {} bytes", limits.file_size_max);
+            let detail = format!(
+                "a file of {length} bytes exceeds the limit of {} bytes",
+                limits.file_size_max
+            );
             return Err(refusal(ErrorCode::TooLarge, detail));
         }
-        let of_account = self.uploads.open.values().filter(|upload| upload.account == account).count();
+        let of_account = self
+            .uploads
+            .open
+            .values()
+            .filter(|upload| upload.account == account)
+            .count();
         let (open, max) = (self.uploads.open.len(), limits.uploads_max);
         let account_max = (max / 8).max(1);
         if account.is_some() && of_account >= account_max {
-            return Err(busy(format!("this account has {account_max} simultaneous uploads, which is the limit")));
+            return Err(busy(format!(
+                "this account has {account_max} simultaneous uploads, which is the limit"
+            )));
         }
         // A tenth stays free for nodes, so that results can always be stored.
-        if open >= if account.is_none() { max } else { max - max / 10 } {
-            return Err(busy(format!("the limit of {max} simultaneous uploads is reached")));
+        if open
+            >= if account.is_none() {
+                max
+            } else {
+                max - max / 10
+            }
+        {
+            return Err(busy(format!(
+                "the limit of {max} simultaneous uploads is reached"
+            )));
         }
         if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {
             return Err(busy(DELETING));
@@ -97,11 +121,16 @@ impl Storage {
     pub(super) fn continue_uploads(&mut self, file: FileId) {
         let mut orders = Vec::new();
         for (key, upload) in &mut self.uploads.open {
-            let UploadState::Checking { request } = upload.state else { continue };
+            let UploadState::Checking { request } = upload.state else {
+                continue;
+            };
             if FileId::of(upload.hash) == file {
                 upload.state = UploadState::Beginning;
                 upload.active_at = self.now;
-                orders.push((PendingOrder::Begin { key: *key, request }, upload.begin_order(false)));
+                orders.push((
+                    PendingOrder::Begin { key: *key, request },
+                    upload.begin_order(false),
+                ));
             }
         }
         for (pending, order) in orders {
@@ -110,7 +139,11 @@ impl Storage {
     }
 
     pub(super) fn on_begun(&mut self, key: UploadKey, request: u64, result: DiskResult) {
-        let upload = self.uploads.open.get_mut(&key).expect("an upload is not aborted while the disk begins it");
+        let upload = self
+            .uploads
+            .open
+            .get_mut(&key)
+            .expect("an upload is not aborted while the disk begins it");
         assert_eq!(upload.state, UploadState::Beginning);
         let to = upload.peer;
         match result {
@@ -128,7 +161,12 @@ impl Storage {
                 upload.state = UploadState::Checking { request };
                 if !self.check_file(file) {
                     self.uploads.open.remove(&key);
-                    self.refuse(to, Kind::PutBegin, request, &busy("too many files are being checked"));
+                    self.refuse(
+                        to,
+                        Kind::PutBegin,
+                        request,
+                        &busy("too many files are being checked"),
+                    );
                 }
             }
             Err(DiskError::Refused(refusal)) => {
@@ -156,7 +194,10 @@ impl Storage {
             return Err(refusal(ErrorCode::InvalidRequest, detail));
         }
         let Some(upload) = self.uploads.open.get_mut(&key) else {
-            return Err(refusal(ErrorCode::UploadUnknown, format!("unknown upload {}", key.1)));
+            return Err(refusal(
+                ErrorCode::UploadUnknown,
+                format!("unknown upload {}", key.1),
+            ));
         };
         upload.peer = from;
         upload.active_at = self.now;
@@ -176,22 +217,44 @@ impl Storage {
         upload.blocks_in_flight += 1;
         self.uploads.blocks_in_flight += 1;
         let number = upload.number;
-        let order = DiskOrder::Write { upload: number, offset: block.offset, length: payload };
-        self.order(PendingOrder::Write { key, upload: number }, order);
+        let order = DiskOrder::Write {
+            upload: number,
+            offset: block.offset,
+            length: payload,
+        };
+        self.order(
+            PendingOrder::Write {
+                key,
+                upload: number,
+            },
+            order,
+        );
         Ok(())
     }
 
     pub(super) fn on_written(&mut self, key: UploadKey, number: u64, result: DiskResult) {
         self.uploads.blocks_in_flight -= 1;
         // The upload may have been aborted, and begun again with another number.
-        let Some(upload) = self.uploads.open.get_mut(&key).filter(|upload| upload.number == number) else { return };
+        let Some(upload) = self
+            .uploads
+            .open
+            .get_mut(&key)
+            .filter(|upload| upload.number == number)
+        else {
+            return;
+        };
         upload.blocks_in_flight -= 1;
         let to = upload.peer;
         match result {
             Ok(DiskOutput::Written { contiguous }) => {
                 upload.contiguous = contiguous;
                 upload.active_at = self.now;
-                let fixed = PutAck { upload: key.1, contiguous, credit: self.credit(), ..PutAck::DEFAULT };
+                let fixed = PutAck {
+                    upload: key.1,
+                    contiguous,
+                    credit: self.credit(),
+                    ..PutAck::DEFAULT
+                };
                 self.send(to, &fixed, &[]);
             }
             // The store has aborted the upload.
@@ -214,7 +277,10 @@ impl Storage {
         let key = (sender, commit.upload);
         let request = commit.request;
         if commit.hash.is_nil() {
-            return Err(refusal(ErrorCode::InvalidRequest, "a commit needs the hash of the content"));
+            return Err(refusal(
+                ErrorCode::InvalidRequest,
+                "a commit needs the hash of the content",
+            ));
         }
         if !self.renew_lease(FileId::of(commit.hash)) {
             return Err(busy(DELETING));
@@ -243,15 +309,31 @@ impl Storage {
         } else if self.requests_of(from) >= self.config.limits.reads_per_peer_max {
             return Err(busy("too many simultaneous requests"));
         } else if !may_read {
-            return Err(refusal(ErrorCode::UploadUnknown, "no such upload: send the file again"));
+            return Err(refusal(
+                ErrorCode::UploadUnknown,
+                "no such upload: send the file again",
+            ));
         } else {
             // The file may be stored already, for example if its receipts were lost. The disk finds no upload with the
             // new number, and looks for the file.
             self.uploads.next_number()
         };
         let is_copy = commit.is_copy;
-        let order = DiskOrder::Commit { upload: number, hash, length: commit.file_length };
-        self.order(PendingOrder::Commit { key, upload: number, request, to: from, is_copy }, order);
+        let order = DiskOrder::Commit {
+            upload: number,
+            hash,
+            length: commit.file_length,
+        };
+        self.order(
+            PendingOrder::Commit {
+                key,
+                upload: number,
+                request,
+                to: from,
+                is_copy,
+            },
+            order,
+        );
         Ok(())
     }
 
@@ -283,12 +365,31 @@ impl Storage {
         is_copy: bool,
         result: DiskResult,
     ) {
-        let is_open = self.uploads.open.get(&key).is_some_and(|upload| upload.number == number);
-        let to = if is_open { self.uploads.open.remove(&key).map_or(to, |upload| upload.peer) } else { to };
+        let is_open = self
+            .uploads
+            .open
+            .get(&key)
+            .is_some_and(|upload| upload.number == number);
+        let to = if is_open {
+            self.uploads
+                .open
+                .remove(&key)
+                .map_or(to, |upload| upload.peer)
+        } else {
+            to
+        };
         match result {
             Ok(DiskOutput::Committed(sealed)) => {
                 self.on_stored(sealed.file);
-                self.on_sealed(AwaitedReceipts { key, request, to, sealed }, is_copy);
+                self.on_sealed(
+                    AwaitedReceipts {
+                        key,
+                        request,
+                        to,
+                        sealed,
+                    },
+                    is_copy,
+                );
             }
             Ok(other) => unreachable!("a commit returned {other:?}"),
             Err(error) => {
@@ -302,10 +403,17 @@ impl Storage {
     pub(super) fn on_idle_uploads(&mut self) {
         let timeout = self.config.limits.upload_idle_timeout;
         let is_idle = |upload: &Upload| {
-            upload.state == UploadState::Open && upload.blocks_in_flight == 0 && upload.active_at + timeout <= self.now
+            upload.state == UploadState::Open
+                && upload.blocks_in_flight == 0
+                && upload.active_at + timeout <= self.now
         };
-        let idle: Vec<UploadKey> =
-            self.uploads.open.iter().filter(|(_, upload)| is_idle(upload)).map(|(key, _)| *key).collect();
+        let idle: Vec<UploadKey> = self
+            .uploads
+            .open
+            .iter()
+            .filter(|(_, upload)| is_idle(upload))
+            .map(|(key, _)| *key)
+            .collect();
         for key in idle {
             self.abort_upload(key);
         }
@@ -314,7 +422,12 @@ impl Storage {
 
     fn abort_upload(&mut self, key: UploadKey) {
         let upload = self.uploads.open.remove(&key).expect("an open upload");
-        self.order(PendingOrder::Abort, DiskOrder::Abort { upload: upload.number });
+        self.order(
+            PendingOrder::Abort,
+            DiskOrder::Abort {
+                upload: upload.number,
+            },
+        );
     }
 
     fn grant(&mut self, key: UploadKey, request: u64) {
@@ -324,8 +437,23 @@ impl Storage {
         self.send_grant(upload.peer, key, request, upload.contiguous, credit, false);
     }
 
-    fn send_grant(&mut self, to: PeerId, key: UploadKey, request: u64, contiguous: u64, credit: u32, exists: bool) {
-        let fixed = PutGrant { request, upload: key.1, contiguous, credit, exists, ..PutGrant::DEFAULT };
+    fn send_grant(
+        &mut self,
+        to: PeerId,
+        key: UploadKey,
+        request: u64,
+        contiguous: u64,
+        credit: u32,
+        exists: bool,
+    ) {
+        let fixed = PutGrant {
+            request,
+            upload: key.1,
+            contiguous,
+            credit,
+            exists,
+            ..PutGrant::DEFAULT
+        };
         self.send(to, &fixed, &[]);
     }
 

@@ -45,10 +45,21 @@ pub struct Upload {
 
 impl Upload {
     pub fn begin_order(&self, is_checked: bool) -> DiskOrder {
-        let Self { number, length, is_result, .. } = *self;
+        let Self {
+            number,
+            length,
+            is_result,
+            ..
+        } = *self;
         // Without a hash, the disk does not look for a stored copy.
         let hash = if self.is_secret { Hash::NIL } else { self.hash };
-        DiskOrder::Begin { upload: number, length, hash, is_result, is_checked }
+        DiskOrder::Begin {
+            upload: number,
+            length,
+            hash,
+            is_result,
+            is_checked,
+        }
     }
 }
 
@@ -67,11 +78,22 @@ impl UploadTable {
     }
 
     /// `writes` are the pending writes of each upload, `checks` the files that are being checked.
-    pub fn check_invariants(&self, writes: &BTreeMap<u64, u32>, checks: &BTreeSet<FileId>, blocks_per_upload_max: u32) {
+    pub fn check_invariants(
+        &self,
+        writes: &BTreeMap<u64, u32>,
+        checks: &BTreeSet<FileId>,
+        blocks_per_upload_max: u32,
+    ) {
         for upload in self.open.values() {
             let is_checking = matches!(upload.state, UploadState::Checking { .. });
-            assert!(!is_checking || checks.contains(&FileId::of(upload.hash)), "no check is pending for the upload");
-            assert_eq!(upload.blocks_in_flight, writes.get(&upload.number).copied().unwrap_or(0));
+            assert!(
+                !is_checking || checks.contains(&FileId::of(upload.hash)),
+                "no check is pending for the upload"
+            );
+            assert_eq!(
+                upload.blocks_in_flight,
+                writes.get(&upload.number).copied().unwrap_or(0)
+            );
             assert!(upload.blocks_in_flight <= blocks_per_upload_max);
             assert!(upload.number <= self.last_number);
         }

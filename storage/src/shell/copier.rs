@@ -28,17 +28,34 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    pub(super) fn new(ourselves: LocalIdentity, store: Arc<Store>, unavailable: Arc<Mutex<BTreeSet<NodeId>>>) -> Self {
-        Self { holders: Holders::new(ourselves), store, unavailable, clock: Clock::new() }
+    pub(super) fn new(
+        ourselves: LocalIdentity,
+        store: Arc<Store>,
+        unavailable: Arc<Mutex<BTreeSet<NodeId>>>,
+    ) -> Self {
+        Self {
+            holders: Holders::new(ourselves),
+            store,
+            unavailable,
+            clock: Clock::new(),
+        }
     }
 
     /// Copies files to the node `to` for up to `LIST_TIME`. Returns at once if a client is waiting and that node has
     /// failed recently.
-    pub(super) fn copy(&mut self, to: &NodeRecord, files: &[FileId], is_awaited: bool) -> DiskOutput {
+    pub(super) fn copy(
+        &mut self,
+        to: &NodeRecord,
+        files: &[FileId],
+        is_awaited: bool,
+    ) -> DiskOutput {
         let unavailable = self.unavailable.clone();
         let unavailable = || unavailable.lock().unwrap_or_else(PoisonError::into_inner);
         if is_awaited && unavailable().contains(&to.node) {
-            return DiskOutput::Copied { files: Vec::new(), is_unavailable: true };
+            return DiskOutput::Copied {
+                files: Vec::new(),
+                is_unavailable: true,
+            };
         }
         let mut copied = Vec::new();
         let result = self.copy_each(to, files, &mut copied);
@@ -48,31 +65,61 @@ impl Copier {
         } else {
             unavailable().remove(&to.node);
         }
-        DiskOutput::Copied { files: copied, is_unavailable: result.is_err() }
+        DiskOutput::Copied {
+            files: copied,
+            is_unavailable: result.is_err(),
+        }
     }
 
     /// Returns an error if the other node does not answer or has no room.
-    fn copy_each(&mut self, to: &NodeRecord, files: &[FileId], copied: &mut Vec<Sealed>) -> Result<(), String> {
+    fn copy_each(
+        &mut self,
+        to: &NodeRecord,
+        files: &[FileId],
+        copied: &mut Vec<Sealed>,
+    ) -> Result<(), String> {
         let (store, clock) = (self.store.clone(), self.clock);
-        let holder = self.holders.to(&HolderAddress::of_node(to)).map_err(|error| error.to_string())?;
+        let holder = self
+            .holders
+            .to(&HolderAddress::of_node(to))
+            .map_err(|error| error.to_string())?;
         let until = clock.now() + LIST_TIME;
         // A single small file is sent without asking first whether the other node has it.
-        let is_small = |file| store.length(file).is_ok_and(|length| length < BYTES_PER_SECOND);
+        let is_small = |file| {
+            store
+                .length(file)
+                .is_ok_and(|length| length < BYTES_PER_SECOND)
+        };
         let known = match files {
             [file] if is_small(*file) => vec![false],
-            _ => holder.have(files, COPY_TIMEOUT).map_err(|error| error.to_string())?,
+            _ => holder
+                .have(files, COPY_TIMEOUT)
+                .map_err(|error| error.to_string())?,
         };
         for (file, is_known) in files.iter().zip(known) {
             // A file that may have been modified is checked first. A missing one is skipped.
             let stat = store.sealed(*file).or_else(|_| store.check(*file));
-            let Ok(Stat { hash, length }) = stat else { continue };
-            let sealed = Sealed { file: *file, hash, length };
-            match if is_known { Ok(()) } else { copy_one(&store, holder, &sealed) } {
+            let Ok(Stat { hash, length }) = stat else {
+                continue;
+            };
+            let sealed = Sealed {
+                file: *file,
+                hash,
+                length,
+            };
+            match if is_known {
+                Ok(())
+            } else {
+                copy_one(&store, holder, &sealed)
+            } {
                 Ok(()) => copied.push(sealed),
                 Err(
                     error @ (PutError::Deadline { .. }
                     | PutError::Protocol { .. }
-                    | PutError::Refused { code: ErrorCode::DiskFull, .. }),
+                    | PutError::Refused {
+                        code: ErrorCode::DiskFull,
+                        ..
+                    }),
                 ) => return Err(error.to_string()),
                 // The problem is this file, not the node.
                 Err(error) => tracing::warn!(node = to.name, %file, %error, "cannot copy a file"),
@@ -87,7 +134,12 @@ impl Copier {
 
 fn copy_one(store: &Store, holder: &mut Holder, sealed: &Sealed) -> Result<(), PutError> {
     let path = store.path(sealed.file);
-    let path = path.map_err(|error| PutError::Local { what: sealed.file.to_string(), why: error.to_string() })?;
+    let path = path.map_err(|error| PutError::Local {
+        what: sealed.file.to_string(),
+        why: error.to_string(),
+    })?;
     let timeout = COPY_TIMEOUT + Duration::from_secs(sealed.length / BYTES_PER_SECOND);
-    holder.copy(&mut Source::of_file(&path)?, sealed.hash, timeout).map(drop)
+    holder
+        .copy(&mut Source::of_file(&path)?, sealed.hash, timeout)
+        .map(drop)
 }

@@ -61,12 +61,18 @@ pub(super) struct StoreThreads {
 }
 
 impl StoreThreads {
-    pub(super) fn start(store: &Arc<Store>, ourselves: &LocalIdentity, bell: &Bell) -> io::Result<Self> {
+    pub(super) fn start(
+        store: &Arc<Store>,
+        ourselves: &LocalIdentity,
+        bell: &Bell,
+    ) -> io::Result<Self> {
         let (outbox, finished) = channel::to_owner(FINISHED_MAX, bell);
         let start = |name: &str, work: fn(&Store, &Receiver<DiskJob>, &Outbox<FinishedOrder>)| {
             let (orders, jobs) = channel::unbounded();
             let (store, outbox) = (store.clone(), outbox.clone());
-            let thread = thread::Builder::new().name(name.into()).spawn(move || work(&store, &jobs, &outbox))?;
+            let thread = thread::Builder::new()
+                .name(name.into())
+                .spawn(move || work(&store, &jobs, &outbox))?;
             io::Result::Ok((orders, thread))
         };
         let unavailable = Arc::default();
@@ -74,13 +80,17 @@ impl StoreThreads {
         let start_copiers = |count: usize| {
             let (orders, jobs) = channel::unbounded();
             for _ in 0..count {
-                let mut copier = Copier::new(ourselves.clone(), store.clone(), Arc::clone(&unavailable));
+                let mut copier =
+                    Copier::new(ourselves.clone(), store.clone(), Arc::clone(&unavailable));
                 let (jobs, outbox) = (jobs.clone(), outbox.clone());
-                thread::Builder::new().name("copier".into()).spawn(move || copy(&mut copier, &jobs, &outbox))?;
+                thread::Builder::new()
+                    .name("copier".into())
+                    .spawn(move || copy(&mut copier, &jobs, &outbox))?;
             }
             io::Result::Ok(orders)
         };
-        let ((writer, write_thread), (reader, read_thread)) = (start("disk-write", write)?, start("disk-read", read)?);
+        let ((writer, write_thread), (reader, read_thread)) =
+            (start("disk-write", write)?, start("disk-read", read)?);
         Ok(Self {
             writer,
             reader,
@@ -101,12 +111,26 @@ impl StoreThreads {
             | DiskOrder::Abort { .. }
             | DiskOrder::Discard { .. }
             | DiskOrder::EmptyTrash { .. } => &self.writer,
-            DiskOrder::Read { .. } | DiskOrder::Have { is_read: false, .. } | DiskOrder::Compare { .. } => &self.reader,
-            DiskOrder::Check { .. } | DiskOrder::Have { is_read: true, .. } | DiskOrder::Scrub { .. } => &self.checker,
-            DiskOrder::Copy { is_awaited: true, .. } => &self.copiers,
-            DiskOrder::Copy { is_awaited: false, .. } => &self.background_copier,
+            DiskOrder::Read { .. }
+            | DiskOrder::Have { is_read: false, .. }
+            | DiskOrder::Compare { .. } => &self.reader,
+            DiskOrder::Check { .. }
+            | DiskOrder::Have { is_read: true, .. }
+            | DiskOrder::Scrub { .. } => &self.checker,
+            DiskOrder::Copy {
+                is_awaited: true, ..
+            } => &self.copiers,
+            DiskOrder::Copy {
+                is_awaited: false, ..
+            } => &self.background_copier,
         };
-        thread.send(DiskJob { ticket, order, payload }).expect("the disk threads run until the process ends");
+        thread
+            .send(DiskJob {
+                ticket,
+                order,
+                payload,
+            })
+            .expect("the disk threads run until the process ends");
     }
 
     pub(super) fn next_finished(&self) -> Option<FinishedOrder> {
@@ -116,7 +140,13 @@ impl StoreThreads {
     /// Waits until the writing and the reading thread have finished their current order. Checks and copies can safely
     /// be interrupted, because they do not change the store until they finish.
     pub(super) fn close(self) {
-        let Self { writer, reader, finished, threads, .. } = self;
+        let Self {
+            writer,
+            reader,
+            finished,
+            threads,
+            ..
+        } = self;
         // Without a receiver for results, each thread stops after its current order.
         drop((finished, writer, reader));
         for thread in threads {
@@ -127,9 +157,21 @@ impl StoreThreads {
 
 /// Performs orders until the channel closes.
 fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
-    for DiskJob { ticket, order, payload } in jobs {
+    for DiskJob {
+        ticket,
+        order,
+        payload,
+    } in jobs
+    {
         let (result, content) = perform(store, order, payload.as_deref().unwrap_or(&[]));
-        if finished.send(FinishedOrder { ticket, result, content }).is_err() {
+        if finished
+            .send(FinishedOrder {
+                ticket,
+                result,
+                content,
+            })
+            .is_err()
+        {
             return;
         }
     }
@@ -139,22 +181,61 @@ fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder
 fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     while let Ok(first) = jobs.recv() {
         let mut commits: Vec<(DiskTicket, Commit)> = Vec::new();
-        for DiskJob { ticket, order, payload } in std::iter::once(first).chain(jobs.try_iter().take(GROUP_MAX)) {
-            if let DiskOrder::Commit { upload, hash, length } = order {
-                let expected = if hash.is_nil() { Expected::Anything } else { Expected::Hash(hash) };
-                commits.push((ticket, Commit { upload, expected, length }));
+        for DiskJob {
+            ticket,
+            order,
+            payload,
+        } in std::iter::once(first).chain(jobs.try_iter().take(GROUP_MAX))
+        {
+            if let DiskOrder::Commit {
+                upload,
+                hash,
+                length,
+            } = order
+            {
+                let expected = if hash.is_nil() {
+                    Expected::Anything
+                } else {
+                    Expected::Hash(hash)
+                };
+                commits.push((
+                    ticket,
+                    Commit {
+                        upload,
+                        expected,
+                        length,
+                    },
+                ));
                 continue;
             }
             let (result, content) = perform(store, order, payload.as_deref().unwrap_or(&[]));
-            if finished.send(FinishedOrder { ticket, result, content }).is_err() {
+            if finished
+                .send(FinishedOrder {
+                    ticket,
+                    result,
+                    content,
+                })
+                .is_err()
+            {
                 return;
             }
         }
         let all: Vec<Commit> = commits.iter().map(|(_, commit)| *commit).collect();
         for ((ticket, _), committed) in commits.iter().zip(store.commit_each(&all)) {
-            let sealed = committed.map(|it| Sealed { file: it.file, hash: it.hash, length: it.length });
+            let sealed = committed.map(|it| Sealed {
+                file: it.file,
+                hash: it.hash,
+                length: it.length,
+            });
             let result = sealed.map(DiskOutput::Committed).map_err(disk_error);
-            if finished.send(FinishedOrder { ticket: *ticket, result, content: Vec::new() }).is_err() {
+            if finished
+                .send(FinishedOrder {
+                    ticket: *ticket,
+                    result,
+                    content: Vec::new(),
+                })
+                .is_err()
+            {
                 return;
             }
         }
@@ -164,9 +245,23 @@ fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrde
 /// Copies files until the channel closes.
 fn copy(copier: &mut Copier, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     for DiskJob { ticket, order, .. } in jobs {
-        let DiskOrder::Copy { to, files, is_awaited } = order else { unreachable!("a copier got {order:?}") };
+        let DiskOrder::Copy {
+            to,
+            files,
+            is_awaited,
+        } = order
+        else {
+            unreachable!("a copier got {order:?}")
+        };
         let result = Ok(copier.copy(&to, &files, is_awaited));
-        if finished.send(FinishedOrder { ticket, result, content: Vec::new() }).is_err() {
+        if finished
+            .send(FinishedOrder {
+                ticket,
+                result,
+                content: Vec::new(),
+            })
+            .is_err()
+        {
             return;
         }
     }
@@ -175,9 +270,14 @@ fn copy(copier: &mut Copier, jobs: &Receiver<DiskJob>, finished: &Outbox<Finishe
 fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<Frame>) {
     let mut content = Vec::new();
     let result = match order {
-        DiskOrder::Begin { upload, length, hash, is_result, is_checked } => {
-            find_copy(store, hash, is_checked).unwrap_or_else(|| begin(store, upload, length, is_result))
-        }
+        DiskOrder::Begin {
+            upload,
+            length,
+            hash,
+            is_result,
+            is_checked,
+        } => find_copy(store, hash, is_checked)
+            .unwrap_or_else(|| begin(store, upload, length, is_result)),
         DiskOrder::Write { upload, offset, .. } => store
             .write(upload, offset, payload)
             .map(|contiguous| DiskOutput::Written { contiguous })
@@ -191,19 +291,32 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
             Err(StoreError::Unchecked(file)) => Err(DiskError::Unchecked(file)),
             Ok(()) | Err(_) => ask.read(store).map_err(refused).map(|served| {
                 content = served.frames;
-                DiskOutput::Read { file_length: served.file_length }
+                DiskOutput::Read {
+                    file_length: served.file_length,
+                }
             }),
         },
         DiskOrder::Check { file } => {
             tracing::info!(%file, "checking a file that may have been modified");
-            Ok(DiskOutput::Checked { is_right: is_right(store, file) })
+            Ok(DiskOutput::Checked {
+                is_right: is_right(store, file),
+            })
         }
         DiskOrder::Have { files, is_read } => {
-            let is_damaged = |file: &FileId| is_read && store.have(*file) && !is_right(store, *file);
+            let is_damaged =
+                |file: &FileId| is_read && store.have(*file) && !is_right(store, *file);
             let damaged = files.iter().copied().filter(is_damaged).collect();
-            Ok(DiskOutput::Had { bits: wire::bits(files.iter().map(|file| store.looks_sealed(*file))), damaged })
+            Ok(DiskOutput::Had {
+                bits: wire::bits(files.iter().map(|file| store.looks_sealed(*file))),
+                damaged,
+            })
         }
-        DiskOrder::Compare { group, after, last, files } => Ok(compare(store, group, after, last, &files)),
+        DiskOrder::Compare {
+            group,
+            after,
+            last,
+            files,
+        } => Ok(compare(store, group, after, last, &files)),
         DiskOrder::Discard { files } => {
             for file in files {
                 tracing::info!(%file, "moving a deleted file to the trash");
@@ -215,7 +328,8 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
         }
         DiskOrder::EmptyTrash { age } => {
             // Deleted files are only kept if there is room.
-            let is_full = || node::disk::free_bytes(store.dir()) < node::disk::STORAGE_FREE_BYTES_MIN;
+            let is_full =
+                || node::disk::free_bytes(store.dir()) < node::disk::STORAGE_FREE_BYTES_MIN;
             let age = if is_full() { Duration::ZERO } else { age };
             if let Err(error) = store.empty_trash(age) {
                 tracing::warn!(%error, "cannot empty the trash");
@@ -226,7 +340,11 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
             let next = store.next_after(after);
             let length = next.map_or(0, |file| store.length(file).unwrap_or(0));
             let is_right = next.is_none_or(|file| is_right(store, file));
-            Ok(DiskOutput::Scrubbed { file: next.unwrap_or(FileId::NIL), length, is_right })
+            Ok(DiskOutput::Scrubbed {
+                file: next.unwrap_or(FileId::NIL),
+                length,
+                is_right,
+            })
         }
         DiskOrder::Copy { .. } => unreachable!("copiers perform copies"),
     };
@@ -264,20 +382,32 @@ fn is_right(store: &Store, file: FileId) -> bool {
 }
 
 /// Compares a page of the masters' list with the store.
-fn compare(store: &Store, group: u64, after: FileId, last: FileId, listed: &[FileId]) -> DiskOutput {
+fn compare(
+    store: &Store,
+    group: u64,
+    after: FileId,
+    last: FileId,
+    listed: &[FileId],
+) -> DiskOutput {
     let mut differences = (Vec::new(), Vec::new());
     match store.is_of(group) {
         Ok(true) => {
             let stored: BTreeSet<FileId> = store.between(after, last).into_iter().collect();
             let listed: BTreeSet<FileId> = listed.iter().copied().collect();
-            differences.0.extend(listed.difference(&stored).take(COMPARED_MAX));
-            differences.1.extend(stored.difference(&listed).take(COMPARED_MAX));
+            differences
+                .0
+                .extend(listed.difference(&stored).take(COMPARED_MAX));
+            differences
+                .1
+                .extend(stored.difference(&listed).take(COMPARED_MAX));
         }
         Ok(false) => tracing::error!(
             "{} belongs to another group of masters, so nothing is deleted; see its file GROUP",
             store.dir().display()
         ),
-        Err(error) => tracing::warn!(%error, "cannot read the group of masters that this store belongs to"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the group of masters that this store belongs to")
+        }
     }
     let (missing, unlisted) = differences;
     DiskOutput::Compared { missing, unlisted }
@@ -289,11 +419,15 @@ fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> 
     match store.sealed(file) {
         _ if hash.is_nil() => None,
         Err(StoreError::FileUnknown(_)) => None,
-        Ok(stat) if stat.hash != hash => {
-            Some(Err(disk_error(StoreError::ExistsDifferent { file, here: stat.hash, asked: hash })))
-        }
+        Ok(stat) if stat.hash != hash => Some(Err(disk_error(StoreError::ExistsDifferent {
+            file,
+            here: stat.hash,
+            asked: hash,
+        }))),
         Ok(_) if is_checked => Some(Err(DiskError::Unchecked(file))),
-        Ok(stat) => Some(Ok(DiskOutput::Exists { length: stat.length })),
+        Ok(stat) => Some(Ok(DiskOutput::Exists {
+            length: stat.length,
+        })),
         Err(error) => Some(Err(disk_error(error))),
     }
 }
@@ -304,13 +438,21 @@ fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> Di
     let needed = node::disk::STORAGE_FREE_BYTES_MIN.saturating_add(length.unwrap_or(0));
     let mut free = node::disk::free_bytes(store.dir());
     if free < needed {
-        store.empty_trash(Duration::ZERO).map_err(|error| refused(error.into()))?;
+        store
+            .empty_trash(Duration::ZERO)
+            .map_err(|error| refused(error.into()))?;
         free = node::disk::free_bytes(store.dir());
     }
     if !is_result && free < needed {
-        tracing::warn!(free, length, "refusing an upload: not enough free disk space");
+        tracing::warn!(
+            free,
+            length,
+            "refusing an upload: not enough free disk space"
+        );
         return Err(refused(StoreError::DiskFull.into()));
     }
-    store.begin(upload, length).map_err(|error| refused(error.into()))?;
+    store
+        .begin(upload, length)
+        .map_err(|error| refused(error.into()))?;
     Ok(DiskOutput::Begun)
 }

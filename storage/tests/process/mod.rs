@@ -32,14 +32,29 @@ impl Site {
         let keys = dir.path().join("keys");
         std::fs::create_dir(&keys).expect("made");
         let node = NodeId::random();
-        let storage = Certificate::new().with("role", Role::Storage).with("node", node).with("name", "s1");
-        storage.save_secret(dir.path().join("s1.key_secret")).expect("saved");
-        storage.save_public(dir.path().join("s1.key")).expect("saved");
-        let client = Certificate::new().with("role", Role::Client).with("name", "c1");
+        let storage = Certificate::new()
+            .with("role", Role::Storage)
+            .with("node", node)
+            .with("name", "s1");
+        storage
+            .save_secret(dir.path().join("s1.key_secret"))
+            .expect("saved");
+        storage
+            .save_public(dir.path().join("s1.key"))
+            .expect("saved");
+        let client = Certificate::new()
+            .with("role", Role::Client)
+            .with("name", "c1");
         client.save_public(keys.join("c1.key")).expect("saved");
         let receipt_key = content::new_receipt_key().expect("random bytes");
         content::save_receipt_key(&dir.path().join("receipt.key"), &receipt_key).expect("saved");
-        Self { dir, node, storage_key: storage.public, client, receipt_key }
+        Self {
+            dir,
+            node,
+            storage_key: storage.public,
+            client,
+            receipt_key,
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -59,7 +74,10 @@ impl Site {
 
     /// Starts a storage node at `bind` and waits until peers can connect.
     pub fn start(&self, bind: &str) -> Running {
-        self.start_with(bind, &format!("bulk_bind = 'ipc://{}'", self.path("bulk").display()))
+        self.start_with(
+            bind,
+            &format!("bulk_bind = 'ipc://{}'", self.path("bulk").display()),
+        )
     }
 
     /// Starts a storage node with these settings of the bulk socket.
@@ -70,11 +88,20 @@ impl Site {
             .spawn()
             .expect("started");
         let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("the ready line");
-        let mut words =
-            line.trim().strip_prefix("ready: ").unwrap_or_else(|| panic!("unexpected output {line:?}")).split(' ');
+        BufReader::new(child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("the ready line");
+        let mut words = line
+            .trim()
+            .strip_prefix("ready: ")
+            .unwrap_or_else(|| panic!("unexpected output {line:?}"))
+            .split(' ');
         let mut next = || words.next().expect("two addresses").to_owned();
-        Running { control: next(), bulk: next(), child }
+        Running {
+            control: next(),
+            bulk: next(),
+            child,
+        }
     }
 
     /// A client's connection to the control socket.
@@ -91,26 +118,48 @@ impl Site {
             class: PeerClass::Control,
             is_drained: false,
         };
-        Holder::connect(NodeId::random(), BootNonce::new(1, 1), self.client.clone(), &address).expect("an endpoint")
+        Holder::connect(
+            NodeId::random(),
+            BootNonce::new(1, 1),
+            self.client.clone(),
+            &address,
+        )
+        .expect("an endpoint")
     }
 
     /// A client's connection to the bulk socket.
     pub fn connect_bulk(&self, running: &Running) -> Holder {
         let (endpoint, role, class) = (running.bulk.clone(), Role::Storage, PeerClass::Bulk);
-        let address = HolderAddress { endpoint, key: None, role, class, is_drained: false };
-        Holder::connect(NodeId::random(), BootNonce::new(1, 1), self.client.clone(), &address).expect("an endpoint")
+        let address = HolderAddress {
+            endpoint,
+            key: None,
+            role,
+            class,
+            is_drained: false,
+        };
+        Holder::connect(
+            NodeId::random(),
+            BootNonce::new(1, 1),
+            self.client.clone(),
+            &address,
+        )
+        .expect("an endpoint")
     }
 
     /// Bytes of unfinished uploads on disk.
     pub fn staged(&self) -> u64 {
-        let Ok(parts) = std::fs::read_dir(self.path("data/staging")) else { return 0 };
+        let Ok(parts) = std::fs::read_dir(self.path("data/staging")) else {
+            return 0;
+        };
         parts.flatten().map(|part| written(&part.path())).sum()
     }
 }
 
 /// The length of the written part of a staged file. The space for the rest is reserved and reads as a hole.
 fn written(path: &Path) -> u64 {
-    let Ok(file) = std::fs::File::open(path) else { return 0 };
+    let Ok(file) = std::fs::File::open(path) else {
+        return 0;
+    };
     rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).unwrap_or(0)
 }
 
@@ -136,7 +185,11 @@ impl Drop for Running {
 }
 
 /// Fetches a stored file, or a piece of it.
-pub fn fetch(holder: &mut Holder, stored: &StoredFile, piece: Option<(u64, u64)>) -> Result<Vec<u8>, FetchError> {
+pub fn fetch(
+    holder: &mut Holder,
+    stored: &StoredFile,
+    piece: Option<(u64, u64)>,
+) -> Result<Vec<u8>, FetchError> {
     let download = |node, request| match piece {
         Some(piece) => Download::of_piece(node, request, stored.file, piece),
         None => Download::of_file(node, request, stored.hash, stored.length),

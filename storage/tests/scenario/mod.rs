@@ -2,12 +2,14 @@
 
 use content::{ServeRefusal, hash_bytes};
 use storage::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed,
+    Storage, StorageLimits,
 };
 use wire::record::AdmittedKey;
 use wire::{
-    BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, Instant, LeaderHeartbeat,
-    MasterAddress, Message, NodeId, NodeWelcome, PeerId, PutBegin, PutBlock, PutCommit, Role, Writer,
+    BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, Instant,
+    LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, PutBegin, PutBlock,
+    PutCommit, Role, Writer,
 };
 
 pub const NODE: NodeId = NodeId([9; 16]);
@@ -53,7 +55,10 @@ pub fn limits() -> StorageLimits {
 }
 
 pub fn address_of(master: PeerId) -> MasterAddress {
-    MasterAddress { endpoint: format!("tcp://m{}:1", master.0 - 100), key: ClientKey([master.0 as u8; 32]) }
+    MasterAddress {
+        endpoint: format!("tcp://m{}:1", master.0 - 100),
+        key: ClientKey([master.0 as u8; 32]),
+    }
 }
 
 pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
@@ -70,17 +75,31 @@ pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
         memory: 1 << 30,
         placement: wire::record::Placement::default(),
         receipt_key: KEY,
-        masters: masters.iter().map(|master| (*master, address_of(*master))).collect(),
+        masters: masters
+            .iter()
+            .map(|master| (*master, address_of(*master)))
+            .collect(),
         limits,
     };
     let storage = Storage::new(config, Instant(0));
     let (last_query, begun, looked_for) = (None, None, Vec::new());
-    Scenario { storage, now: Instant(0), hello_request: 0, nodes_version: 0, last_query, begun, looked_for }
+    Scenario {
+        storage,
+        now: Instant(0),
+        hello_request: 0,
+        nodes_version: 0,
+        last_query,
+        begun,
+        looked_for,
+    }
 }
 
 /// The result of an order that the disk refuses.
 pub fn disk_refuses(code: ErrorCode) -> DiskResult {
-    Err(DiskError::Refused(ServeRefusal { code, detail: "refused".into() }))
+    Err(DiskError::Refused(ServeRefusal {
+        code,
+        detail: "refused".into(),
+    }))
 }
 
 impl Scenario {
@@ -95,8 +114,14 @@ impl Scenario {
                         self.last_query = Some(query.request);
                     }
                 }
-                Action::Order { order: DiskOrder::Begin { hash, .. }, .. } => self.begun = Some(*hash),
-                Action::Order { order: DiskOrder::Have { files, .. }, .. } => self.looked_for.clone_from(files),
+                Action::Order {
+                    order: DiskOrder::Begin { hash, .. },
+                    ..
+                } => self.begun = Some(*hash),
+                Action::Order {
+                    order: DiskOrder::Have { files, .. },
+                    ..
+                } => self.looked_for.clone_from(files),
                 _ => {}
             }
             if let Action::Send { frame, .. } = action
@@ -106,7 +131,9 @@ impl Scenario {
             }
         }
         // Hide `Remember` actions without keys, which no test checks.
-        actions.retain(|action| !matches!(action, Action::Remember { contacts } if contacts.keys.is_empty()));
+        actions.retain(
+            |action| !matches!(action, Action::Remember { contacts } if contacts.keys.is_empty()),
+        );
         actions.into_iter().map(text).collect()
     }
 
@@ -116,25 +143,48 @@ impl Scenario {
         let nodes_version = self.nodes_version;
         if self.storage.is_registered() {
             // A newer list is requested with a hello.
-            let heartbeat = LeaderHeartbeat { is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
+            let heartbeat = LeaderHeartbeat {
+                is_leader: true,
+                nodes_version,
+                ..LeaderHeartbeat::DEFAULT
+            };
             self.receives(M1, &heartbeat.frame(MASTER, &[]));
         }
-        let welcome = NodeWelcome { request: self.hello_request, nodes_version, copies, ..NodeWelcome::DEFAULT };
+        let welcome = NodeWelcome {
+            request: self.hello_request,
+            nodes_version,
+            copies,
+            ..NodeWelcome::DEFAULT
+        };
         self.receives(M1, &welcome.frame(MASTER, nodes))
     }
 
     pub fn receives(&mut self, from: PeerId, frame: &[u8]) -> Vec<String> {
-        self.step(Event::Received { from, key: ClientKey::default(), frame, payload: 0 })
+        self.step(Event::Received {
+            from,
+            key: ClientKey::default(),
+            frame,
+            payload: 0,
+        })
     }
 
     /// Receives a message from a client with this key.
     pub fn receives_from(&mut self, key: ClientKey, frame: &[u8]) -> Vec<String> {
-        self.step(Event::Received { from: C, key, frame, payload: 0 })
+        self.step(Event::Received {
+            from: C,
+            key,
+            frame,
+            payload: 0,
+        })
     }
 
     /// Delivers a `node_welcome` with these account keys.
     pub fn learns_keys(&mut self, keys: &[ClientKey]) -> Vec<String> {
-        let listed = |key: &ClientKey| AdmittedKey { key: *key, role: Role::Client as u8, ..AdmittedKey::default() };
+        let listed = |key: &ClientKey| AdmittedKey {
+            key: *key,
+            role: Role::Client as u8,
+            ..AdmittedKey::default()
+        };
         self.learns(&keys.iter().map(listed).collect::<Vec<AdmittedKey>>())
     }
 
@@ -142,10 +192,19 @@ impl Scenario {
         self.is_welcomed(1, &[]);
         self.nodes_version += 1;
         let nodes_version = self.nodes_version;
-        let heartbeat = LeaderHeartbeat { is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
+        let heartbeat = LeaderHeartbeat {
+            is_leader: true,
+            nodes_version,
+            ..LeaderHeartbeat::DEFAULT
+        };
         self.receives(M1, &heartbeat.frame(MASTER, &[]));
         let (request, num_keys) = (self.hello_request, keys.len() as u32);
-        let welcome = NodeWelcome { request, nodes_version, num_keys, ..NodeWelcome::DEFAULT };
+        let welcome = NodeWelcome {
+            request,
+            nodes_version,
+            num_keys,
+            ..NodeWelcome::DEFAULT
+        };
         let mut body = Writer::new();
         body.plain(keys);
         self.receives(M1, &welcome.frame(MASTER, &body.bytes))
@@ -153,7 +212,12 @@ impl Scenario {
 
     /// Receives a frame with a payload of `length` bytes.
     pub fn receives_payload(&mut self, from: PeerId, frame: &[u8], length: u64) -> Vec<String> {
-        self.step(Event::Received { from, key: ClientKey::default(), frame, payload: length })
+        self.step(Event::Received {
+            from,
+            key: ClientKey::default(),
+            frame,
+            payload: length,
+        })
     }
 
     /// Reports that the disk has performed an order.
@@ -162,7 +226,10 @@ impl Scenario {
     }
 
     pub fn finished(&mut self, ticket: u64, result: DiskResult) -> Vec<String> {
-        self.step(Event::Performed { ticket: DiskTicket(ticket), result })
+        self.step(Event::Performed {
+            ticket: DiskTicket(ticket),
+            result,
+        })
     }
 
     pub fn wait(&mut self, duration: Duration) -> Vec<String> {
@@ -179,7 +246,11 @@ impl Scenario {
 /// The file that the uploads here contain.
 pub fn sealed(length: u64) -> Sealed {
     let hash = hash_bytes(b"a content");
-    Sealed { file: FileId::of(hash), hash, length }
+    Sealed {
+        file: FileId::of(hash),
+        hash,
+        length,
+    }
 }
 
 pub fn begin(upload: u64, length: u64) -> Vec<u8> {
@@ -188,27 +259,57 @@ pub fn begin(upload: u64, length: u64) -> Vec<u8> {
 
 pub fn begin_with_flags(upload: u64, file_length: u64, is_checked: bool) -> Vec<u8> {
     let (request, hash) = (upload + 1_000, sealed(0).hash);
-    PutBegin { request, upload, file_length, hash, is_checked, ..PutBegin::DEFAULT }.frame(CLIENT, &[])
+    PutBegin {
+        request,
+        upload,
+        file_length,
+        hash,
+        is_checked,
+        ..PutBegin::DEFAULT
+    }
+    .frame(CLIENT, &[])
 }
 
 pub fn block(upload: u64, offset: u64) -> Vec<u8> {
-    PutBlock { upload, offset, ..PutBlock::DEFAULT }.frame(CLIENT, &[])
+    PutBlock {
+        upload,
+        offset,
+        ..PutBlock::DEFAULT
+    }
+    .frame(CLIENT, &[])
 }
 
 pub fn commit(upload: u64, file_length: u64) -> Vec<u8> {
     let (request, hash) = (upload + 2_000, sealed(0).hash);
-    PutCommit { request, upload, file_length, hash, ..PutCommit::DEFAULT }.frame(CLIENT, &[])
+    PutCommit {
+        request,
+        upload,
+        file_length,
+        hash,
+        ..PutCommit::DEFAULT
+    }
+    .frame(CLIENT, &[])
 }
 
 pub fn have(request: u64, num_files: u32, files: &[FileId]) -> Vec<u8> {
-    let fixed = wire::HaveRequest { request, num_files, ..wire::HaveRequest::DEFAULT };
-    fixed.frame(CLIENT, &files.iter().flat_map(|file| file.0).collect::<Vec<_>>())
+    let fixed = wire::HaveRequest {
+        request,
+        num_files,
+        ..wire::HaveRequest::DEFAULT
+    };
+    fixed.frame(
+        CLIENT,
+        &files.iter().flat_map(|file| file.0).collect::<Vec<_>>(),
+    )
 }
 
 /// An action as text: `#TICKET ORDER` for an order to the disk, or `to PEER: MESSAGE`.
 fn text(action: Action) -> String {
     match action {
-        Action::Order { ticket: DiskTicket(ticket), order } => format!("#{ticket} {}", order_text(&order)),
+        Action::Order {
+            ticket: DiskTicket(ticket),
+            order,
+        } => format!("#{ticket} {}", order_text(&order)),
         Action::SendContent { to, frame } => format!("{} with content", message_text(to, &frame)),
         Action::Send { to, frame } => message_text(to, &frame),
         Action::Connect { address } => format!("connect {}", address.endpoint),
@@ -219,27 +320,55 @@ fn text(action: Action) -> String {
 
 fn order_text(order: &DiskOrder) -> String {
     match order {
-        DiskOrder::Begin { upload, length, is_checked, .. } => {
-            format!("begin {upload} length {length:?}{}", if *is_checked { " checked" } else { "" })
+        DiskOrder::Begin {
+            upload,
+            length,
+            is_checked,
+            ..
+        } => {
+            format!(
+                "begin {upload} length {length:?}{}",
+                if *is_checked { " checked" } else { "" }
+            )
         }
-        DiskOrder::Write { upload, offset, length } => format!("write {upload} {offset}+{length}"),
+        DiskOrder::Write {
+            upload,
+            offset,
+            length,
+        } => format!("write {upload} {offset}+{length}"),
         DiskOrder::Commit { upload, length, .. } => format!("commit {upload} length {length}"),
         DiskOrder::Abort { upload } => format!("abort {upload}"),
         DiskOrder::Read { ask } => format!("read {:?}", ask.range),
-        DiskOrder::Have { files, is_read } => format!("have {}{}", files.len(), if *is_read { " read" } else { "" }),
+        DiskOrder::Have { files, is_read } => format!(
+            "have {}{}",
+            files.len(),
+            if *is_read { " read" } else { "" }
+        ),
         DiskOrder::Compare { files, .. } => format!("compare {}", files.len()),
         DiskOrder::Discard { files } => format!("discard {}", files.len()),
         DiskOrder::EmptyTrash { .. } => "empty trash".into(),
         DiskOrder::Scrub { .. } => "scrub".into(),
         DiskOrder::Check { .. } => "check".into(),
-        DiskOrder::Copy { to, files, is_awaited } => {
-            format!("copy {} to {}{}", files.len(), to.name, if *is_awaited { " (awaited)" } else { "" })
+        DiskOrder::Copy {
+            to,
+            files,
+            is_awaited,
+        } => {
+            format!(
+                "copy {} to {}{}",
+                files.len(),
+                to.name,
+                if *is_awaited { " (awaited)" } else { "" }
+            )
         }
     }
 }
 
 fn message_text(to: PeerId, frame: &[u8]) -> String {
-    assert_eq!(GenericMessage::peek(frame).expect("a header").sender(), NODE);
+    assert_eq!(
+        GenericMessage::peek(frame).expect("a header").sender(),
+        NODE
+    );
     let text = match Message::decode(frame).expect("a valid message") {
         Message::PutGrant(m, _) => format!(
             "grant {} request {} contiguous {} credit {} flags {}",
@@ -249,29 +378,59 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
             m.credit,
             u8::from(m.exists)
         ),
-        Message::PutAck(m, _) => format!("ack {} contiguous {} credit {}", m.upload, m.contiguous, m.credit),
+        Message::PutAck(m, _) => format!(
+            "ack {} contiguous {} credit {}",
+            m.upload, m.contiguous, m.credit
+        ),
         Message::PutDone(m, body) => {
-            let receipts = wire::Reader::new(body).slice::<wire::record::Receipt>(body.len() / 48).expect("receipts");
+            let receipts = wire::Reader::new(body)
+                .slice::<wire::record::Receipt>(body.len() / 48)
+                .expect("receipts");
             let is_valid = |receipt: &wire::record::Receipt| {
-                content::verify_receipt(&KEY, receipt.node, m.file_uuid, m.hash, m.file_length, &receipt.mac)
+                content::verify_receipt(
+                    &KEY,
+                    receipt.node,
+                    m.file_uuid,
+                    m.hash,
+                    m.file_length,
+                    &receipt.mac,
+                )
             };
             assert!(receipts.iter().all(is_valid) && receipts[0].node == NODE);
-            let others: String = receipts[1..].iter().map(|receipt| format!(" and on {}", receipt.node.0[0])).collect();
-            format!("done {} request {} length {}{others}", m.upload, m.request, m.file_length)
+            let others: String = receipts[1..]
+                .iter()
+                .map(|receipt| format!(" and on {}", receipt.node.0[0]))
+                .collect();
+            format!(
+                "done {} request {} length {}{others}",
+                m.upload, m.request, m.file_length
+            )
         }
         Message::FileResponse(m, _) => {
             let (header, outline) = (m.header.length, if m.is_outline { " outline" } else { "" });
             let (request, offset, length) = (m.request, m.offset, m.file_length);
-            format!("response of {header}{outline} request {request} offset {offset} file_length {length}")
+            format!(
+                "response of {header}{outline} request {request} offset {offset} file_length {length}"
+            )
         }
-        Message::HaveResponse(m, bits) => format!("had {} request {} {bits:?}", m.num_files, m.request),
+        Message::HaveResponse(m, bits) => {
+            format!("had {} request {} {bits:?}", m.num_files, m.request)
+        }
         Message::Error(m, _) => {
             let code = ErrorCode::from_number(m.code).expect("a known code");
-            format!("error {code} request {} regarding {}", m.request, m.regarding)
+            format!(
+                "error {code} request {} regarding {}",
+                m.request, m.regarding
+            )
         }
         Message::RecordFile(m, body) => {
-            let stored = wire::record::StoredFile::decode(&mut wire::Reader::new(body)).expect("a file");
-            let nodes: Vec<u8> = stored.receipts.iter().map(|receipt| receipt.node.0[0]).collect();
+            let stored =
+                wire::record::StoredFile::decode(&mut wire::Reader::new(body)).expect("a file");
+            let nodes: Vec<u8> = stored
+                .receipts
+                .iter()
+                .map(|receipt| receipt.node.0[0])
+                .collect();
             format!("record {} on {nodes:?}", m.request)
         }
         Message::DropFiles(m, _) => {
@@ -287,5 +446,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
 }
 
 pub fn ticket(action: &str) -> u64 {
-    action[1..action.find(' ').expect("an order")].parse().expect("a ticket")
+    action[1..action.find(' ').expect("an order")]
+        .parse()
+        .expect("a ticket")
 }

@@ -47,32 +47,63 @@ impl JobSpec {
 
     /// The jobs whose results this one needs until it has ended.
     pub fn needed_jobs(&self) -> impl Iterator<Item = JobId> {
-        self.inputs.uses.iter().chain(self.cache.iter().flat_map(|cache| &cache.earlier)).copied()
+        self.inputs
+            .uses
+            .iter()
+            .chain(self.cache.iter().flat_map(|cache| &cache.earlier))
+            .copied()
     }
 
     /// Returns the rule of `--cache` that the job breaks, if any.
     pub(super) fn check_cache(&self) -> Result<(), String> {
-        let Some(cache) = &self.cache else { return Ok(()) };
+        let Some(cache) = &self.cache else {
+            return Ok(());
+        };
         let obstacles = [
-            (self.host.cwd.is_some(), "--cwd", "the files in that directory are not in the key"),
-            (self.host.stdout.is_some(), "--stdout", "a reused chunk would write nothing there"),
-            (self.host.stderr.is_some(), "--stderr", "a reused chunk would write nothing there"),
-            (self.redundancy.is_some(), "--redundancy", "each copy has to do the work itself"),
-            (self.payment.is_some(), "a paid job", "only work that is done can be paid for"),
+            (
+                self.host.cwd.is_some(),
+                "--cwd",
+                "the files in that directory are not in the key",
+            ),
+            (
+                self.host.stdout.is_some(),
+                "--stdout",
+                "a reused chunk would write nothing there",
+            ),
+            (
+                self.host.stderr.is_some(),
+                "--stderr",
+                "a reused chunk would write nothing there",
+            ),
+            (
+                self.redundancy.is_some(),
+                "--redundancy",
+                "each copy has to do the work itself",
+            ),
+            (
+                self.payment.is_some(),
+                "a paid job",
+                "only work that is done can be paid for",
+            ),
         ];
         if let Some((_, option, why)) = obstacles.iter().find(|(applies, ..)| *applies) {
-            return Err(format!("--cache cannot be used with {option}: {why}. Remove one of them"));
+            return Err(format!(
+                "--cache cannot be used with {option}: {why}. Remove one of them"
+            ));
         }
         let has_variable = |word: &Vec<u8>| {
-            word.windows(9).any(|part| part == b"$ZG_CHUNK") || word.windows(10).any(|part| part == b"${ZG_CHUNK")
+            word.windows(9).any(|part| part == b"$ZG_CHUNK")
+                || word.windows(10).any(|part| part == b"${ZG_CHUNK")
         };
         if !self.shows_chunk_numbers() && self.command.arguments.iter().any(has_variable) {
-            return Err("with --cache and a table, $ZG_CHUNK is not set. Use a column instead".into());
+            return Err(
+                "with --cache and a table, $ZG_CHUNK is not set. Use a column instead".into(),
+            );
         }
         match cache.earlier.len() {
-            count if count > EARLIER_JOBS_MAX => {
-                Err(format!("--cache names {count} jobs, but the limit is {EARLIER_JOBS_MAX}"))
-            }
+            count if count > EARLIER_JOBS_MAX => Err(format!(
+                "--cache names {count} jobs, but the limit is {EARLIER_JOBS_MAX}"
+            )),
             _ => Ok(()),
         }
     }

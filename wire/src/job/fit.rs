@@ -103,9 +103,14 @@ impl JobShape {
     /// The thousandths of CPUs that a paid chunk counts as on a worker of this kind. If it reserves a larger part of the
     /// memory than of the CPUs, it keeps that part of the CPUs from other work.
     pub fn billed_cpus_on(&self, kind: &WorkerKind) -> u64 {
-        let Resources { cpus_milli, memory, .. } = kind.total;
-        let reserved =
-            if self.requirements.is_exclusive { memory.max(1) } else { self.memory.unwrap_or(0).min(memory) };
+        let Resources {
+            cpus_milli, memory, ..
+        } = kind.total;
+        let reserved = if self.requirements.is_exclusive {
+            memory.max(1)
+        } else {
+            self.memory.unwrap_or(0).min(memory)
+        };
         let of_memory = u128::from(cpus_milli) * u128::from(reserved) / u128::from(memory.max(1));
         self.cpus_milli.max(of_memory as u64)
     }
@@ -113,20 +118,36 @@ impl JobShape {
     /// What a chunk holds on a worker of this kind.
     pub fn need_on(&self, kind: &WorkerKind, account: AccountId) -> ChunkNeed {
         let mut resources = self.resources();
-        resources.memory = self.memory.unwrap_or(kind.default_memory.min(kind.total.memory));
+        resources.memory = self
+            .memory
+            .unwrap_or(kind.default_memory.min(kind.total.memory));
         if self.requirements.is_exclusive {
             resources.cpus_milli = resources.cpus_milli.max(kind.total.cpus_milli);
         }
-        ChunkNeed { resources, is_memory_reserved: self.memory.is_some(), account }
+        ChunkNeed {
+            resources,
+            is_memory_reserved: self.memory.is_some(),
+            account,
+        }
     }
 }
 
 impl WorkerKind {
-    pub fn new(cpus_milli: u32, memory: u64, account: Option<AccountId>, offer: &WorkerOffer) -> Self {
+    pub fn new(
+        cpus_milli: u32,
+        memory: u64,
+        account: Option<AccountId>,
+        offer: &WorkerOffer,
+    ) -> Self {
         let gpus_milli = u64::from(offer.gpus) * WHOLE;
         Self {
             account,
-            total: Resources { cpus_milli: cpus_milli.into(), memory, gpus_milli, named: offer.pools.clone() },
+            total: Resources {
+                cpus_milli: cpus_milli.into(),
+                memory,
+                gpus_milli,
+                named: offer.pools.clone(),
+            },
             labels: offer.labels.clone(),
             runs_containers: offer.runs_containers,
             default_memory: offer.default_memory,
@@ -137,7 +158,10 @@ impl WorkerKind {
     fn satisfies(&self, rule: &str) -> bool {
         rule.split('|').any(|choice| match choice.split_once('=') {
             Some((key, value)) => self.labels.get(key).is_some_and(|known| known == value),
-            None => self.labels.iter().any(|(key, value)| key == choice || value == choice),
+            None => self
+                .labels
+                .iter()
+                .any(|(key, value)| key == choice || value == choice),
         })
     }
 }
@@ -149,20 +173,46 @@ impl NodeRecord {
 
     /// The facts of this worker at the time `now`. `kind` is its kind.
     pub fn facts<'a>(&'a self, kind: &'a WorkerKind, now: WallTime) -> WorkerFacts<'a> {
-        let time_left = self.offer.ends_at.map(|end| Duration::from_micros(end.0.saturating_sub(now.0)));
-        WorkerFacts { node: self.node, name: &self.name, kind, time_left }
+        let time_left = self
+            .offer
+            .ends_at
+            .map(|end| Duration::from_micros(end.0.saturating_sub(now.0)));
+        WorkerFacts {
+            node: self.node,
+            name: &self.name,
+            kind,
+            time_left,
+        }
     }
 }
 
 impl<'a> JobDemand<'a> {
     /// All reasons why the job may not run on this worker. If there is none, a chunk can start once it has room.
     pub fn misfits(&self, worker: WorkerFacts<'a>) -> impl Iterator<Item = Misfit> + use<'a> {
-        let Requirements { nodes, excluded_nodes, .. } = &self.shape.requirements;
-        let is_elsewhere = self.shape.placement.as_ref().is_some_and(|nodes| !nodes.contains(&worker.node));
-        let is_unwanted = excluded_nodes.contains(worker.name) || !nodes.is_empty() && !nodes.contains(worker.name);
-        let ends_early = worker.time_left.is_some_and(|left| left <= self.time_limit.unwrap_or_default());
-        let own = [(Misfit::Account, is_elsewhere), (Misfit::Name, is_unwanted), (Misfit::End, ends_early)];
-        own.into_iter().filter(|(_, applies)| *applies).map(|(misfit, _)| misfit).chain(self.misfits_of(worker.kind))
+        let Requirements {
+            nodes,
+            excluded_nodes,
+            ..
+        } = &self.shape.requirements;
+        let is_elsewhere = self
+            .shape
+            .placement
+            .as_ref()
+            .is_some_and(|nodes| !nodes.contains(&worker.node));
+        let is_unwanted = excluded_nodes.contains(worker.name)
+            || !nodes.is_empty() && !nodes.contains(worker.name);
+        let ends_early = worker
+            .time_left
+            .is_some_and(|left| left <= self.time_limit.unwrap_or_default());
+        let own = [
+            (Misfit::Account, is_elsewhere),
+            (Misfit::Name, is_unwanted),
+            (Misfit::End, ends_early),
+        ];
+        own.into_iter()
+            .filter(|(_, applies)| *applies)
+            .map(|(misfit, _)| misfit)
+            .chain(self.misfits_of(worker.kind))
     }
 
     pub fn fits(&self, worker: WorkerFacts<'a>) -> bool {
@@ -171,22 +221,60 @@ impl<'a> JobDemand<'a> {
 
     /// Those of `misfits` that apply to all workers of a kind.
     pub fn misfits_of(&self, kind: &'a WorkerKind) -> impl Iterator<Item = Misfit> + use<'a> {
-        let Self { shape, owner, pools, .. } = *self;
-        let (Requirements { gpus_milli, named, labels, .. }, total) = (&shape.requirements, &kind.total);
+        let Self {
+            shape,
+            owner,
+            pools,
+            ..
+        } = *self;
+        let (
+            Requirements {
+                gpus_milli,
+                named,
+                labels,
+                ..
+            },
+            total,
+        ) = (&shape.requirements, &kind.total);
         let fixed = [
-            (Misfit::Account, shape.placement.is_none() && kind.account.is_some_and(|only| only != owner)),
+            (
+                Misfit::Account,
+                shape.placement.is_none() && kind.account.is_some_and(|only| only != owner),
+            ),
             (Misfit::Containers, shape.has_image && !kind.runs_containers),
-            (Misfit::Size(ResourceName::Cpus), total.cpus_milli < shape.cpus_milli),
-            (Misfit::Size(ResourceName::Memory), total.memory < shape.memory.unwrap_or(0)),
-            (Misfit::Size(ResourceName::Gpus), total.gpus_milli < *gpus_milli),
+            (
+                Misfit::Size(ResourceName::Cpus),
+                total.cpus_milli < shape.cpus_milli,
+            ),
+            (
+                Misfit::Size(ResourceName::Memory),
+                total.memory < shape.memory.unwrap_or(0),
+            ),
+            (
+                Misfit::Size(ResourceName::Gpus),
+                total.gpus_milli < *gpus_milli,
+            ),
         ];
         let is_short = move |(name, amount): &(&String, &u64)| {
             let sizes = [total.named.get(*name), pools.get(*name)];
-            sizes.into_iter().flatten().min().is_none_or(|size| size < amount)
+            sizes
+                .into_iter()
+                .flatten()
+                .min()
+                .is_none_or(|size| size < amount)
         };
-        let fixed = fixed.into_iter().filter(|(_, applies)| *applies).map(|(misfit, _)| misfit);
-        let named = named.iter().filter(is_short).map(|(name, _)| Misfit::Size(ResourceName::Named(name.clone())));
-        let labels = labels.iter().filter(|rule| !kind.satisfies(rule)).map(|rule| Misfit::Label(rule.clone()));
+        let fixed = fixed
+            .into_iter()
+            .filter(|(_, applies)| *applies)
+            .map(|(misfit, _)| misfit);
+        let named = named
+            .iter()
+            .filter(is_short)
+            .map(|(name, _)| Misfit::Size(ResourceName::Named(name.clone())));
+        let labels = labels
+            .iter()
+            .filter(|rule| !kind.satisfies(rule))
+            .map(|rule| Misfit::Label(rule.clone()));
         fixed.chain(named).chain(labels)
     }
 
@@ -203,15 +291,25 @@ impl<'a> JobDemand<'a> {
             }
         }
         // If some workers are wanted by name, only they are of interest.
-        let is_named = |(_, misfits): &(WorkerFacts<'_>, BTreeSet<Misfit>)| !misfits.contains(&Misfit::Name);
+        let is_named =
+            |(_, misfits): &(WorkerFacts<'_>, BTreeSet<Misfit>)| !misfits.contains(&Misfit::Name);
         let is_narrowed = judged.iter().any(is_named) && !judged.iter().all(is_named);
         judged.retain(|judged| !is_narrowed || is_named(judged));
-        let nobody = if is_narrowed { "no worker that the job allows" } else { "no worker" };
+        let nobody = if is_narrowed {
+            "no worker that the job allows"
+        } else {
+            "no worker"
+        };
         let (_, first) = judged.first()?;
-        let Some(common) = first.iter().find(|misfit| judged.iter().all(|(_, misfits)| misfits.contains(misfit)))
+        let Some(common) = first
+            .iter()
+            .find(|misfit| judged.iter().all(|(_, misfits)| misfits.contains(misfit)))
         else {
             let all: BTreeSet<&Misfit> = judged.iter().flat_map(|(_, misfits)| misfits).collect();
-            let needs: Vec<String> = all.into_iter().map(|misfit| self.need_text(misfit)).collect();
+            let needs: Vec<String> = all
+                .into_iter()
+                .map(|misfit| self.need_text(misfit))
+                .collect();
             let both = if needs.len() == 2 { "both" } else { "all of" };
             return Some(format!("{nobody} has {both} {}", needs.join(" and ")));
         };
@@ -221,47 +319,88 @@ impl<'a> JobDemand<'a> {
 
     /// Names what the job needs, as the object of "has".
     fn need_text(&self, misfit: &Misfit) -> String {
-        let Requirements { gpus_milli, named, nodes, excluded_nodes, .. } = &self.shape.requirements;
-        let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let Requirements {
+            gpus_milli,
+            named,
+            nodes,
+            excluded_nodes,
+            ..
+        } = &self.shape.requirements;
+        let list = |names: &BTreeSet<String>| {
+            names
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         match misfit {
             Misfit::Account => format!("the right to run jobs of {}", self.owner),
-            Misfit::Name if nodes.is_empty() => format!("a name other than {}", list(excluded_nodes)),
-            Misfit::Name if nodes.len() == 1 && excluded_nodes.is_empty() => format!("the name {}", list(nodes)),
+            Misfit::Name if nodes.is_empty() => {
+                format!("a name other than {}", list(excluded_nodes))
+            }
+            Misfit::Name if nodes.len() == 1 && excluded_nodes.is_empty() => {
+                format!("the name {}", list(nodes))
+            }
             Misfit::Name => format!("one of the names {} that is not excluded", list(nodes)),
             Misfit::Label(rule) => format!("the label {rule}"),
             Misfit::Containers => "a container runtime".into(),
-            Misfit::Size(ResourceName::Cpus) => format!("{} cpus", thousandths_text(self.shape.cpus_milli)),
+            Misfit::Size(ResourceName::Cpus) => {
+                format!("{} cpus", thousandths_text(self.shape.cpus_milli))
+            }
             Misfit::Size(ResourceName::Memory) => {
-                format!("{} of memory", exact_size_text(self.shape.memory.unwrap_or(0)))
+                format!(
+                    "{} of memory",
+                    exact_size_text(self.shape.memory.unwrap_or(0))
+                )
             }
             Misfit::Size(ResourceName::Gpus) => format!("{} gpus", thousandths_text(*gpus_milli)),
-            Misfit::Size(ResourceName::Named(name)) => format!("{} of the resource '{name}'", named[name]),
+            Misfit::Size(ResourceName::Named(name)) => {
+                format!("{} of the resource '{name}'", named[name])
+            }
             Misfit::End => match self.time_limit {
-                Some(limit) => format!("{} s left before its end", thousandths_text(limit.as_millis() as u64)),
+                Some(limit) => format!(
+                    "{} s left before its end",
+                    thousandths_text(limit.as_millis() as u64)
+                ),
                 None => "time left before its end".into(),
             },
         }
     }
 
     /// Names the worker that comes closest, or the way to mend the lack.
-    fn remark(&self, misfit: &Misfit, workers: impl DoubleEndedIterator<Item = WorkerFacts<'a>>) -> String {
+    fn remark(
+        &self,
+        misfit: &Misfit,
+        workers: impl DoubleEndedIterator<Item = WorkerFacts<'a>>,
+    ) -> String {
         let name = match misfit {
             Misfit::Size(name) => name,
             Misfit::Containers => return " (install crun, or set docker_socket)".into(),
             Misfit::End => {
-                let longest = workers.filter_map(|worker| worker.time_left).max().unwrap_or_default();
+                let longest = workers
+                    .filter_map(|worker| worker.time_left)
+                    .max()
+                    .unwrap_or_default();
                 return format!(" (longest: {} s)", longest.as_secs());
             }
             Misfit::Account | Misfit::Name | Misfit::Label(_) => return String::new(),
         };
-        let amount = |Resources { cpus_milli, memory, gpus_milli, named }: &Resources| match name {
+        let amount = |Resources {
+                          cpus_milli,
+                          memory,
+                          gpus_milli,
+                          named,
+                      }: &Resources| match name {
             ResourceName::Cpus => *cpus_milli,
             ResourceName::Memory => *memory,
             ResourceName::Gpus => *gpus_milli,
             ResourceName::Named(name) => named.get(name).copied().unwrap_or(0),
         };
         // Ties go to the first worker, so that the text is deterministic.
-        let largest = workers.rev().max_by_key(|worker| amount(&worker.kind.total)).expect("there is a worker");
+        let largest = workers
+            .rev()
+            .max_by_key(|worker| amount(&worker.kind.total))
+            .expect("there is a worker");
         let has = amount(&largest.kind.total);
         let text = match name {
             ResourceName::Named(name) if let Some(size) = self.pools.get(name) => {
@@ -283,40 +422,78 @@ mod tests {
 
     fn a_worker(name: &str, cpus: u32, memory: u64, gpus: u32) -> NodeRecord {
         let labels = [("size".to_owned(), format!("c{cpus}"))].into();
-        let offer = WorkerOffer { gpus, labels, ..WorkerOffer::default() };
+        let offer = WorkerOffer {
+            gpus,
+            labels,
+            ..WorkerOffer::default()
+        };
         let record = NodeRecord::new(NodeId([1; 16]), Role::Worker);
-        NodeRecord { cpus_milli: cpus * 1_000, memory, name: name.into(), offer, ..record }
+        NodeRecord {
+            cpus_milli: cpus * 1_000,
+            memory,
+            name: name.into(),
+            offer,
+            ..record
+        }
     }
 
     fn refusal(change: impl FnOnce(&mut JobShape)) -> String {
-        let workers = [a_worker("w1", 2, 4 << 30, 2), a_worker("w2", 8, 1 << 30, 0), a_worker("w3", 8, 1 << 30, 0)];
+        let workers = [
+            a_worker("w1", 2, 4 << 30, 2),
+            a_worker("w2", 8, 1 << 30, 0),
+            a_worker("w3", 8, 1 << 30, 0),
+        ];
         let kinds = workers.each_ref().map(NodeRecord::kind);
         let mut shape = JobShape::of(&JobSpec::default());
         change(&mut shape);
         let pools = [("licence".to_owned(), 2)].into();
-        let demand = JobDemand { shape: &shape, owner: AccountId::Operators, time_limit: None, pools: &pools };
+        let demand = JobDemand {
+            shape: &shape,
+            owner: AccountId::Operators,
+            time_limit: None,
+            pools: &pools,
+        };
         assert_eq!(demand.refusal([]), None);
-        let facts = workers.iter().zip(&kinds).map(|(worker, kind)| worker.facts(kind, WallTime(0)));
+        let facts = workers
+            .iter()
+            .zip(&kinds)
+            .map(|(worker, kind)| worker.facts(kind, WallTime(0)));
         demand.refusal(facts).unwrap_or_default()
     }
 
     #[test]
     fn the_refusal_names_the_largest_worker() {
         assert_eq!(refusal(|shape| shape.cpus_milli = 8_000), "");
-        assert_eq!(refusal(|shape| shape.cpus_milli = 64_000), "no worker has 64 cpus (largest: w2, 8)");
-        assert_eq!(refusal(|shape| shape.memory = Some(1 << 40)), "no worker has 1 TiB of memory (largest: w1, 4 GiB)");
-        assert_eq!(refusal(|shape| shape.requirements.gpus_milli = 4_000), "no worker has 4 gpus (largest: w1, 2)");
+        assert_eq!(
+            refusal(|shape| shape.cpus_milli = 64_000),
+            "no worker has 64 cpus (largest: w2, 8)"
+        );
+        assert_eq!(
+            refusal(|shape| shape.memory = Some(1 << 40)),
+            "no worker has 1 TiB of memory (largest: w1, 4 GiB)"
+        );
+        assert_eq!(
+            refusal(|shape| shape.requirements.gpus_milli = 4_000),
+            "no worker has 4 gpus (largest: w1, 2)"
+        );
         let both = |shape: &mut JobShape| {
             shape.cpus_milli = 8_000;
             shape.memory = Some(2 << 30);
         };
-        assert_eq!(refusal(both), "no worker has both 8 cpus and 2 GiB of memory");
+        assert_eq!(
+            refusal(both),
+            "no worker has both 8 cpus and 2 GiB of memory"
+        );
     }
 
     #[test]
     fn labels_match_by_pair_key_or_value() {
-        let require = |rule: &str| refusal(|shape| shape.requirements.labels = [rule.to_owned()].into());
-        assert_eq!(["size=c8", "size", "c2", "size=c4|size=c2"].map(require), ["", "", "", ""]);
+        let require =
+            |rule: &str| refusal(|shape| shape.requirements.labels = [rule.to_owned()].into());
+        assert_eq!(
+            ["size=c8", "size", "c2", "size=c4|size=c2"].map(require),
+            ["", "", "", ""]
+        );
         assert_eq!(require("size=c4"), "no worker has the label size=c4");
     }
 
@@ -326,15 +503,26 @@ mod tests {
             shape.cpus_milli = 8_000;
             shape.requirements.nodes = ["w1".to_owned()].into();
         };
-        assert_eq!(refusal(on_w1), "no worker that the job allows has 8 cpus (largest: w1, 2)");
-        assert_eq!(refusal(|shape| shape.requirements.nodes = ["w9".to_owned()].into()), "no worker has the name w9");
+        assert_eq!(
+            refusal(on_w1),
+            "no worker that the job allows has 8 cpus (largest: w1, 2)"
+        );
+        assert_eq!(
+            refusal(|shape| shape.requirements.nodes = ["w9".to_owned()].into()),
+            "no worker has the name w9"
+        );
     }
 
     #[test]
     fn a_resource_comes_from_the_cluster_or_from_the_worker() {
-        let take = |name: &str, amount| refusal(|shape| shape.requirements.named = [(name.to_owned(), amount)].into());
+        let take = |name: &str, amount| {
+            refusal(|shape| shape.requirements.named = [(name.to_owned(), amount)].into())
+        };
         assert_eq!(take("licence", 2), "");
-        assert_eq!(take("licence", 3), "no worker has 3 of the resource 'licence' (the pool of the cluster has 2)");
+        assert_eq!(
+            take("licence", 3),
+            "no worker has 3 of the resource 'licence' (the pool of the cluster has 2)"
+        );
         assert_eq!(take("other", 1), "no worker has 1 of the resource 'other'");
     }
 }

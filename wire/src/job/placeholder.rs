@@ -73,8 +73,12 @@ pub enum PathPart {
 }
 
 impl PathPart {
-    const SUFFIXES: [(&str, Self); 4] =
-        [("", Self::Whole), (".name", Self::Name), (".stem", Self::Stem), (".dir", Self::Directory)];
+    const SUFFIXES: [(&str, Self); 4] = [
+        ("", Self::Whole),
+        (".name", Self::Name),
+        (".stem", Self::Stem),
+        (".dir", Self::Directory),
+    ];
 
     fn of(self, cell: &[u8]) -> &[u8] {
         let path = super::as_path(cell);
@@ -82,9 +86,14 @@ impl PathPart {
             Self::Whole => return cell,
             Self::Name => path.file_name(),
             Self::Stem => path.file_stem(),
-            Self::Directory => Some(path.parent().unwrap_or(path).as_os_str()).filter(|parent| !parent.is_empty()),
+            Self::Directory => {
+                Some(path.parent().unwrap_or(path).as_os_str()).filter(|parent| !parent.is_empty())
+            }
         };
-        part.map_or(if self == Self::Directory { b"." } else { cell }, std::ffi::OsStr::as_encoded_bytes)
+        part.map_or(
+            if self == Self::Directory { b"." } else { cell },
+            std::ffi::OsStr::as_encoded_bytes,
+        )
     }
 }
 
@@ -96,7 +105,10 @@ impl<'a> TemplateNames<'a> {
         while at < text.len() {
             match self.find_at(text, at) {
                 Some((length, by)) => {
-                    found.push(Substitution { range: at..at + length, by });
+                    found.push(Substitution {
+                        range: at..at + length,
+                        by,
+                    });
                     at += length;
                 }
                 // `${{lr}}` is left alone too.
@@ -109,12 +121,17 @@ impl<'a> TemplateNames<'a> {
 
     /// True if `text` differs from chunk to chunk.
     pub fn is_in(&self, text: &'a [u8]) -> bool {
-        self.find(text).iter().any(|found| !matches!(found.by, Substitute::Literal(_)))
+        self.find(text)
+            .iter()
+            .any(|found| !matches!(found.by, Substitute::Literal(_)))
     }
 
     fn find_at(&self, text: &'a [u8], at: usize) -> Option<(usize, Substitute<'a>)> {
         let rest = &text[at..];
-        if let Some(replace) = self.replace.filter(|replace| !replace.is_empty() && rest.starts_with(replace)) {
+        if let Some(replace) = self
+            .replace
+            .filter(|replace| !replace.is_empty() && rest.starts_with(replace))
+        {
             return Some((replace.len(), Substitute::Replaced));
         }
         if rest[0] != b'{' || text[..at].ends_with(b"$") {
@@ -133,9 +150,14 @@ impl<'a> TemplateNames<'a> {
         let inner = text.strip_prefix(b"{")?;
         for (suffix, part) in PathPart::SUFFIXES {
             for column in &self.columns {
-                let rest = inner.strip_prefix(column.as_bytes()).and_then(|rest| rest.strip_prefix(suffix.as_bytes()));
+                let rest = inner
+                    .strip_prefix(column.as_bytes())
+                    .and_then(|rest| rest.strip_prefix(suffix.as_bytes()));
                 if rest.is_some_and(|rest| rest.starts_with(b"}")) {
-                    return Some((column.len() + suffix.len() + 2, Substitute::Cell(column, part)));
+                    return Some((
+                        column.len() + suffix.len() + 2,
+                        Substitute::Cell(column, part),
+                    ));
                 }
             }
         }
@@ -163,19 +185,30 @@ impl ChunkValues<'_> {
         // Without quotes, a value could continue the name of a variable or of a user. Digits before a redirection would
         // be the number of a descriptor.
         let has_names = text.contains(&b'$') || text.contains(&b'~');
-        self.escaped(text, |value, rest| shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..])))
+        self.escaped(text, |value, rest| {
+            shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..]))
+        })
     }
 
     /// Like `argument`. `escape` gets each value and the text that follows it.
     pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
-        let filled = self.fill(text, escape, |literal| Ok::<_, std::convert::Infallible>(literal.to_vec()));
+        let filled = self.fill(text, escape, |literal| {
+            Ok::<_, std::convert::Infallible>(literal.to_vec())
+        });
         filled.unwrap_or_else(|never| match never {})
     }
 
     /// A path on the worker's machine, or the value of a variable. These have placeholders, but no text of `-I`.
     pub fn with_placeholders(&self, text: &[u8]) -> Result<Vec<u8>, PlaceholderError> {
-        let values = Self { replace: None, ..*self };
-        values.fill(text, |value, _| value.to_vec(), |literal| expand(literal, &self.placeholders))
+        let values = Self {
+            replace: None,
+            ..*self
+        };
+        values.fill(
+            text,
+            |value, _| value.to_vec(),
+            |literal| expand(literal, &self.placeholders),
+        )
     }
 
     fn fill<E>(
@@ -184,17 +217,28 @@ impl ChunkValues<'_> {
         escape: impl Fn(&[u8], &[u8]) -> Vec<u8>,
         literal: impl Fn(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, E> {
-        let columns = self.row.0.iter().map(|(column, _)| column.as_str()).collect();
+        let columns = self
+            .row
+            .0
+            .iter()
+            .map(|(column, _)| column.as_str())
+            .collect();
         let mut filled = Vec::with_capacity(text.len());
         let mut end = 0;
-        for Substitution { range, by } in (TemplateNames { columns, replace: self.replace }).find(text) {
+        for Substitution { range, by } in (TemplateNames {
+            columns,
+            replace: self.replace,
+        })
+        .find(text)
+        {
             filled.extend(literal(&text[end..range.start])?);
             end = range.end;
             filled.extend(match by {
                 Substitute::Literal(literal) => literal.to_vec(),
-                Substitute::Cell(column, part) => {
-                    escape(part.of(self.row.cell(column).unwrap_or_default()), &text[end..])
-                }
+                Substitute::Cell(column, part) => escape(
+                    part.of(self.row.cell(column).unwrap_or_default()),
+                    &text[end..],
+                ),
                 Substitute::Replaced => escape(&self.replaced(), &text[end..]),
             });
         }
@@ -205,7 +249,10 @@ impl ChunkValues<'_> {
     /// The value of `-I`: the chunk's line or file, or else its number.
     fn replaced(&self) -> Cow<'_, [u8]> {
         let cell = self.row.cell(LINE_COLUMN).or(self.row.cell(FILE_COLUMN));
-        cell.map_or_else(|| self.placeholders.chunk.to_string().into_bytes().into(), Cow::Borrowed)
+        cell.map_or_else(
+            || self.placeholders.chunk.to_string().into_bytes().into(),
+            Cow::Borrowed,
+        )
     }
 }
 
@@ -222,7 +269,13 @@ impl PlaceholderValues<'_> {
     /// The value of a name such as `CHUNK` or `CHUNK:4`.
     fn get(&self, name: &str) -> Option<String> {
         let (name, width) = match name.split_once(':') {
-            Some((name, width)) => (name, width.parse().ok().filter(|width| (1..=WIDTH_MAX).contains(width))?),
+            Some((name, width)) => (
+                name,
+                width
+                    .parse()
+                    .ok()
+                    .filter(|width| (1..=WIDTH_MAX).contains(width))?,
+            ),
             None => (name, 0),
         };
         let number = match name {
@@ -250,14 +303,22 @@ pub fn expand(pattern: &[u8], values: &PlaceholderValues<'_>) -> Result<Vec<u8>,
     while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
         expanded.extend_from_slice(&rest[..at]);
         rest = &rest[at..];
-        let end = rest.iter().position(|byte| *byte == b'}').filter(|_| rest.starts_with(b"%{"));
+        let end = rest
+            .iter()
+            .position(|byte| *byte == b'}')
+            .filter(|_| rest.starts_with(b"%{"));
         let name = &rest[..end.map_or(rest.len().min(2), |end| end + 1)];
         let text = match name {
             b"%%" => Some("%".to_owned()),
-            [b'%', b'{', inner @ .., b'}'] => std::str::from_utf8(inner).ok().and_then(|inner| values.get(inner)),
+            [b'%', b'{', inner @ .., b'}'] => std::str::from_utf8(inner)
+                .ok()
+                .and_then(|inner| values.get(inner)),
             _ => None,
         };
-        let wrong = || PlaceholderError { name: crate::bytes_text(name), value: crate::bytes_text(pattern) };
+        let wrong = || PlaceholderError {
+            name: crate::bytes_text(name),
+            value: crate::bytes_text(pattern),
+        };
         expanded.extend(text.ok_or_else(wrong)?.into_bytes());
         rest = &rest[name.len()..];
     }
@@ -267,7 +328,10 @@ pub fn expand(pattern: &[u8], values: &PlaceholderValues<'_>) -> Result<Vec<u8>,
 
 /// Replaces each `pattern` in an argument by `with`. An empty pattern replaces nothing.
 pub fn replace<'a>(argument: &'a [u8], pattern: &[u8], with: &[u8]) -> Cow<'a, [u8]> {
-    let next = |rest: &[u8]| rest.windows(pattern.len()).position(|window| window == pattern);
+    let next = |rest: &[u8]| {
+        rest.windows(pattern.len())
+            .position(|window| window == pattern)
+    };
     if pattern.is_empty() || next(argument).is_none() {
         return Cow::Borrowed(argument);
     }
@@ -289,38 +353,73 @@ mod tests {
     fn filled(replace: Option<&str>, fill: impl Fn(&ChunkValues<'_>) -> Vec<u8>) -> String {
         let cells = [("lr", "0.1"), ("file", "a b/it's {lr}%.tar.gz"), ("n", "2")];
         let row = TableRow(cells.map(|(name, cell)| (name.into(), cell.into())).into());
-        let placeholders = PlaceholderValues { chunk: 7, ..PlaceholderValues::default() };
-        String::from_utf8(fill(&ChunkValues { row: &row, replace: replace.map(str::as_bytes), placeholders })).unwrap()
+        let placeholders = PlaceholderValues {
+            chunk: 7,
+            ..PlaceholderValues::default()
+        };
+        String::from_utf8(fill(&ChunkValues {
+            row: &row,
+            replace: replace.map(str::as_bytes),
+            placeholders,
+        }))
+        .unwrap()
     }
 
     #[test]
     fn only_the_columns_of_the_job_are_replaced() {
         let argument = |text: &str| filled(None, |values| values.argument(text.as_bytes()));
-        assert_eq!(argument("{file.dir}|{file.stem}|{file.name}"), "a b|it's {lr}%.tar|it's {lr}%.tar.gz");
-        assert_eq!(argument(r#"{"lr":{lr}} {{lr}} {lr.dir} {{lr}"#), r#"{"lr":0.1} {lr} . {0.1"#);
+        assert_eq!(
+            argument("{file.dir}|{file.stem}|{file.name}"),
+            "a b|it's {lr}%.tar|it's {lr}%.tar.gz"
+        );
+        assert_eq!(
+            argument(r#"{"lr":{lr}} {{lr}} {lr.dir} {{lr}"#),
+            r#"{"lr":0.1} {lr} . {0.1"#
+        );
         let literal = "${lr} ${{lr}} {} {1} {line} {{line}} {lr.ext} { lr } %{CHUNK} {";
         assert_eq!(argument(literal), literal);
     }
 
     #[test]
     fn a_value_is_never_searched_again() {
-        assert_eq!(filled(Some("1"), |values| values.argument(b"{lr} 1")), "0.1 a b/it's {lr}%.tar.gz");
-        let path = filled(None, |values| values.with_placeholders(b"%{CHUNK}/{file.name}%%").unwrap());
+        assert_eq!(
+            filled(Some("1"), |values| values.argument(b"{lr} 1")),
+            "0.1 a b/it's {lr}%.tar.gz"
+        );
+        let path = filled(None, |values| {
+            values.with_placeholders(b"%{CHUNK}/{file.name}%%").unwrap()
+        });
         assert_eq!(path, "7/it's {lr}%.tar.gz%");
     }
 
     #[test]
     fn values_in_a_script_are_quoted() {
-        let script = filled(None, |values| values.script(b"echo {lr} {file.stem}.txt {n}>out"));
+        let script = filled(None, |values| {
+            values.script(b"echo {lr} {file.stem}.txt {n}>out")
+        });
         assert_eq!(script, r"echo 0.1 'it'\''s {lr}%.tar'.txt '2'>out");
     }
 
     #[test]
     fn placeholders_in_paths_are_replaced() {
-        let values = PlaceholderValues { job: 7, chunk: 12, attempt: 2, node: "w1", cpus: 1 };
-        let expand = |pattern: &str| expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap());
-        assert_eq!(expand("/a/%{JOB}/%{CHUNK}.%%out"), Ok("/a/7/12.%out".into()));
-        assert_eq!(expand("%{NODE}-%{ATTEMPT}-%{CHUNK:4}%{JOB:1}"), Ok("w1-2-00127".into()));
+        let values = PlaceholderValues {
+            job: 7,
+            chunk: 12,
+            attempt: 2,
+            node: "w1",
+            cpus: 1,
+        };
+        let expand = |pattern: &str| {
+            expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap())
+        };
+        assert_eq!(
+            expand("/a/%{JOB}/%{CHUNK}.%%out"),
+            Ok("/a/7/12.%out".into())
+        );
+        assert_eq!(
+            expand("%{NODE}-%{ATTEMPT}-%{CHUNK:4}%{JOB:1}"),
+            Ok("w1-2-00127".into())
+        );
         assert_eq!(expand("{}"), Ok("{}".into()));
         assert_eq!(expand("%{RESTARTS}"), Ok("1".into()));
         for (pattern, name) in [
@@ -332,7 +431,10 @@ mod tests {
             ("100%", "%"),
             ("%{JOB", "%{"),
         ] {
-            assert_eq!(expand(pattern).map_err(|error| (error.name, error.value)), Err((name.into(), pattern.into())));
+            assert_eq!(
+                expand(pattern).map_err(|error| (error.name, error.value)),
+                Err((name.into(), pattern.into()))
+            );
         }
     }
 

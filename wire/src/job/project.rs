@@ -21,7 +21,9 @@ pub const WORK_DIRECTORY: &str = "/zg/work";
 pub const MOUNTS_MAX: usize = 256;
 
 /// Every machine has its own version of these directories, and no job may cover anything in them.
-const SYSTEM_DIRECTORIES: [&str; 9] = ["/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host"];
+const SYSTEM_DIRECTORIES: [&str; 9] = [
+    "/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host",
+];
 /// Directories that cannot be covered, although those below them can.
 const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", "/run"];
 
@@ -107,7 +109,9 @@ impl FilePlace {
     pub fn key(&self) -> PathBuf {
         match self {
             Self::Inside(path) => Path::new("inside").join(path),
-            Self::Outside(path) => Path::new("outside").join(path.strip_prefix("/").unwrap_or(path)),
+            Self::Outside(path) => {
+                Path::new("outside").join(path.strip_prefix("/").unwrap_or(path))
+            }
         }
     }
 
@@ -137,8 +141,16 @@ impl Project {
                 Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
             }
         }
-        let aliases = self.mounts.iter().filter(|mount| mount.kind == MountKind::Folder).map(JobMount::path);
-        match [submit_dir].into_iter().chain(aliases).find_map(|folder| absolute.strip_prefix(folder).ok()) {
+        let aliases = self
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind == MountKind::Folder)
+            .map(JobMount::path);
+        match [submit_dir]
+            .into_iter()
+            .chain(aliases)
+            .find_map(|folder| absolute.strip_prefix(folder).ok())
+        {
             Some(inner) => FilePlace::Inside(inner.to_owned()),
             None => FilePlace::Outside(absolute),
         }
@@ -146,32 +158,64 @@ impl Project {
 
     /// The absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
     pub fn folder_paths(&self) -> impl Iterator<Item = &Path> {
-        let aliases = self.mounts.iter().filter(|mount| mount.kind == MountKind::Folder).map(JobMount::path);
-        self.folder.as_deref().map(as_path).into_iter().chain(aliases)
+        let aliases = self
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind == MountKind::Folder)
+            .map(JobMount::path);
+        self.folder
+            .as_deref()
+            .map(as_path)
+            .into_iter()
+            .chain(aliases)
     }
 
     /// The path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
         let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
-        folders.find_map(|folder| mount.path().strip_prefix(folder).ok()).filter(|inner| !inner.as_os_str().is_empty())
+        folders
+            .find_map(|folder| mount.path().strip_prefix(folder).ok())
+            .filter(|inner| !inner.as_os_str().is_empty())
     }
 
     /// Returns the rule that the project breaks, if any.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.mounts.len() > MOUNTS_MAX {
-            return Err(format!("{} directories are to be mounted, but the limit is {MOUNTS_MAX}", self.mounts.len()));
+            return Err(format!(
+                "{} directories are to be mounted, but the limit is {MOUNTS_MAX}",
+                self.mounts.len()
+            ));
         }
         let is_in_work = |mount: &&JobMount| {
-            let inner = mount.path.strip_prefix(WORK_DIRECTORY.as_bytes()).is_some_and(is_plain_absolute);
+            let inner = mount
+                .path
+                .strip_prefix(WORK_DIRECTORY.as_bytes())
+                .is_some_and(is_plain_absolute);
             inner && mount.kind != MountKind::Folder
         };
-        for path in self.mounts.iter().filter(|mount| !is_in_work(mount)).map(|mount| &mount.path).chain(&self.folder) {
+        for path in self
+            .mounts
+            .iter()
+            .filter(|mount| !is_in_work(mount))
+            .map(|mount| &mount.path)
+            .chain(&self.folder)
+        {
             if !can_be_covered(as_path(path)) {
-                return Err(format!("nothing can be mounted at '{}'", crate::bytes_text(path)));
+                return Err(format!(
+                    "nothing can be mounted at '{}'",
+                    crate::bytes_text(path)
+                ));
             }
         }
-        match self.interpreters.iter().find(|python| !is_of_system(as_path(&python.path))) {
-            Some(python) => Err(format!("'{}' is not a file of the system", crate::bytes_text(&python.path))),
+        match self
+            .interpreters
+            .iter()
+            .find(|python| !is_of_system(as_path(&python.path)))
+        {
+            Some(python) => Err(format!(
+                "'{}' is not a file of the system",
+                crate::bytes_text(&python.path)
+            )),
             None => Ok(()),
         }
     }
@@ -183,20 +227,28 @@ pub fn as_path(bytes: &[u8]) -> &Path {
 
 /// True for an absolute path without `.`, `..` and empty names.
 fn is_plain_absolute(path: &[u8]) -> bool {
-    path.strip_prefix(b"/").is_some_and(|rest| super::rule::check_path(rest).is_ok())
+    path.strip_prefix(b"/")
+        .is_some_and(|rest| super::rule::check_path(rest).is_ok())
 }
 
 /// True for a path in a directory of the operating system, such as `/usr` or `/lib64`.
 pub fn is_of_system(path: &Path) -> bool {
     let is_library = path.as_os_str().as_bytes().starts_with(b"/lib");
-    let is_listed = SYSTEM_DIRECTORIES.iter().any(|directory| path.starts_with(directory));
-    let is_lock = ["/run/lock", "/var/lock", "/var/run"].iter().any(|directory| path.starts_with(directory));
-    (is_library || is_listed || is_lock) && !path.components().any(|name| name == Component::ParentDir)
+    let is_listed = SYSTEM_DIRECTORIES
+        .iter()
+        .any(|directory| path.starts_with(directory));
+    let is_lock = ["/run/lock", "/var/lock", "/var/run"]
+        .iter()
+        .any(|directory| path.starts_with(directory));
+    (is_library || is_listed || is_lock)
+        && !path.components().any(|name| name == Component::ParentDir)
 }
 
 /// True if a job may show its own files at this path. The sandbox itself depends on the others.
 pub fn can_be_covered(path: &Path) -> bool {
-    let is_shared = SHARED_DIRECTORIES.iter().any(|directory| path == Path::new(directory));
+    let is_shared = SHARED_DIRECTORIES
+        .iter()
+        .any(|directory| path == Path::new(directory));
     is_plain_absolute(path.as_os_str().as_bytes()) && !is_shared && !is_of_system(path)
 }
 
@@ -206,7 +258,16 @@ mod tests {
 
     #[test]
     fn the_directories_of_the_system_are_never_covered() {
-        for path in ["/home/ann", "/tmp/p", "/var/tmp/p", "/var/lib/p", "/opt/p", "/root", "/run/media/p", "/binary"] {
+        for path in [
+            "/home/ann",
+            "/tmp/p",
+            "/var/tmp/p",
+            "/var/lib/p",
+            "/opt/p",
+            "/root",
+            "/run/media/p",
+            "/binary",
+        ] {
             assert!(can_be_covered(Path::new(path)), "{path}");
         }
         let refused = "/ /tmp /tmp/ /var /var/tmp /opt /run /run/lock/x /usr/src/app /lib64/x /etc /zg/work /.host/x a \
@@ -218,8 +279,14 @@ mod tests {
 
     #[test]
     fn a_path_is_inside_the_folder_however_it_is_written() {
-        let alias = JobMount { path: b"/link".to_vec(), kind: MountKind::Folder };
-        let project = Project { mounts: vec![alias], ..Project::default() };
+        let alias = JobMount {
+            path: b"/link".to_vec(),
+            kind: MountKind::Folder,
+        };
+        let project = Project {
+            mounts: vec![alias],
+            ..Project::default()
+        };
         let locate = |path: &str| project.locate(Path::new("/home/p"), Path::new(path));
         for path in ["a/b", "./a//b/", "/home/p/a/b", "../p/a/b", "/link/a/b"] {
             assert_eq!(locate(path), FilePlace::Inside("a/b".into()), "{path}");

@@ -2,8 +2,8 @@
 
 use super::Requirements;
 use super::{
-    CHUNK_FILES_PATH, FactorRows, JobBody, JobSpec, PlaceholderError, ROOT_PATH, ResultInput, TableFactor,
-    check_placeholders,
+    CHUNK_FILES_PATH, FactorRows, JobBody, JobSpec, PlaceholderError, ROOT_PATH, ResultInput,
+    TableFactor, check_placeholders,
 };
 use crate::chunk::Repetition;
 use crate::resources::{WHOLE, check_word, thousandths_text};
@@ -32,28 +32,49 @@ pub enum SpecError {
     #[error("{what} '{value}' contains a NUL byte")]
     Nul { what: &'static str, value: String },
     #[error("{what}: {size} bytes exceed the limit of {max}")]
-    TooLarge { what: &'static str, size: usize, max: usize },
+    TooLarge {
+        what: &'static str,
+        size: usize,
+        max: usize,
+    },
     #[error("{what} is {amount}, but must be at least {min}")]
-    TooSmall { what: &'static str, amount: u64, min: u64 },
+    TooSmall {
+        what: &'static str,
+        amount: u64,
+        min: u64,
+    },
     #[error("invalid input '{value}': {why}")]
     Name { value: String, why: &'static str },
     #[error("the path '{path}' is taken by another input")]
     InputTwice { path: String },
-    #[error("{inputs} inputs exceed the limit of {}: submit a directory instead", limit::INPUTS_MAX)]
+    #[error(
+        "{inputs} inputs exceed the limit of {}: submit a directory instead",
+        limit::INPUTS_MAX
+    )]
     TooManyInputs { inputs: usize },
     #[error("the spec has {inputs} inputs, but the body has {uuids}")]
     InputsDiffer { inputs: usize, uuids: usize },
     #[error("{what} refers to input {position}, but there are only {inputs}")]
-    NoSuchInput { what: &'static str, position: u32, inputs: usize },
+    NoSuchInput {
+        what: &'static str,
+        position: u32,
+        inputs: usize,
+    },
     #[error("the piece {offset}+{length} exceeds the input of {file_length} bytes")]
-    PieceBeyondFile { offset: u64, length: u64, file_length: u64 },
+    PieceBeyondFile {
+        offset: u64,
+        length: u64,
+        file_length: u64,
+    },
     #[error("input '{path}' is a directory: it cannot be {what}, and has no pieces")]
     TreeMisused { path: String, what: &'static str },
     #[error("environment name '{value}' is empty or contains '='")]
     EnvironmentName { value: String },
     #[error("{0}")]
     Placeholder(#[from] PlaceholderError),
-    #[error("the results of job {job} are an input, but that job is missing from the spec's list of used jobs")]
+    #[error(
+        "the results of job {job} are an input, but that job is missing from the spec's list of used jobs"
+    )]
     NotUsed { job: JobId },
     #[error("a chunk needs more than 0 cpus")]
     NoCpu,
@@ -88,14 +109,24 @@ impl JobSpec {
         }
         self.check_amounts()?;
         self.requirements.check().map_err(SpecError::Requirement)?;
-        self.check_cache().and_then(|()| self.check_transfer()).map_err(SpecError::Conflict)?;
+        self.check_cache()
+            .and_then(|()| self.check_transfer())
+            .map_err(SpecError::Conflict)?;
         self.check_secrets().map_err(SpecError::Secret)?;
         self.check_tags().map_err(SpecError::Tag)?;
         self.check_host()?;
         for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
-        for pattern in [&self.host.cwd, &self.host.stdin, &self.host.stdout, &self.host.stderr].into_iter().flatten() {
+        for pattern in [
+            &self.host.cwd,
+            &self.host.stdin,
+            &self.host.stdout,
+            &self.host.stderr,
+        ]
+        .into_iter()
+        .flatten()
+        {
             no_nul("path", pattern)?;
             check_placeholders(pattern)?;
         }
@@ -104,12 +135,20 @@ impl JobSpec {
     }
 
     fn check_tags(&self) -> Result<(), String> {
-        let size: usize = self.tags.iter().map(|(key, value)| key.len() + value.len() + 2).sum();
+        let size: usize = self
+            .tags
+            .iter()
+            .map(|(key, value)| key.len() + value.len() + 2)
+            .sum();
         if size > limit::TAGS_SIZE_MAX {
-            return Err(format!("the job's tags have {size} bytes, the limit is {}", limit::TAGS_SIZE_MAX));
+            return Err(format!(
+                "the job's tags have {size} bytes, the limit is {}",
+                limit::TAGS_SIZE_MAX
+            ));
         }
-        match self.tags.iter().find(|(key, value)| key.is_empty() || key.contains(['=', '\0']) || value.contains('\0'))
-        {
+        match self.tags.iter().find(|(key, value)| {
+            key.is_empty() || key.contains(['=', '\0']) || value.contains('\0')
+        }) {
             Some((key, _)) => Err(format!("'{key}' is not a tag such as run=first")),
             None => Ok(()),
         }
@@ -122,13 +161,32 @@ impl JobSpec {
         }
         let (has_stdin, has_image) = (host.stdin.is_some(), self.inputs.image.is_some());
         let has_other_stdin = self.inputs.stdin.is_some()
-            || self.project.chunk_inputs.iter().any(|input| input.to.as_deref() == Some(super::STDIN_PATH));
+            || self
+                .project
+                .chunk_inputs
+                .iter()
+                .any(|input| input.to.as_deref() == Some(super::STDIN_PATH));
         let conflicts = [
-            (has_stdin && has_other_stdin, "--host-stdin cannot be used with --stdin"),
-            (has_stdin && self.cache.is_some(), "--host-stdin cannot be used with --cache: use --stdin"),
-            (has_stdin && has_image, "--host-stdin cannot be used with --image: use --stdin"),
-            (host.umask.is_some() && has_image, "--umask cannot be used with --image"),
-            (host.truncates && host.stdout.is_none() && host.stderr.is_none(), "--truncate needs --stdout or --stderr"),
+            (
+                has_stdin && has_other_stdin,
+                "--host-stdin cannot be used with --stdin",
+            ),
+            (
+                has_stdin && self.cache.is_some(),
+                "--host-stdin cannot be used with --cache: use --stdin",
+            ),
+            (
+                has_stdin && has_image,
+                "--host-stdin cannot be used with --image: use --stdin",
+            ),
+            (
+                host.umask.is_some() && has_image,
+                "--umask cannot be used with --image",
+            ),
+            (
+                host.truncates && host.stdout.is_none() && host.stderr.is_none(),
+                "--truncate needs --stdout or --stderr",
+            ),
         ];
         match conflicts.into_iter().find(|(applies, _)| *applies) {
             Some((_, conflict)) => Err(SpecError::Conflict(conflict.into())),
@@ -139,7 +197,11 @@ impl JobSpec {
     fn check_secrets(&self) -> Result<(), String> {
         let secrets = &self.command.secrets;
         if secrets.len() > secret::NAMED_MAX {
-            return Err(format!("the job names {} secrets, the limit is {}", secrets.len(), secret::NAMED_MAX));
+            return Err(format!(
+                "the job names {} secrets, the limit is {}",
+                secrets.len(),
+                secret::NAMED_MAX
+            ));
         }
         let is_set = |name: &&String| {
             [&self.command.environment, &self.command.chunk_environment]
@@ -147,9 +209,13 @@ impl JobSpec {
                 .any(|it| it.contains_key(name.as_bytes()))
         };
         if let Some(name) = secrets.iter().find(is_set) {
-            return Err(format!("{name} is both a secret and a variable of the job. Remove one of them"));
+            return Err(format!(
+                "{name} is both a secret and a variable of the job. Remove one of them"
+            ));
         }
-        secrets.iter().try_for_each(|name| secret::check_variable_name(name))
+        secrets
+            .iter()
+            .try_for_each(|name| secret::check_variable_name(name))
     }
 
     fn check_amounts(&self) -> Result<(), SpecError> {
@@ -174,11 +240,18 @@ impl JobSpec {
         }
         let listed = self.array.count();
         if listed != u64::from(chunk_count) {
-            return Err(SpecError::CountDiffers { listed, chunk_count });
+            return Err(SpecError::CountDiffers {
+                listed,
+                chunk_count,
+            });
         }
         self.array.check_distinct()?;
         self.check_table()?;
-        if self.limits.cpus_milli == 0 { Err(SpecError::NoCpu) } else { Ok(()) }
+        if self.limits.cpus_milli == 0 {
+            Err(SpecError::NoCpu)
+        } else {
+            Ok(())
+        }
     }
 
     fn check_table(&self) -> Result<(), SpecError> {
@@ -199,22 +272,34 @@ impl JobSpec {
         let project = &self.project;
         project.check().map_err(SpecError::Project)?;
         if !project.mounts.is_empty() && self.inputs.image.is_some() {
-            return Err(SpecError::Project("an image cannot show software or files at their absolute paths".into()));
+            return Err(SpecError::Project(
+                "an image cannot show software or files at their absolute paths".into(),
+            ));
         }
         if project.folder.is_some() && self.host.cwd.is_some() {
-            return Err(SpecError::Project("the job has both a folder and a directory on the worker's machine".into()));
+            return Err(SpecError::Project(
+                "the job has both a folder and a directory on the worker's machine".into(),
+            ));
         }
         if !project.chunk_inputs.is_empty() {
             self.check_reserved(CHUNK_FILES_PATH, true)?;
         }
-        project.program.iter().try_for_each(|path| no_nul("path", path))
+        project
+            .program
+            .iter()
+            .try_for_each(|path| no_nul("path", path))
     }
 
     /// Checks that a whole stored file is the input at `path`.
     fn check_reserved(&self, path: &[u8], is_tree: bool) -> Result<(), SpecError> {
-        match self.input_at(path).map(|position| &self.inputs.files[position]) {
+        match self
+            .input_at(path)
+            .map(|position| &self.inputs.files[position])
+        {
             Some(input) if input.is_tree == is_tree && input.piece.is_none() => Ok(()),
-            Some(_) | None => Err(SpecError::ReservedInput { path: bytes_text(path) }),
+            Some(_) | None => Err(SpecError::ReservedInput {
+                path: bytes_text(path),
+            }),
         }
     }
 
@@ -236,9 +321,16 @@ impl JobSpec {
         for pattern in self.command.chunk_environment.values() {
             check_placeholders(pattern)?;
         }
-        for (key, value) in self.command.environment.iter().chain(&self.command.chunk_environment) {
+        for (key, value) in self
+            .command
+            .environment
+            .iter()
+            .chain(&self.command.chunk_environment)
+        {
             if key.is_empty() || key.contains(&b'=') {
-                return Err(SpecError::EnvironmentName { value: bytes_text(key) });
+                return Err(SpecError::EnvironmentName {
+                    value: bytes_text(key),
+                });
             }
             no_nul("environment variable", key)?;
             no_nul("environment value", value)?;
@@ -249,7 +341,10 @@ impl JobSpec {
 
     fn check_inputs(&self, body: &JobBody<'_>) -> Result<(), SpecError> {
         if self.inputs.files.len() != body.inputs.len() {
-            return Err(SpecError::InputsDiffer { inputs: self.inputs.files.len(), uuids: body.inputs.len() });
+            return Err(SpecError::InputsDiffer {
+                inputs: self.inputs.files.len(),
+                uuids: body.inputs.len(),
+            });
         }
         let count = self.inputs.files.len() + self.inputs.results.len();
         if count > limit::INPUTS_MAX {
@@ -261,12 +356,21 @@ impl JobSpec {
                 check_path(&input.path)?;
             }
             if let Some((offset, length)) = input.piece
-                && offset.checked_add(length).is_none_or(|end| end > input.file_length)
+                && offset
+                    .checked_add(length)
+                    .is_none_or(|end| end > input.file_length)
             {
-                return Err(SpecError::PieceBeyondFile { offset, length, file_length: input.file_length });
+                return Err(SpecError::PieceBeyondFile {
+                    offset,
+                    length,
+                    file_length: input.file_length,
+                });
             }
             if input.is_tree && (input.piece.is_some() || input.executable) {
-                return Err(SpecError::TreeMisused { path: bytes_text(&input.path), what: "executable" });
+                return Err(SpecError::TreeMisused {
+                    path: bytes_text(&input.path),
+                    what: "executable",
+                });
             }
             paths.push(&input.path);
         }
@@ -280,14 +384,21 @@ impl JobSpec {
             check_path(to)?;
             paths.push(to);
         }
-        paths.sort_by(|a, b| a.split(|byte| *byte == b'/').cmp(b.split(|byte| *byte == b'/')));
+        paths.sort_by(|a, b| {
+            a.split(|byte| *byte == b'/')
+                .cmp(b.split(|byte| *byte == b'/'))
+        });
         // Sorted by components, a path is next to the paths below it. A file and a directory cannot have the same path.
         for pair in paths.windows(2) {
             // One mount may lie in another, as a venv does in its editable package.
-            let is_mount = pair[0].strip_prefix(ROOT_PATH).is_some_and(|rest| rest.starts_with(b"/"));
+            let is_mount = pair[0]
+                .strip_prefix(ROOT_PATH)
+                .is_some_and(|rest| rest.starts_with(b"/"));
             let is_nested = |rest: &[u8]| rest.is_empty() || rest.starts_with(b"/") && !is_mount;
             if pair[1].strip_prefix(pair[0]).is_some_and(is_nested) {
-                return Err(SpecError::InputTwice { path: bytes_text(pair[1]) });
+                return Err(SpecError::InputTwice {
+                    path: bytes_text(pair[1]),
+                });
             }
         }
         let used = [
@@ -298,9 +409,18 @@ impl JobSpec {
         for (what, position) in used {
             let Some(position) = position else { continue };
             match self.inputs.files.get(position as usize) {
-                None => return Err(SpecError::NoSuchInput { what, position, inputs: self.inputs.files.len() }),
+                None => {
+                    return Err(SpecError::NoSuchInput {
+                        what,
+                        position,
+                        inputs: self.inputs.files.len(),
+                    });
+                }
                 Some(input) if input.is_tree => {
-                    return Err(SpecError::TreeMisused { path: bytes_text(&input.path), what });
+                    return Err(SpecError::TreeMisused {
+                        path: bytes_text(&input.path),
+                        what,
+                    });
                 }
                 Some(_) => {}
             }
@@ -313,24 +433,39 @@ impl Requirements {
     fn check(&self) -> Result<(), String> {
         if self.gpus_milli > WHOLE && !self.gpus_milli.is_multiple_of(WHOLE) {
             let gpus = thousandths_text(self.gpus_milli);
-            return Err(format!("a chunk cannot have {gpus} gpus: use a whole number, or a fraction below 1"));
+            return Err(format!(
+                "a chunk cannot have {gpus} gpus: use a whole number, or a fraction below 1"
+            ));
         }
         let names = self.nodes.len() + self.excluded_nodes.len();
-        if self.named.len() + self.labels.len() > limit::LABELS_MAX || names > limit::NAMED_NODES_MAX {
+        if self.named.len() + self.labels.len() > limit::LABELS_MAX
+            || names > limit::NAMED_NODES_MAX
+        {
             let (labels, nodes) = (limit::LABELS_MAX, limit::NAMED_NODES_MAX);
-            return Err(format!("a job can name at most {labels} resources and labels, and {nodes} nodes"));
+            return Err(format!(
+                "a job can name at most {labels} resources and labels, and {nodes} nodes"
+            ));
         }
         for (name, amount) in &self.named {
             check_word("the name of a resource", name)?;
             if *amount == 0 {
-                return Err(format!("the amount of the resource '{name}' must be at least 1"));
+                return Err(format!(
+                    "the amount of the resource '{name}' must be at least 1"
+                ));
             }
         }
         for choice in self.labels.iter().flat_map(|rule| rule.split('|')) {
-            choice.splitn(2, '=').try_for_each(|word| check_word("part of a label", word))?;
+            choice
+                .splitn(2, '=')
+                .try_for_each(|word| check_word("part of a label", word))?;
         }
         let is_invalid = |name: &&String| name.is_empty() || name.len() > limit::NAME_SIZE_MAX;
-        match self.nodes.iter().chain(&self.excluded_nodes).find(is_invalid) {
+        match self
+            .nodes
+            .iter()
+            .chain(&self.excluded_nodes)
+            .find(is_invalid)
+        {
             Some(name) => Err(format!("'{name}' cannot be the name of a node")),
             None => Ok(()),
         }
@@ -338,18 +473,36 @@ impl Requirements {
 }
 
 fn no_nul(what: &'static str, value: &[u8]) -> Result<(), SpecError> {
-    if value.contains(&0) { Err(SpecError::Nul { what, value: bytes_text(value) }) } else { Ok(()) }
+    if value.contains(&0) {
+        Err(SpecError::Nul {
+            what,
+            value: bytes_text(value),
+        })
+    } else {
+        Ok(())
+    }
 }
 
 fn check_size(what: &'static str, size: usize, max: usize) -> Result<(), SpecError> {
-    if size > max { Err(SpecError::TooLarge { what, size, max }) } else { Ok(()) }
+    if size > max {
+        Err(SpecError::TooLarge { what, size, max })
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that `path` is relative and that its components are valid names.
 pub fn check_path(path: &[u8]) -> Result<(), SpecError> {
-    let fits = if path.len() > limit::PATH_SIZE_MAX { Err("it is longer than 4096 bytes") } else { Ok(()) };
+    let fits = if path.len() > limit::PATH_SIZE_MAX {
+        Err("it is longer than 4096 bytes")
+    } else {
+        Ok(())
+    };
     fits.and_then(|()| path.split(|byte| *byte == b'/').try_for_each(check_name))
-        .map_err(|why| SpecError::Name { value: bytes_text(path), why })
+        .map_err(|why| SpecError::Name {
+            value: bytes_text(path),
+            why,
+        })
 }
 
 #[cfg(test)]
@@ -364,38 +517,95 @@ mod tests {
     }
 
     fn an_input(path: &str) -> Input {
-        Input { file_length: 10, path: path.into(), ..Input::default() }
+        Input {
+            file_length: 10,
+            path: path.into(),
+            ..Input::default()
+        }
     }
 
     fn check(spec: &JobSpec, chunk_count: u32) -> Result<(), SpecError> {
         let inputs = vec![FileId([1; 16]); spec.inputs.files.len()];
-        spec.check(&JobBody { program: b"", inputs: &inputs, spec: b"", additions: b"" }, chunk_count)
+        spec.check(
+            &JobBody {
+                program: b"",
+                inputs: &inputs,
+                spec: b"",
+                additions: b"",
+            },
+            chunk_count,
+        )
     }
 
     #[test]
     fn a_plain_command_is_accepted() {
-        assert_eq!(check(&a_spec(&["curl", "-w", "%{http_code} {}"]), 1), Ok(()));
+        assert_eq!(
+            check(&a_spec(&["curl", "-w", "%{http_code} {}"]), 1),
+            Ok(())
+        );
     }
 
     #[test]
     fn each_broken_rule_is_reported() {
         assert_eq!(check(&a_spec(&[]), 1), Err(SpecError::NoCommand));
         assert_eq!(check(&a_spec(&["x"]), 0), Err(SpecError::NoChunks));
-        assert_eq!(check(&a_spec(&["x"]), 2), Err(SpecError::CountDiffers { listed: 1, chunk_count: 2 }));
-        let array = crate::ArraySpec { parts: vec![(1, 9, 2), (4, 6, 1)], running_max: None };
-        let twice = JobSpec { array, ..a_spec(&["x"]) };
-        assert_eq!(check(&twice, 8), Err(SpecError::Repetition(Repetition::Of(5))));
-        let wrong_path =
-            JobSpec { host: HostAccess { stdout: Some(b"/%{NO}".to_vec()), ..a_spec(&["x"]).host }, ..a_spec(&["x"]) };
-        assert!(matches!(check(&wrong_path, 1), Err(SpecError::Placeholder(_))));
-        assert!(matches!(check(&a_spec(&["x\0"]), 1), Err(SpecError::Nul { .. })));
+        assert_eq!(
+            check(&a_spec(&["x"]), 2),
+            Err(SpecError::CountDiffers {
+                listed: 1,
+                chunk_count: 2
+            })
+        );
+        let array = crate::ArraySpec {
+            parts: vec![(1, 9, 2), (4, 6, 1)],
+            running_max: None,
+        };
+        let twice = JobSpec {
+            array,
+            ..a_spec(&["x"])
+        };
+        assert_eq!(
+            check(&twice, 8),
+            Err(SpecError::Repetition(Repetition::Of(5)))
+        );
+        let wrong_path = JobSpec {
+            host: HostAccess {
+                stdout: Some(b"/%{NO}".to_vec()),
+                ..a_spec(&["x"]).host
+            },
+            ..a_spec(&["x"])
+        };
+        assert!(matches!(
+            check(&wrong_path, 1),
+            Err(SpecError::Placeholder(_))
+        ));
+        assert!(matches!(
+            check(&a_spec(&["x\0"]), 1),
+            Err(SpecError::Nul { .. })
+        ));
         let large = "x".repeat(limit::ARGUMENTS_SIZE_MAX);
-        assert!(matches!(check(&a_spec(&["x", &large]), 1), Err(SpecError::TooLarge { .. })));
-        let factor =
-            TableFactor { columns: vec!["a".into()], rows: FactorRows::Values { values: vec![b"1-2".into()] } };
-        let table = crate::job::JobTable { factors: vec![factor] };
-        let array = JobSpec { array: ArraySpec::parse("1-3").unwrap(), table, ..a_spec(&["x"]) };
-        assert_eq!(check(&array, 3), Err(SpecError::NoSuchRow { number: 3, rows: 2 }));
+        assert!(matches!(
+            check(&a_spec(&["x", &large]), 1),
+            Err(SpecError::TooLarge { .. })
+        ));
+        let factor = TableFactor {
+            columns: vec!["a".into()],
+            rows: FactorRows::Values {
+                values: vec![b"1-2".into()],
+            },
+        };
+        let table = crate::job::JobTable {
+            factors: vec![factor],
+        };
+        let array = JobSpec {
+            array: ArraySpec::parse("1-3").unwrap(),
+            table,
+            ..a_spec(&["x"])
+        };
+        assert_eq!(
+            check(&array, 3),
+            Err(SpecError::NoSuchRow { number: 3, rows: 2 })
+        );
         let mut covering = a_spec(&["x"]);
         covering.project.folder = Some(b"/etc".to_vec());
         assert!(matches!(check(&covering, 1), Err(SpecError::Project(_))));
@@ -404,47 +614,102 @@ mod tests {
     #[test]
     fn inputs_have_distinct_relative_paths() {
         let with = |paths: &[&str]| JobSpec {
-            inputs: JobInputs { files: paths.iter().map(|p| an_input(p)).collect(), ..a_spec(&["x"]).inputs },
+            inputs: JobInputs {
+                files: paths.iter().map(|p| an_input(p)).collect(),
+                ..a_spec(&["x"]).inputs
+            },
             ..a_spec(&["x"])
         };
         assert_eq!(check(&with(&["a b", "d/e\n", "d/f", "ä"]), 1), Ok(()));
         for path in ["", "/a", "a//b", "../a", "a/.", "a\0", "a/"] {
-            assert!(matches!(check(&with(&[path]), 1), Err(SpecError::Name { .. })), "{path:?}");
+            assert!(
+                matches!(check(&with(&[path]), 1), Err(SpecError::Name { .. })),
+                "{path:?}"
+            );
         }
-        assert!(matches!(check(&with(&["a", "a"]), 1), Err(SpecError::InputTwice { .. })));
-        assert!(matches!(check(&with(&["a", "a/b"]), 1), Err(SpecError::InputTwice { .. })));
-        let many: Vec<String> = (0..=limit::INPUTS_MAX).map(|number| number.to_string()).collect();
+        assert!(matches!(
+            check(&with(&["a", "a"]), 1),
+            Err(SpecError::InputTwice { .. })
+        ));
+        assert!(matches!(
+            check(&with(&["a", "a/b"]), 1),
+            Err(SpecError::InputTwice { .. })
+        ));
+        let many: Vec<String> = (0..=limit::INPUTS_MAX)
+            .map(|number| number.to_string())
+            .collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         assert_eq!(check(&with(&many[1..]), 1), Ok(()));
-        assert_eq!(check(&with(&many), 1), Err(SpecError::TooManyInputs { inputs: limit::INPUTS_MAX + 1 }));
+        assert_eq!(
+            check(&with(&many), 1),
+            Err(SpecError::TooManyInputs {
+                inputs: limit::INPUTS_MAX + 1
+            })
+        );
         let mut piece = with(&["a"]);
         piece.inputs.files[0].piece = Some((5, u64::MAX));
-        assert!(matches!(check(&piece, 1), Err(SpecError::PieceBeyondFile { .. })));
+        assert!(matches!(
+            check(&piece, 1),
+            Err(SpecError::PieceBeyondFile { .. })
+        ));
     }
 
     #[test]
     fn a_directory_cannot_be_used_as_a_file() {
-        let tree = Input { is_tree: true, ..an_input("d") };
-        let plain =
-            JobSpec { inputs: JobInputs { files: vec![tree.clone()], ..a_spec(&["x"]).inputs }, ..a_spec(&["x"]) };
+        let tree = Input {
+            is_tree: true,
+            ..an_input("d")
+        };
+        let plain = JobSpec {
+            inputs: JobInputs {
+                files: vec![tree.clone()],
+                ..a_spec(&["x"]).inputs
+            },
+            ..a_spec(&["x"])
+        };
         assert_eq!(check(&plain, 1), Ok(()));
         let wrong = [
-            JobSpec { inputs: JobInputs { stdin: Some(0), ..plain.inputs.clone() }, ..plain.clone() },
-            JobSpec { inputs: JobInputs { program: Some(0), ..plain.inputs.clone() }, ..plain.clone() },
             JobSpec {
                 inputs: JobInputs {
-                    files: vec![Input { piece: Some((0, 1)), ..tree.clone() }],
+                    stdin: Some(0),
+                    ..plain.inputs.clone()
+                },
+                ..plain.clone()
+            },
+            JobSpec {
+                inputs: JobInputs {
+                    program: Some(0),
+                    ..plain.inputs.clone()
+                },
+                ..plain.clone()
+            },
+            JobSpec {
+                inputs: JobInputs {
+                    files: vec![Input {
+                        piece: Some((0, 1)),
+                        ..tree.clone()
+                    }],
                     ..a_spec(&["x"]).inputs
                 },
                 ..a_spec(&["x"])
             },
             JobSpec {
-                inputs: JobInputs { files: vec![Input { executable: true, ..tree }], ..a_spec(&["x"]).inputs },
+                inputs: JobInputs {
+                    files: vec![Input {
+                        executable: true,
+                        ..tree
+                    }],
+                    ..a_spec(&["x"]).inputs
+                },
                 ..a_spec(&["x"])
             },
         ];
         for spec in wrong {
-            assert!(matches!(check(&spec, 1), Err(SpecError::TreeMisused { .. })), "{:?}", check(&spec, 1));
+            assert!(
+                matches!(check(&spec, 1), Err(SpecError::TreeMisused { .. })),
+                "{:?}",
+                check(&spec, 1)
+            );
         }
     }
 }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
 use crate::resources::NamedAmounts;
-use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, SignalTarget, WallTime};
+use crate::{
+    AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, SignalTarget, WallTime,
+};
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -101,7 +103,15 @@ impl JobSpec {
 
     /// Replaces the settings that can be changed later.
     pub fn set_control(&mut self, control: JobControl) {
-        let JobControl { is_held, priority, running_max, begin_at, time_limit_ms, memory, is_urgent } = control;
+        let JobControl {
+            is_held,
+            priority,
+            running_max,
+            begin_at,
+            time_limit_ms,
+            memory,
+            is_urgent,
+        } = control;
         self.start.is_held = is_held;
         self.start.priority = priority;
         self.array.running_max = running_max;
@@ -113,17 +123,32 @@ impl JobSpec {
 
     /// The names that are replaced in the arguments.
     pub fn template_names(&self) -> TemplateNames<'_> {
-        TemplateNames { columns: self.table.columns(), replace: self.command.replace.as_deref() }
+        TemplateNames {
+            columns: self.table.columns(),
+            replace: self.command.replace.as_deref(),
+        }
     }
 
     /// The position in `inputs.files` of the input with this path.
     pub fn input_at(&self, path: &[u8]) -> Option<usize> {
-        self.inputs.files.iter().position(|input| input.path == path)
+        self.inputs
+            .files
+            .iter()
+            .position(|input| input.path == path)
     }
 
     /// The option that keeps the job off the workers of other accounts, which show it neither their files nor a network.
     pub fn needs_own_workers(&self) -> Option<&'static str> {
-        let HostAccess { cwd, stdin, stdout, stderr, no_sandbox, host_tmp, truncates: _, umask: _ } = &self.host;
+        let HostAccess {
+            cwd,
+            stdin,
+            stdout,
+            stderr,
+            no_sandbox,
+            host_tmp,
+            truncates: _,
+            umask: _,
+        } = &self.host;
         let options = [
             ("--cwd", cwd.is_some()),
             ("--host-stdin", stdin.is_some()),
@@ -131,10 +156,16 @@ impl JobSpec {
             ("--stderr", stderr.is_some()),
             ("--no-sandbox", *no_sandbox),
             ("--host-tmp", *host_tmp),
-            ("--each-file with a URL", !self.project.object_columns.is_empty()),
+            (
+                "--each-file with a URL",
+                !self.project.object_columns.is_empty(),
+            ),
             ("a transfer", self.is_transfer()),
         ];
-        options.into_iter().find(|(_, is_used)| *is_used).map(|(option, _)| option)
+        options
+            .into_iter()
+            .find(|(_, is_used)| *is_used)
+            .map(|(option, _)| option)
     }
 
     /// True if the job asks for more access to the worker's file system than the default sandbox gives.
@@ -185,8 +216,16 @@ impl Invocation {
     /// The arguments of one chunk.
     pub fn arguments_with(&self, values: &ChunkValues<'_>) -> Vec<Vec<u8>> {
         match self.arguments.split_last() {
-            Some((script, shell)) if self.is_shell => shell.iter().cloned().chain([values.script(script)]).collect(),
-            _ => self.arguments.iter().map(|argument| values.argument(argument)).collect(),
+            Some((script, shell)) if self.is_shell => shell
+                .iter()
+                .cloned()
+                .chain([values.script(script)])
+                .collect(),
+            _ => self
+                .arguments
+                .iter()
+                .map(|argument| values.argument(argument))
+                .collect(),
         }
     }
 }
@@ -330,7 +369,13 @@ pub struct ChunkLimits {
 
 impl Default for ChunkLimits {
     fn default() -> Self {
-        Self { cpus_milli: 1000, memory: None, time_limit_ms: None, signal: None, grace_ms: 30_000 }
+        Self {
+            cpus_milli: 1000,
+            memory: None,
+            time_limit_ms: None,
+            signal: None,
+            grace_ms: 30_000,
+        }
     }
 }
 
@@ -391,7 +436,13 @@ pub struct RetryPolicy {
 
 impl Default for RetryPolicy {
     fn default() -> Self {
-        Self { count: 0, on: RetryOn::default(), wait_ms: 0, crash_limit: 3, max_fails: None }
+        Self {
+            count: 0,
+            on: RetryOn::default(),
+            wait_ms: 0,
+            crash_limit: 3,
+            max_fails: None,
+        }
     }
 }
 
@@ -407,14 +458,18 @@ pub struct RetryOn {
 
 impl Default for RetryOn {
     fn default() -> Self {
-        Self { causes: [Cause::Exit, Cause::Signal, Cause::Oom, Cause::Timeout].into(), exit_codes: None }
+        Self {
+            causes: [Cause::Exit, Cause::Signal, Cause::Oom, Cause::Timeout].into(),
+            exit_codes: None,
+        }
     }
 }
 
 impl RetryOn {
     pub fn lists(&self, cause: Cause, exit_code: Option<u8>) -> bool {
         let has_code = |codes: &Vec<u8>| exit_code.is_some_and(|code| codes.contains(&code));
-        self.causes.contains(&cause) && (cause != Cause::Exit || self.exit_codes.as_ref().is_none_or(has_code))
+        self.causes.contains(&cause)
+            && (cause != Cause::Exit || self.exit_codes.as_ref().is_none_or(has_code))
     }
 }
 
@@ -456,7 +511,11 @@ pub struct Dependency {
 impl Dependency {
     /// A dependency on a whole job.
     pub fn on(kind: DependencyKind, job: JobId) -> Self {
-        Self { kind, job, chunk: None }
+        Self {
+            kind,
+            job,
+            chunk: None,
+        }
     }
 
     /// True if this waits for all of `job`, or for all of it chunk by chunk.

@@ -62,23 +62,36 @@ pub struct TableRow(pub Vec<(String, Vec<u8>)>);
 
 impl TableRow {
     pub fn cell(&self, column: &str) -> Option<&[u8]> {
-        self.0.iter().find(|(name, _)| name == column).map(|(_, cell)| &cell[..])
+        self.0
+            .iter()
+            .find(|(name, _)| name == column)
+            .map(|(_, cell)| &cell[..])
     }
 
     /// The name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
     pub fn name(&self) -> Vec<u8> {
-        let cells: Vec<_> = self.0.iter().filter(|(column, _)| !self.is_about_object(column)).collect();
+        let cells: Vec<_> = self
+            .0
+            .iter()
+            .filter(|(column, _)| !self.is_about_object(column))
+            .collect();
         if let [(_, cell)] = &cells[..] {
             return cell.clone();
         }
-        let pairs: Vec<Vec<u8>> = cells.iter().map(|(name, cell)| [name.as_bytes(), b"=", cell].concat()).collect();
+        let pairs: Vec<Vec<u8>> = cells
+            .iter()
+            .map(|(name, cell)| [name.as_bytes(), b"=", cell].concat())
+            .collect();
         pairs.join(&b' ')
     }
 }
 
 /// The variable in which programs find a column, such as `ZG_PARAM_lr`.
 pub fn column_variable(column: &str) -> String {
-    format!("ZG_PARAM_{}", column.replace(|character: char| !character.is_ascii_alphanumeric(), "_"))
+    format!(
+        "ZG_PARAM_{}",
+        column.replace(|character: char| !character.is_ascii_alphanumeric(), "_")
+    )
 }
 
 impl JobTable {
@@ -88,16 +101,25 @@ impl JobTable {
 
     /// Number of rows, up to `u64::MAX`.
     pub fn count(&self) -> u64 {
-        self.factors.iter().map(TableFactor::count).fold(1, u64::saturating_mul)
+        self.factors
+            .iter()
+            .map(TableFactor::count)
+            .fold(1, u64::saturating_mul)
     }
 
     pub fn columns(&self) -> Vec<&str> {
-        self.factors.iter().flat_map(|factor| &factor.columns).map(String::as_str).collect()
+        self.factors
+            .iter()
+            .flat_map(|factor| &factor.columns)
+            .map(String::as_str)
+            .collect()
     }
 
     /// True if `row` has to read a stored file.
     pub fn is_stored(&self) -> bool {
-        self.factors.iter().any(|factor| matches!(factor.rows, FactorRows::Stored(_)))
+        self.factors
+            .iter()
+            .any(|factor| matches!(factor.rows, FactorRows::Stored(_)))
     }
 
     /// Returns row `number` of a table that has passed `JobSpec::check`. `read` returns a piece `(offset, length)` of
@@ -117,7 +139,11 @@ impl JobTable {
                 FactorRows::Stored(_) => stored_row(index, |piece| read(position, piece))?,
             };
             if cells.len() != width {
-                return Err(format!("row {number} of the table has {} cells instead of {width}", cells.len()).into());
+                return Err(format!(
+                    "row {number} of the table has {} cells instead of {width}",
+                    cells.len()
+                )
+                .into());
             }
             row.0.extend(factor.columns.iter().cloned().zip(cells));
         }
@@ -126,16 +152,21 @@ impl JobTable {
 
     /// The position of row `number` in each factor.
     pub fn positions(&self, number: u64) -> impl Iterator<Item = (&TableFactor, u64)> {
-        self.factors.iter().scan(self.count(), move |stride, factor| {
-            *stride /= factor.count();
-            Some((factor, (number - 1) / *stride % factor.count()))
-        })
+        self.factors
+            .iter()
+            .scan(self.count(), move |stride, factor| {
+                *stride /= factor.count();
+                Some((factor, (number - 1) / *stride % factor.count()))
+            })
     }
 
     /// Fails if the array has a chunk for which the table has no row.
     pub fn check_array(&self, array: &ArraySpec) -> Result<(), SpecError> {
         let rows = self.count();
-        let mut ends = array.parts.iter().flat_map(|(first, last, step)| [*first, last - (last - first) % step]);
+        let mut ends = array
+            .parts
+            .iter()
+            .flat_map(|(first, last, step)| [*first, last - (last - first) % step]);
         match ends.find(|number| !self.is_empty() && !(1..=rows).contains(number)) {
             Some(number) => Err(SpecError::NoSuchRow { number, rows }),
             None => Ok(()),
@@ -146,11 +177,19 @@ impl JobTable {
     pub fn check(&self) -> Result<(), String> {
         let mut variables = std::collections::BTreeSet::new();
         for column in self.columns() {
-            if column.is_empty() || column.contains(['{', '}', '\0']) || column.len() > crate::limit::NAME_SIZE_MAX {
-                return Err(format!("'{}' cannot be the name of a column", bytes_text(column.as_bytes())));
+            if column.is_empty()
+                || column.contains(['{', '}', '\0'])
+                || column.len() > crate::limit::NAME_SIZE_MAX
+            {
+                return Err(format!(
+                    "'{}' cannot be the name of a column",
+                    bytes_text(column.as_bytes())
+                ));
             }
             if !variables.insert(column_variable(column)) {
-                return Err(format!("two columns are named '{column}': rename one of them"));
+                return Err(format!(
+                    "two columns are named '{column}': rename one of them"
+                ));
             }
         }
         for factor in &self.factors {
@@ -161,17 +200,27 @@ impl JobTable {
                 FactorRows::Empty | FactorRows::Stored(_) => (&[][..], true),
             };
             if width == 0 || !is_regular {
-                return Err(format!("the rows of '{name}' do not have a cell for each column"));
+                return Err(format!(
+                    "the rows of '{name}' do not have a cell for each column"
+                ));
             }
             if factor.count() == 0 {
-                return Err(format!("'{name}' has no rows, but a job needs at least one chunk"));
+                return Err(format!(
+                    "'{name}' has no rows, but a job needs at least one chunk"
+                ));
             }
             if let Some(cell) = cells.iter().find(|cell| cell.contains(&0)) {
-                return Err(format!("the value '{}' contains a NUL byte", bytes_text(cell)));
+                return Err(format!(
+                    "the value '{}' contains a NUL byte",
+                    bytes_text(cell)
+                ));
             }
         }
         match self.count() > crate::limit::CHUNKS_MAX {
-            true => Err(format!("it has more than {} rows", crate::limit::CHUNKS_MAX)),
+            true => Err(format!(
+                "it has more than {} rows",
+                crate::limit::CHUNKS_MAX
+            )),
             false => Ok(()),
         }
     }
@@ -188,7 +237,10 @@ impl TableFactor {
         match &self.rows {
             FactorRows::Empty => 0,
             FactorRows::Listed { cells } => (cells.len() / self.columns.len().max(1)) as u64,
-            FactorRows::Values { values } => values.iter().map(|value| count_of(value)).fold(0, u64::saturating_add),
+            FactorRows::Values { values } => values
+                .iter()
+                .map(|value| count_of(value))
+                .fold(0, u64::saturating_add),
             FactorRows::Stored(count) => u64::from(*count),
         }
     }
@@ -196,7 +248,11 @@ impl TableFactor {
 
 /// The first and last number of a value that consists of two unsigned integers in rising order.
 fn range_of(value: &[u8]) -> Option<(u64, u64)> {
-    let number = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let number = |text: &str| {
+        text.parse()
+            .ok()
+            .filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    };
     let (first, last) = str::from_utf8(value).ok()?.split_once('-')?;
     Some((number(first)?, number(last)?)).filter(|(first, last)| first < last)
 }
@@ -208,7 +264,9 @@ fn count_of(value: &[u8]) -> u64 {
 /// How often `values` have the cell at `index` before that position.
 pub fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     let cell = value_at(values, index);
-    let number = str::from_utf8(&cell).ok().and_then(|text| text.parse::<u64>().ok());
+    let number = str::from_utf8(&cell)
+        .ok()
+        .and_then(|text| text.parse::<u64>().ok());
     let (mut count, mut end) = (0, 0);
     for value in values {
         end += count_of(value);
@@ -216,10 +274,14 @@ pub fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
             break;
         }
         let offset = match range_of(value) {
-            Some((first, last)) => number.filter(|number| (first..=last).contains(number)).map(|number| number - first),
+            Some((first, last)) => number
+                .filter(|number| (first..=last).contains(number))
+                .map(|number| number - first),
             None => Some(0),
         };
-        count += u64::from(offset.is_some_and(|offset| value_at(std::slice::from_ref(value), offset) == cell));
+        count += u64::from(
+            offset.is_some_and(|offset| value_at(std::slice::from_ref(value), offset) == cell),
+        );
     }
     count
 }
@@ -231,7 +293,9 @@ fn value_at(values: &[Vec<u8>], mut index: u64) -> Vec<u8> {
             index -= count_of(value);
             continue;
         }
-        let Some((first, _)) = range_of(value) else { return value.clone() };
+        let Some((first, _)) = range_of(value) else {
+            return value.clone();
+        };
         let width = value.iter().take_while(|byte| **byte != b'-').count();
         return format!("{:0width$}", first + index).into_bytes();
     }
@@ -260,10 +324,21 @@ fn stored_row<E: From<String>>(
 ) -> Result<Vec<Vec<u8>>, E> {
     let damaged = || E::from("the stored table is malformed".to_owned());
     let bounds = read((MAGIC.len() as u64 + 8 * index, 16))?;
-    let [begin, end] = Reader::new(&bounds).plain::<[crate::U64; 2]>().map_err(|_| damaged())?.map(|at| at.get());
-    let length = end.checked_sub(begin).filter(|length| (1..=ROW_SIZE_MAX).contains(length)).ok_or_else(damaged)?;
+    let [begin, end] = Reader::new(&bounds)
+        .plain::<[crate::U64; 2]>()
+        .map_err(|_| damaged())?
+        .map(|at| at.get());
+    let length = end
+        .checked_sub(begin)
+        .filter(|length| (1..=ROW_SIZE_MAX).contains(length))
+        .ok_or_else(damaged)?;
     let row = read((begin, length))?;
-    Ok(row.strip_suffix(&[0]).ok_or_else(damaged)?.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect())
+    Ok(row
+        .strip_suffix(&[0])
+        .ok_or_else(damaged)?
+        .split(|byte| *byte == 0)
+        .map(<[u8]>::to_vec)
+        .collect())
 }
 
 #[cfg(test)]
@@ -275,20 +350,35 @@ mod tests {
     }
 
     fn values(name: &str, list: &str) -> TableFactor {
-        TableFactor { columns: vec![name.into()], rows: FactorRows::Values { values: bytes(list) } }
+        TableFactor {
+            columns: vec![name.into()],
+            rows: FactorRows::Values {
+                values: bytes(list),
+            },
+        }
     }
 
     fn names(factors: Vec<TableFactor>, stored: &[u8]) -> Vec<String> {
         let table = JobTable { factors };
         table.check().unwrap();
-        let read = |_, (offset, length)| Ok::<_, String>(stored[offset as usize..][..length as usize].to_vec());
-        (1..=table.count()).map(|number| bytes_text(&table.row(number, read).unwrap().name())).collect()
+        let read = |_, (offset, length)| {
+            Ok::<_, String>(stored[offset as usize..][..length as usize].to_vec())
+        };
+        (1..=table.count())
+            .map(|number| bytes_text(&table.row(number, read).unwrap().name()))
+            .collect()
     }
 
     #[test]
     fn only_two_rising_unsigned_integers_are_a_range() {
-        let found = names(vec![values("x", "9-11,08-10,3-1,2-2,1e-3,-1-4,+1-3,2020-01-02,")], b"");
-        assert_eq!(found.join(" "), "9 10 11 08 09 10 3-1 2-2 1e-3 -1-4 +1-3 2020-01-02 ");
+        let found = names(
+            vec![values("x", "9-11,08-10,3-1,2-2,1e-3,-1-4,+1-3,2020-01-02,")],
+            b"",
+        );
+        assert_eq!(
+            found.join(" "),
+            "9 10 11 08 09 10 3-1 2-2 1e-3 -1-4 +1-3 2020-01-02 "
+        );
     }
 
     #[test]
@@ -296,8 +386,20 @@ mod tests {
         let (columns, cells) = (vec!["a".to_owned(), "b".into()], bytes("1,,3,4"));
         let stored = encode_rows(&cells, 2);
         for rows in [FactorRows::Listed { cells }, FactorRows::Stored(2)] {
-            let found = names(vec![TableFactor { columns: columns.clone(), rows }, values("c", "x,y")], &stored);
-            assert_eq!(found, ["a=1 b= c=x", "a=1 b= c=y", "a=3 b=4 c=x", "a=3 b=4 c=y"]);
+            let found = names(
+                vec![
+                    TableFactor {
+                        columns: columns.clone(),
+                        rows,
+                    },
+                    values("c", "x,y"),
+                ],
+                &stored,
+            );
+            assert_eq!(
+                found,
+                ["a=1 b= c=x", "a=1 b= c=y", "a=3 b=4 c=x", "a=3 b=4 c=y"]
+            );
         }
     }
 
@@ -308,6 +410,12 @@ mod tests {
         assert!(refused(vec![values("", "1")]).contains("name of a column"));
         assert!(refused(vec![values("a", "0-18446744073709551615")]).contains("more than"));
         assert!(refused(vec![values("a", "x\0")]).contains("NUL"));
-        assert!(refused(vec![TableFactor { rows: FactorRows::Stored(0), ..values("a", "") }]).contains("no rows"));
+        assert!(
+            refused(vec![TableFactor {
+                rows: FactorRows::Stored(0),
+                ..values("a", "")
+            }])
+            .contains("no rows")
+        );
     }
 }

@@ -11,34 +11,55 @@ pub const OBJECT_SUFFIXES: [&str; 3] = ["_url", "_version", "_size"];
 
 /// The names of the four columns of an object: `column` for its path, then those of `OBJECT_SUFFIXES`.
 pub fn object_columns(column: &str) -> Vec<String> {
-    [""].iter().chain(&OBJECT_SUFFIXES).map(|suffix| format!("{column}{suffix}")).collect()
+    [""].iter()
+        .chain(&OBJECT_SUFFIXES)
+        .map(|suffix| format!("{column}{suffix}"))
+        .collect()
 }
 
 /// True if a word begins like a URL, as `s3://bucket` does.
 pub fn is_url(word: &[u8]) -> bool {
-    let scheme = word.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'+').count();
+    let scheme = word
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'+')
+        .count();
     word.first().is_some_and(u8::is_ascii_alphabetic) && word[scheme..].starts_with(b"://")
 }
 
 impl TableRow {
     /// True for a column that describes the object whose path is in another column.
     pub(super) fn is_about_object(&self, column: &str) -> bool {
-        let mut others = OBJECT_SUFFIXES.iter().filter_map(|suffix| column.strip_suffix(suffix));
-        others.any(|other| object_columns(other).iter().all(|name| self.cell(name).is_some()))
+        let mut others = OBJECT_SUFFIXES
+            .iter()
+            .filter_map(|suffix| column.strip_suffix(suffix));
+        others.any(|other| {
+            object_columns(other)
+                .iter()
+                .all(|name| self.cell(name).is_some())
+        })
     }
 }
 
 impl JobSpec {
     pub fn is_transfer(&self) -> bool {
-        self.command.arguments.first().is_some_and(|name| name == TRANSFER_NAME)
+        self.command
+            .arguments
+            .first()
+            .is_some_and(|name| name == TRANSFER_NAME)
     }
 
     /// Returns the rule for transfers and objects that the job breaks, if any.
     pub(super) fn check_transfer(&self) -> Result<(), String> {
         let columns = self.table.columns();
-        let mut needed = self.project.object_columns.iter().flat_map(|column| object_columns(column));
+        let mut needed = self
+            .project
+            .object_columns
+            .iter()
+            .flat_map(|column| object_columns(column));
         if let Some(missing) = needed.find(|name| !columns.contains(&&**name)) {
-            return Err(format!("the table has no column '{missing}' for the objects of its chunks"));
+            return Err(format!(
+                "the table has no column '{missing}' for the objects of its chunks"
+            ));
         }
         let what = match self.is_transfer() {
             true => "a transfer",
@@ -52,7 +73,9 @@ impl JobSpec {
             (self.payment.is_some(), "a paid job"),
         ];
         match obstacles.iter().find(|(applies, _)| *applies) {
-            Some((_, option)) => Err(format!("{what} cannot be used with {option}. Import the objects with --input")),
+            Some((_, option)) => Err(format!(
+                "{what} cannot be used with {option}. Import the objects with --input"
+            )),
             None => Ok(()),
         }
     }
@@ -64,7 +87,19 @@ mod tests {
 
     #[test]
     fn only_a_scheme_and_two_slashes_make_a_url() {
-        let words = ["s3://b/k", "hdfs:///pi", "git+ssh://h", "job:1/a://b", "./s3://b", "s3:/b", "://b", ""];
-        assert_eq!(words.map(|word| is_url(word.as_bytes())), [true, true, true, false, false, false, false, false]);
+        let words = [
+            "s3://b/k",
+            "hdfs:///pi",
+            "git+ssh://h",
+            "job:1/a://b",
+            "./s3://b",
+            "s3:/b",
+            "://b",
+            "",
+        ];
+        assert_eq!(
+            words.map(|word| is_url(word.as_bytes())),
+            [true, true, true, false, false, false, false, false]
+        );
     }
 }

@@ -12,8 +12,9 @@ use crate::resources::{NamedAmounts, Resources, check_word};
 use crate::result::ChunkResult;
 use crate::usage::{BudgetRecord, MeteredUse};
 use crate::{
-    AccountId, ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind, FileClass, FileId,
-    Hash, JobId, JobState, KeyKind, NodeId, NodeState, Reader, Record, Role, SandboxLevel, Scope, WallTime,
+    AccountId, ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind,
+    FileClass, FileId, Hash, JobId, JobState, KeyKind, NodeId, NodeState, Reader, Record, Role,
+    SandboxLevel, Scope, WallTime,
 };
 
 /// The masters' record of a node.
@@ -121,13 +122,26 @@ impl WorkerOffer {
     /// Returns the rule that the offer breaks, if any.
     pub fn check(&self) -> Result<(), String> {
         if self.gpus > GPUS_MAX || self.pools.len() + self.labels.len() > LABELS_MAX {
-            return Err(format!("a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"));
+            return Err(format!(
+                "a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"
+            ));
         }
-        self.allocation.iter().try_for_each(|name| check_word("the name of an allocation", name))?;
-        if !self.host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte)) {
-            return Err(format!("'{}' is not a host name or an address", crate::bytes_text(self.host.as_bytes())));
+        self.allocation
+            .iter()
+            .try_for_each(|name| check_word("the name of an allocation", name))?;
+        if !self
+            .host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte))
+        {
+            return Err(format!(
+                "'{}' is not a host name or an address",
+                crate::bytes_text(self.host.as_bytes())
+            ));
         }
-        self.pools.keys().try_for_each(|name| check_word("the name of a resource", name))?;
+        self.pools
+            .keys()
+            .try_for_each(|name| check_word("the name of a resource", name))?;
         self.labels
             .iter()
             .flat_map(|(key, value)| [key, value])
@@ -249,12 +263,20 @@ pub struct NodeList {
 
 impl NodeRecord {
     /// Reads the body of a `node_welcome`: nodes, then `num_keys` keys.
-    pub fn decode_all(body: &[u8], num_keys: u32) -> Result<(Vec<Self>, Vec<AdmittedKey>), DecodeError> {
+    pub fn decode_all(
+        body: &[u8],
+        num_keys: u32,
+    ) -> Result<(Vec<Self>, Vec<AdmittedKey>), DecodeError> {
         let keys_size = num_keys as usize * size_of::<AdmittedKey>();
-        let incomplete = DecodeError::Body { what: "a list of keys is incomplete" };
+        let incomplete = DecodeError::Body {
+            what: "a list of keys is incomplete",
+        };
         let (nodes, keys) = body.split_at(body.len().checked_sub(keys_size).ok_or(incomplete)?);
         let records = NodeList::from_record_lenient(nodes)?.nodes;
-        Ok((records, Reader::new(keys).slice(num_keys as usize)?.to_vec()))
+        Ok((
+            records,
+            Reader::new(keys).slice(num_keys as usize)?.to_vec(),
+        ))
     }
 }
 
@@ -302,7 +324,11 @@ impl ChunkCounts {
     /// The state of a job whose chunks are in these states.
     pub fn job_state(&self) -> JobState {
         if self.waiting + self.running > 0 {
-            return if self.running == 0 && self.ended() == 0 { JobState::Waiting } else { JobState::Running };
+            return if self.running == 0 && self.ended() == 0 {
+                JobState::Waiting
+            } else {
+                JobState::Running
+            };
         }
         match self {
             Self { canceled: 1.., .. } => JobState::Canceled,

@@ -28,9 +28,14 @@ pub struct DurationCounts {
 
 impl DurationCounts {
     pub fn add(&mut self, duration_us: u64, count: u64) {
-        let bucket = DURATION_BOUNDS_US.iter().take_while(|bound| **bound < duration_us).count();
+        let bucket = DURATION_BOUNDS_US
+            .iter()
+            .take_while(|bound| **bound < duration_us)
+            .count();
         self.counts[bucket] = self.counts[bucket].saturating_add(count);
-        self.sum_us = self.sum_us.saturating_add(duration_us.saturating_mul(count));
+        self.sum_us = self
+            .sum_us
+            .saturating_add(duration_us.saturating_mul(count));
     }
 }
 
@@ -76,6 +81,13 @@ mod tests {
         counts.add(1_000, 2);
         counts.add(1_001, 1);
         counts.add(u64::MAX, 1);
-        assert_eq!((counts.counts[..2].to_vec(), counts.counts[11], counts.sum_us), (vec![2, 1], 1, u64::MAX));
+        assert_eq!(
+            (
+                counts.counts[..2].to_vec(),
+                counts.counts[11],
+                counts.sum_us
+            ),
+            (vec![2, 1], 1, u64::MAX)
+        );
     }
 }

@@ -13,8 +13,8 @@ use wire::credit::UNREADABLE_MAX;
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
 use wire::{
-    BootNonce, Cause, ChunkRange, ChunkSet, Duration, ErrorCode, Instant, Inventory, JobId, Kill, Killed, Kind, PeerId,
-    Retract, RetractAnswer, StatusState, WorkerRequest, WorkerStatus,
+    BootNonce, Cause, ChunkRange, ChunkSet, Duration, ErrorCode, Instant, Inventory, JobId, Kill,
+    Killed, Kind, PeerId, Retract, RetractAnswer, StatusState, WorkerRequest, WorkerStatus,
 };
 
 use super::Worker;
@@ -28,7 +28,8 @@ use super::slots::{SlotRun, StopReason};
 const CREDIT_SIZE_MAX: usize = 128 * wire::limit::KIB;
 /// An inventory fits into one frame even if every chunk that the credit allows needs a separate item.
 const _: () = assert!(
-    UNCONFIRMED_MAX * size_of::<ChunkItem>() + CREDIT_SIZE_MAX + size_of::<Inventory>() <= wire::limit::FRAME_SIZE_MAX
+    UNCONFIRMED_MAX * size_of::<ChunkItem>() + CREDIT_SIZE_MAX + size_of::<Inventory>()
+        <= wire::limit::FRAME_SIZE_MAX
 );
 
 /// Progress of the commands from load balancers.
@@ -77,7 +78,9 @@ impl Worker {
             return self.on_seed_request(from, request, body, now, actions);
         }
         let (kind, job) = (Kind::WorkerRequest, request.job_uuid);
-        if !self.is_this_boot(request.worker_boot) || !self.accepts_epoch(from, kind, sequence, job, epoch, actions) {
+        if !self.is_this_boot(request.worker_boot)
+            || !self.accepts_epoch(from, kind, sequence, job, epoch, actions)
+        {
             return;
         }
         match self.sequence(sequence) {
@@ -88,19 +91,44 @@ impl Worker {
                 if range.count == 0 {
                     self.set_limits(request, now);
                 } else {
-                    if let Err((code, detail)) = self.ensure_job(job, range, request, body, now, actions) {
+                    if let Err((code, detail)) =
+                        self.ensure_job(job, range, request, body, now, actions)
+                    {
                         // Resending would not fix a malformed job, so the command counts as executed.
                         if code == ErrorCode::Malformed {
                             self.assignment.seen = sequence;
                             self.on_unreadable(job);
                         }
-                        return self.refuse(from, code, Some(kind), sequence, job, &detail, actions);
+                        return self.refuse(
+                            from,
+                            code,
+                            Some(kind),
+                            sequence,
+                            job,
+                            &detail,
+                            actions,
+                        );
                     }
                     self.set_limits(request, now);
-                    let seal = Seal { first: range.first.into(), count: range.count.into(), mac: request.seal };
+                    let seal = Seal {
+                        first: range.first.into(),
+                        count: range.count.into(),
+                        mac: request.seal,
+                    };
                     let origin = Origin { epoch, seal };
-                    let queued = Queued { job, range, attempt: request.attempt, origin, since: now };
-                    self.accept(queued, Some(request.behind).filter(|behind| *behind > 0), now, actions);
+                    let queued = Queued {
+                        job,
+                        range,
+                        attempt: request.attempt,
+                        origin,
+                        since: now,
+                    };
+                    self.accept(
+                        queued,
+                        Some(request.behind).filter(|behind| *behind > 0),
+                        now,
+                        actions,
+                    );
                 }
                 self.assignment.seen = sequence;
             }
@@ -138,26 +166,42 @@ impl Worker {
         actions: &mut Vec<Action>,
     ) -> Result<(), (ErrorCode, String)> {
         if self.queue.range_count() >= QUEUED_RANGES_MAX {
-            return Err((ErrorCode::Busy, format!("the queue is full: it has {QUEUED_RANGES_MAX} ranges")));
+            return Err((
+                ErrorCode::Busy,
+                format!("the queue is full: it has {QUEUED_RANGES_MAX} ranges"),
+            ));
         }
         if self.jobs.is_seed(id) {
-            return Err((ErrorCode::Busy, format!("job {id} is still active from a request in the original protocol")));
+            return Err((
+                ErrorCode::Busy,
+                format!("job {id} is still active from a request in the original protocol"),
+            ));
         }
         if self.jobs.at(id).is_none() {
             if request.is_known {
-                return Err((ErrorCode::UnknownJob, format!("job {id} is unknown to this worker")));
+                return Err((
+                    ErrorCode::UnknownJob,
+                    format!("job {id} is unknown to this worker"),
+                ));
             }
             if !self.jobs.has_room() {
-                return Err((ErrorCode::Busy, format!("{JOBS_MAX} jobs have chunks on this worker")));
+                return Err((
+                    ErrorCode::Busy,
+                    format!("{JOBS_MAX} jobs have chunks on this worker"),
+                ));
             }
-            let details = JobDetails::decode(request, body).map_err(|error| (ErrorCode::Malformed, error))?;
+            let details =
+                JobDetails::decode(request, body).map_err(|error| (ErrorCode::Malformed, error))?;
             self.add_job(details, None, now, actions);
         }
         let chunk_count = self.jobs.at(id).expect("it was added above").chunk_count;
         if range.is_within(chunk_count) {
             return Ok(());
         }
-        let detail = format!("chunks {}+{} are out of range: job {id} has {chunk_count}", range.first, range.count);
+        let detail = format!(
+            "chunks {}+{} are out of range: job {id} has {chunk_count}",
+            range.first, range.count
+        );
         Err((ErrorCode::InvalidRequest, detail))
     }
 
@@ -167,7 +211,9 @@ impl Worker {
         if request.memory > 0 {
             self.set_memory(request.job_uuid, request.memory);
         }
-        let Some(job) = self.jobs.at_mut(request.job_uuid) else { return };
+        let Some(job) = self.jobs.at_mut(request.job_uuid) else {
+            return;
+        };
         let time_limit = match request.time_limit_ms {
             0 => return,
             u64::MAX => None,
@@ -177,7 +223,10 @@ impl Worker {
             return;
         }
         job.time_limit = time_limit;
-        let runs = self.slots.runs().filter(|(_, run)| run.job == request.job_uuid);
+        let runs = self
+            .slots
+            .runs()
+            .filter(|(_, run)| run.job == request.job_uuid);
         let runs = runs.filter(|(_, run)| run.stop == StopReason::No && run.result.is_none());
         for slot in runs.map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.set_time_limit(slot, now);
@@ -186,15 +235,28 @@ impl Worker {
 
     /// Queues the chunks of a range that this worker does not hold yet. Chunks that it already holds get the new
     /// attempt number if it is higher. `behind` is set if the chunks are prefetched: see `WorkerRequest::behind`.
-    pub(super) fn accept(&mut self, queued: Queued, behind: Option<u32>, now: Instant, actions: &mut Vec<Action>) {
-        let Queued { job: id, range, attempt, origin, since: _ } = queued;
+    pub(super) fn accept(
+        &mut self,
+        queued: Queued,
+        behind: Option<u32>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Queued {
+            job: id,
+            range,
+            attempt,
+            origin,
+            since: _,
+        } = queued;
         let job = self.jobs.at(id).expect("the caller has added the job");
         let can_run = self.can_ever_run(job);
         if job.held.count_in(range) > 0 {
             self.queue.raise_attempt(id, range, attempt, origin);
             self.slots.raise_attempt(id, range, attempt, origin);
             let is_settled = |ended: &EndedChunk| !ended.is_success() && ended.attempt < attempt;
-            self.results.drop_range(id, range, is_settled, &mut self.jobs, now, actions);
+            self.results
+                .drop_range(id, range, is_settled, &mut self.jobs, now, actions);
         }
         let job = self.jobs.at_mut(id).expect("found above");
         let mut missing = ChunkSet::new();
@@ -202,7 +264,9 @@ impl Worker {
         missing.subtract(&job.held);
         job.held.insert(range);
         let count = missing.len() as u32;
-        let more = behind.map_or(count, |behind| behind.saturating_sub(job.holding).min(count));
+        let more = behind.map_or(count, |behind| {
+            behind.saturating_sub(job.holding).min(count)
+        });
         job.holding = job.holding.saturating_add(more);
         for range in missing.ranges() {
             self.queue.push(Queued { range, ..queued });
@@ -213,7 +277,13 @@ impl Worker {
         self.stage(id, actions);
     }
 
-    pub(super) fn on_retract(&mut self, from: PeerId, retract: &Retract, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_retract(
+        &mut self,
+        from: PeerId,
+        retract: &Retract,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let (epoch, sequence, job) = (retract.epoch, retract.sequence, retract.job_uuid);
         let range = ChunkRange::new(retract.first, retract.count);
         if !self.is_this_boot(retract.worker_boot)
@@ -229,10 +299,14 @@ impl Worker {
                 self.assignment.seen = sequence;
             }
         }
-        let items = merged(self.held_items().filter(|item| item.job() == job).filter_map(|item| {
-            let range = item.range().within(range)?;
-            Some(ChunkItem::new(job, range, item.attempt, item.state))
-        }));
+        let items = merged(
+            self.held_items()
+                .filter(|item| item.job() == job)
+                .filter_map(|item| {
+                    let range = item.range().within(range)?;
+                    Some(ChunkItem::new(job, range, item.attempt, item.state))
+                }),
+        );
         let (body, credit_length) = self.body_with_credit(records_bytes(&items), now);
         if !fits_frame::<RetractAnswer>(&body) {
             return;
@@ -259,7 +333,13 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_kill(&mut self, from: PeerId, kill: &Kill, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_kill(
+        &mut self,
+        from: PeerId,
+        kill: &Kill,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let (request, job) = (kill.request, kill.job_uuid);
         let range = ChunkRange::new(kill.first, kill.count);
         if !self.accepts_epoch(from, Kind::Kill, request, job, kill.epoch, actions) {
@@ -267,10 +347,27 @@ impl Worker {
         }
         self.remove_queued(job, range, now);
         // Outputs of killed chunks are still uploaded and reported, because the masters record them too.
-        self.results.drop_range(job, range, |ended| ended.kept.is_none(), &mut self.jobs, now, actions);
-        self.end_runs(|run| run.job == job && range.contains(run.chunk), StopReason::Canceled, now, actions);
+        self.results.drop_range(
+            job,
+            range,
+            |ended| ended.kept.is_none(),
+            &mut self.jobs,
+            now,
+            actions,
+        );
+        self.end_runs(
+            |run| run.job == job && range.contains(run.chunk),
+            StopReason::Canceled,
+            now,
+            actions,
+        );
         self.assignment.confirmed_index = self.assignment.confirmed_index.max(kill.index);
-        let pending = PendingKill { from, request, job, range };
+        let pending = PendingKill {
+            from,
+            request,
+            job,
+            range,
+        };
         // If the list is full, the kill is not recorded. The load balancer repeats it until it is answered.
         if !self.assignment.kills.contains(&pending) && self.assignment.kills.len() < KILLS_MAX {
             self.assignment.kills.push(pending);
@@ -282,16 +379,27 @@ impl Worker {
     pub(super) fn answer_kills(&mut self, actions: &mut Vec<Action>) {
         let kills = std::mem::take(&mut self.assignment.kills);
         let (pending, done): (Vec<_>, Vec<_>) = kills.into_iter().partition(|kill| {
-            self.queue.has_any(kill.job, kill.range) || self.slots.within(kill.job, kill.range).next().is_some()
+            self.queue.has_any(kill.job, kill.range)
+                || self.slots.within(kill.job, kill.range).next().is_some()
         });
         self.assignment.kills = pending;
         for kill in done {
-            let killed = Killed { request: kill.request, boot: self.settings.boot, ..Killed::DEFAULT };
+            let killed = Killed {
+                request: kill.request,
+                boot: self.settings.boot,
+                ..Killed::DEFAULT
+            };
             self.send(kill.from, killed, &[], actions);
         }
     }
 
-    pub(super) fn on_inventory_request(&mut self, from: PeerId, epoch: u64, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_inventory_request(
+        &mut self,
+        from: PeerId,
+        epoch: u64,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         // Adopt the epoch first, so that the inventory reports the sequence number of the new epoch.
         if self.accepts_epoch(from, Kind::InventoryRequest, 0, JobId::NIL, epoch, actions) {
             self.send_inventory(from, now, actions);
@@ -338,8 +446,19 @@ impl Worker {
         actions: &mut Vec<Action>,
     ) -> bool {
         if epoch < self.assignment.epoch {
-            let detail = format!("epoch {epoch} is stale: the current epoch is {}", self.assignment.epoch);
-            self.refuse(from, ErrorCode::StaleEpoch, Some(kind), request, job, &detail, actions);
+            let detail = format!(
+                "epoch {epoch} is stale: the current epoch is {}",
+                self.assignment.epoch
+            );
+            self.refuse(
+                from,
+                ErrorCode::StaleEpoch,
+                Some(kind),
+                request,
+                job,
+                &detail,
+                actions,
+            );
             return false;
         }
         if epoch > self.assignment.epoch {
@@ -361,21 +480,42 @@ impl Worker {
     /// `WorkerJobs::is_seed`).
     pub(super) fn held_items(&self) -> impl Iterator<Item = ChunkItem> {
         let queued = self.queue.entries();
-        let queued = queued.map(|queued| ChunkItem::new(queued.job, queued.range, queued.attempt, holding::QUEUED));
+        let queued = queued.map(|queued| {
+            ChunkItem::new(queued.job, queued.range, queued.attempt, holding::QUEUED)
+        });
         let running = self.slots.runs().map(|(_, run)| running_item(run));
-        queued.chain(running).chain(self.results.items()).filter(|item| !self.jobs.is_seed(item.job()))
+        queued
+            .chain(running)
+            .chain(self.results.items())
+            .filter(|item| !self.jobs.is_seed(item.job()))
     }
 
     /// Encodes the running chunks for a heartbeat. Returns the number of items and the body.
     pub(super) fn running_body(&self, now: Instant) -> (u32, Vec<u8>) {
-        let runs = || self.slots.runs().map(|(_, run)| run).filter(|run| !self.jobs.is_seed(run.job));
+        let runs = || {
+            self.slots
+                .runs()
+                .map(|(_, run)| run)
+                .filter(|run| !self.jobs.is_seed(run.job))
+        };
         let items = merged(runs().map(running_item));
-        (items.len() as u32, encode_running(&items, runs().map(|run| (now.since(run.started_at), run.load))))
+        (
+            items.len() as u32,
+            encode_running(
+                &items,
+                runs().map(|run| (now.since(run.started_at), run.load)),
+            ),
+        )
     }
 }
 
 fn running_item(run: &SlotRun) -> ChunkItem {
-    ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING)
+    ChunkItem::new(
+        run.job,
+        ChunkRange::one(run.chunk),
+        run.attempt,
+        holding::RUNNING,
+    )
 }
 
 /// Whether a message with this body fits into one frame. It always does unless a load balancer has ignored the
@@ -389,7 +529,8 @@ fn merged(items: impl Iterator<Item = ChunkItem>) -> Vec<ChunkItem> {
     let mut merged: Vec<ChunkItem> = Vec::new();
     for item in items {
         if let Some(last) = merged.last_mut()
-            && (last.job_uuid, last.attempt, last.state) == (item.job_uuid, item.attempt, item.state)
+            && (last.job_uuid, last.attempt, last.state)
+                == (item.job_uuid, item.attempt, item.state)
             && last.range().end() == u64::from(item.first)
         {
             last.count += item.count;

@@ -21,7 +21,10 @@ struct ChosenCpus {
 
 impl CpuLoads {
     pub(super) fn new(numbers: &[u32]) -> Self {
-        Self { loads: numbers.iter().map(|number| (*number, 0)).collect(), by_run: BTreeMap::new() }
+        Self {
+            loads: numbers.iter().map(|number| (*number, 0)).collect(),
+            by_run: BTreeMap::new(),
+        }
     }
 
     /// Chooses CPUs for a run that needs `cpus_milli` thousandths of a CPU. Returns their numbers in order.
@@ -35,12 +38,21 @@ impl CpuLoads {
         for number in &numbers {
             *self.loads.entry(*number).or_default() += share;
         }
-        self.by_run.insert(run, ChosenCpus { numbers: numbers.clone(), share });
+        self.by_run.insert(
+            run,
+            ChosenCpus {
+                numbers: numbers.clone(),
+                share,
+            },
+        );
         numbers
     }
 
     pub(super) fn release(&mut self, run: u64) {
-        let chosen = self.by_run.remove(&run).expect("a run has CPUs from its start");
+        let chosen = self
+            .by_run
+            .remove(&run)
+            .expect("a run has CPUs from its start");
         for number in chosen.numbers {
             *self.loads.entry(number).or_default() -= chosen.share;
         }

@@ -55,7 +55,10 @@ impl Worker {
         let mut jobs = BTreeMap::<JobId, JobCredit>::new();
         let mut long_runs = BTreeMap::<JobId, u32>::new();
         for (_, run) in self.slots.runs() {
-            let (job, credit) = (self.jobs.at(run.job).expect("it has chunks"), jobs.entry(run.job).or_default());
+            let (job, credit) = (
+                self.jobs.at(run.job).expect("it has chunks"),
+                jobs.entry(run.job).or_default(),
+            );
             credit.held.add(&self.slots.need_of(run.run).resources, 1);
             let has_ended = run.result.is_some();
             credit.ends_at.extend(if has_ended {
@@ -70,33 +73,51 @@ impl Worker {
         // The first chunks of a job in the queue are those that hold resources.
         let mut waiting = BTreeMap::<JobId, u32>::new();
         for queued in self.queue.entries() {
-            let (job, credit) = (self.jobs.at(queued.job).expect("it has chunks"), jobs.entry(queued.job).or_default());
-            let left = waiting.entry(queued.job).or_insert(job.holding - job.running);
+            let (job, credit) = (
+                self.jobs.at(queued.job).expect("it has chunks"),
+                jobs.entry(queued.job).or_default(),
+            );
+            let left = waiting
+                .entry(queued.job)
+                .or_insert(job.holding - job.running);
             let holding = queued.range.count.min(*left);
             *left -= holding;
-            let can_start = u64::from(holding) <= room.count_of(&job.need) && self.ends_in_time(job, now);
+            let can_start =
+                u64::from(holding) <= room.count_of(&job.need) && self.ends_in_time(job, now);
             room.take(&job.need, holding);
             credit.held.add(&job.need.resources, holding.into());
-            credit.ends_at.extend(std::iter::repeat_n(job.end_after(queued.since), holding as usize).flatten());
+            credit.ends_at.extend(
+                std::iter::repeat_n(job.end_after(queued.since), holding as usize).flatten(),
+            );
             credit.prefetched += queued.range.count - holding;
             if holding < queued.range.count || !can_start {
                 credit.queued_at.get_or_insert(queued.since);
             }
         }
-        let listed = self.jobs.all().filter(|(_, job)| !job.held.is_empty() && job.seed_peer.is_none());
+        let listed = self
+            .jobs
+            .all()
+            .filter(|(_, job)| !job.held.is_empty() && job.seed_peer.is_none());
         let jobs = listed.map(|(id, job)| JobCredit {
             job: id,
             holding: job.holding,
-            chunk_time_us: job
-                .pace
-                .chunk_time_us
-                .filter(|_| long_runs.get(&id).is_none_or(|long| long * 2 <= job.running)),
+            chunk_time_us: job.pace.chunk_time_us.filter(|_| {
+                long_runs
+                    .get(&id)
+                    .is_none_or(|long| long * 2 <= job.running)
+            }),
             failures: job.failures,
             has_succeeded: job.pace.has_succeeded(),
             ..jobs.remove(&id).unwrap_or_default()
         });
         let (ends_at, unreadable) = (self.settings.ends_at, self.assignment.unreadable.clone());
-        Credit { room, chunks: self.chunks_accepted(), jobs: jobs.collect(), ends_at, unreadable }
+        Credit {
+            room,
+            chunks: self.chunks_accepted(),
+            jobs: jobs.collect(),
+            ends_at,
+            unreadable,
+        }
     }
 
     /// Number of further chunks that the worker accepts.
@@ -105,24 +126,44 @@ impl Worker {
             return 0;
         }
         let held = self.queued_count() + (self.running_count() + self.results.len()) as u64;
-        (UNCONFIRMED_MAX as u64).saturating_sub(held).min(CREDIT_CHUNKS_MAX.into()) as u32
+        (UNCONFIRMED_MAX as u64)
+            .saturating_sub(held)
+            .min(CREDIT_CHUNKS_MAX.into()) as u32
     }
 
     /// Returns a body that starts with the current credit and continues with `rest`, and the length of the credit.
     pub(super) fn body_with_credit(&mut self, rest: &[u8], now: Instant) -> (Vec<u8>, u32) {
         let credit = self.credit(now);
         if credit != self.reported.credit {
-            self.reported = ReportedCredit { credit, number: self.reported.number + 1, is_known_to_all: false };
+            self.reported = ReportedCredit {
+                credit,
+                number: self.reported.number + 1,
+                is_known_to_all: false,
+            };
         }
         let record = self.reported.credit.to_record();
-        CreditReport { number: self.reported.number, clock: now, record: &record }.before(rest)
+        CreditReport {
+            number: self.reported.number,
+            clock: now,
+            record: &record,
+        }
+        .before(rest)
     }
 
     /// Sends the credit to all load balancers, with the `num_items` running ranges that `running` lists.
-    pub(super) fn send_credit(&mut self, num_items: u32, running: &[u8], now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn send_credit(
+        &mut self,
+        num_items: u32,
+        running: &[u8],
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let (body, credit_length) = self.body_with_credit(running, now);
         self.send_to_load_balancers(
-            wire::WorkerStatus { credit_length, ..self.idle_status(num_items) },
+            wire::WorkerStatus {
+                credit_length,
+                ..self.idle_status(num_items)
+            },
             &body,
             actions,
         );
@@ -140,18 +181,28 @@ impl Worker {
         if !self.reported.is_known_to_all || is_news(&self.reported.credit, &credit) {
             self.send_credit(0, &[], now, actions);
         } else if credit != self.reported.credit {
-            self.timers.set_earlier(Timer::Credit, now + self.settings.room_delay);
+            self.timers
+                .set_earlier(Timer::Credit, now + self.settings.room_delay);
         }
     }
 }
 
 fn is_news(before: &Credit, after: &Credit) -> bool {
     let is_job_news = |job: &JobCredit| {
-        let Ok(position) = before.jobs.binary_search_by_key(&job.job, |known| known.job) else { return true };
+        let Ok(position) = before
+            .jobs
+            .binary_search_by_key(&job.job, |known| known.job)
+        else {
+            return true;
+        };
         let known = &before.jobs[position];
-        let missing = |job: &JobCredit| job.prefetch_window(job.holding).saturating_sub(job.prefetched.into());
+        let missing = |job: &JobCredit| {
+            job.prefetch_window(job.holding)
+                .saturating_sub(job.prefetched.into())
+        };
         let step = (job.prefetch_window(job.holding) / QUEUE_STEP_DIVISOR).max(1);
-        (known.holding, known.failures, known.has_succeeded) != (job.holding, job.failures, job.has_succeeded)
+        (known.holding, known.failures, known.has_succeeded)
+            != (job.holding, job.failures, job.has_succeeded)
             || missing(job) >= missing(known) + step
     };
     before.room != after.room || before.chunks < after.chunks || after.jobs.iter().any(is_job_news)

@@ -26,17 +26,29 @@ impl Worker {
     /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk further. No other
     /// run is killed until the files of that one are deleted.
     pub(super) fn on_disk_measured(&mut self, usage: &DiskUsage, actions: &mut Vec<Action>) {
-        if usage.free_bytes >= usage.free_bytes_min || self.slots.runs().any(|(_, held)| held.is_evicted) {
+        if usage.free_bytes >= usage.free_bytes_min
+            || self.slots.runs().any(|(_, held)| held.is_evicted)
+        {
             return;
         }
         // If there would be room without the outbox, a run is ended only to keep the disk from filling up completely.
-        let is_engine_to_blame = usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
+        let is_engine_to_blame =
+            usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
         if is_engine_to_blame && usage.free_bytes >= usage.run_bytes_min() {
             return;
         }
-        let running = self.slots.runs().filter(|(_, held)| held.result.is_none() && held.retry.is_none());
-        let sizes = running.filter_map(|(slot, held)| Some((*usage.run_bytes.get(&held.run)?, slot)));
-        let Some((bytes, slot)) = sizes.max().filter(|(bytes, _)| *bytes >= usage.run_bytes_min()) else { return };
+        let running = self
+            .slots
+            .runs()
+            .filter(|(_, held)| held.result.is_none() && held.retry.is_none());
+        let sizes =
+            running.filter_map(|(slot, held)| Some((*usage.run_bytes.get(&held.run)?, slot)));
+        let Some((bytes, slot)) = sizes
+            .max()
+            .filter(|(bytes, _)| *bytes >= usage.run_bytes_min())
+        else {
+            return;
+        };
         let held = self.slots.at(slot).expect("listed above");
         held.is_evicted = true;
         if held.stop != StopReason::Canceled {
@@ -47,14 +59,20 @@ impl Worker {
         }
         let run = held.run;
         self.stop_timers(slot);
-        actions.push(Action::Evict { slot, run, bytes, is_engine_to_blame });
+        actions.push(Action::Evict {
+            slot,
+            run,
+            bytes,
+            is_engine_to_blame,
+        });
     }
 
     /// Excuses a run whose program has failed on a full disk, unless it has filled the disk itself.
     pub(super) fn on_failed_on_full_disk(&mut self, run: u64, usage: &DiskUsage) {
         let bytes = usage.run_bytes.get(&run).copied().unwrap_or(0);
         if bytes < usage.run_bytes_min() || usage.outbox_bytes >= usage.free_bytes_min {
-            self.slots.disturb(Disturbance::Temporary, |held| held.run == run);
+            self.slots
+                .disturb(Disturbance::Temporary, |held| held.run == run);
         }
     }
 }

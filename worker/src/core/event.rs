@@ -9,8 +9,8 @@ use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::{
-    Contacts, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead, OutputStream, PeerId, SessionStep,
-    WallTime, WorkerRequest,
+    Contacts, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead, OutputStream, PeerId,
+    SessionStep, WallTime, WorkerRequest,
 };
 
 use super::settings::ServerAddress;
@@ -151,14 +151,24 @@ impl JobDetails {
 
     /// The port on which a reserved container listens: that in its own variable `PORT`, or else that of its node.
     pub fn container_port(&self) -> Option<u16> {
-        let own =
-            self.spec.command.environment.get(&b"PORT"[..]).and_then(|port| str::from_utf8(port).ok()?.parse().ok());
-        self.additions.service.as_ref().map(|service| own.unwrap_or(service.port as u16))
+        let own = self
+            .spec
+            .command
+            .environment
+            .get(&b"PORT"[..])
+            .and_then(|port| str::from_utf8(port).ok()?.parse().ok());
+        self.additions
+            .service
+            .as_ref()
+            .map(|service| own.unwrap_or(service.port as u16))
     }
 
     /// The uuid that programs see. It is the same in all copies of a job.
     pub fn shown_id(&self) -> JobId {
-        self.additions.copy.as_ref().map_or(self.id, |copy| copy.original)
+        self.additions
+            .copy
+            .as_ref()
+            .map_or(self.id, |copy| copy.original)
     }
 
     /// True if programs get input files.
@@ -170,7 +180,12 @@ impl JobDetails {
 
     /// True if each chunk has inputs of its own.
     pub fn has_inputs_for_each(&self) -> bool {
-        self.spec.inputs.results.iter().any(|result| result.is_same_chunk) || !self.spec.project.chunk_inputs.is_empty()
+        self.spec
+            .inputs
+            .results
+            .iter()
+            .any(|result| result.is_same_chunk)
+            || !self.spec.project.chunk_inputs.is_empty()
     }
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check is repeated because
@@ -181,9 +196,15 @@ impl JobDetails {
         let (spec, additions) = parts.read().map_err(|error| error.to_string())?;
         // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
-            spec.check(&parts, request.chunk_count).map_err(|error| error.to_string())?;
+            spec.check(&parts, request.chunk_count)
+                .map_err(|error| error.to_string())?;
         }
-        let user_name: Vec<u8> = request.user_name.iter().copied().take_while(|byte| *byte != 0).collect();
+        let user_name: Vec<u8> = request
+            .user_name
+            .iter()
+            .copied()
+            .take_while(|byte| *byte != 0)
+            .collect();
         Ok(Self {
             id: request.job_uuid,
             number: request.job_number,
@@ -192,7 +213,8 @@ impl JobDetails {
             inputs: parts.inputs.to_vec(),
             spec,
             additions,
-            account: AccountId::from_padded(&request.account).ok_or("the name of the account is invalid")?,
+            account: AccountId::from_padded(&request.account)
+                .ok_or("the name of the account is invalid")?,
             user_id: Some(request.user_id).filter(|id| *id != 0),
             is_foreign: request.is_foreign,
             user_name: Some(user_name).filter(|name| !name.is_empty()),

@@ -20,7 +20,11 @@ impl Worker {
 
     fn check_slots(&self) {
         let runs: BTreeSet<u64> = self.slots.runs().map(|(_, run)| run.run).collect();
-        assert_eq!(runs.len(), self.running_count(), "two slots have the same run");
+        assert_eq!(
+            runs.len(),
+            self.running_count(),
+            "two slots have the same run"
+        );
         assert_eq!(self.cpus.run_count(), runs.len(), "a run has kept its CPUs");
         self.slots.check_invariants();
     }
@@ -45,12 +49,28 @@ impl Worker {
             hold(*job, ChunkRange::one(*chunk));
         }
         for (id, job) in self.jobs.all() {
-            assert_eq!(job.running as usize, self.slots.runs().filter(|(_, run)| run.job == id).count());
-            let waiting = job.holding.checked_sub(job.running).expect("each run holds resources");
-            assert!(u64::from(waiting) <= self.queue.count_of(id), "job {id} holds resources for no chunk");
+            assert_eq!(
+                job.running as usize,
+                self.slots.runs().filter(|(_, run)| run.job == id).count()
+            );
+            let waiting = job
+                .holding
+                .checked_sub(job.running)
+                .expect("each run holds resources");
+            assert!(
+                u64::from(waiting) <= self.queue.count_of(id),
+                "job {id} holds resources for no chunk"
+            );
             let found = held.remove(&id).unwrap_or_default();
-            assert_eq!(job.held, found, "the set of held chunks of job {id} is wrong");
-            assert_eq!(count.remove(&id).unwrap_or(0), found.len(), "a chunk of job {id} is held twice");
+            assert_eq!(
+                job.held, found,
+                "the set of held chunks of job {id} is wrong"
+            );
+            assert_eq!(
+                count.remove(&id).unwrap_or(0),
+                found.len(),
+                "a chunk of job {id} is held twice"
+            );
         }
         assert!(held.is_empty(), "chunks of unknown jobs are held: {held:?}");
     }

@@ -86,11 +86,15 @@ impl WorkerJobs {
     /// True for a seed job: one that a peer sent directly, using the original protocol (the "seed"). It has one chunk,
     /// and the masters have no record of it.
     pub(super) fn is_seed(&self, job: JobId) -> bool {
-        self.jobs.get(&job).is_some_and(|job| job.seed_peer.is_some())
+        self.jobs
+            .get(&job)
+            .is_some_and(|job| job.seed_peer.is_some())
     }
 
     pub(super) fn has_noops(&self) -> bool {
-        self.jobs.values().any(|job| job.is_noop && !job.held.is_empty())
+        self.jobs
+            .values()
+            .any(|job| job.is_noop && !job.held.is_empty())
     }
 
     /// Removes a range from the job's held chunks.
@@ -102,8 +106,12 @@ impl WorkerJobs {
 
     /// The job that has been idle on this worker the longest.
     pub(super) fn longest_idle(&self) -> Option<JobId> {
-        let idle = self.jobs.iter().filter(|(_, job)| job.held.is_empty() && job.staging != StagingState::Fetching);
-        idle.min_by_key(|(id, job)| (job.idle_since, **id)).map(|(id, _)| *id)
+        let idle = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.held.is_empty() && job.staging != StagingState::Fetching);
+        idle.min_by_key(|(id, job)| (job.idle_since, **id))
+            .map(|(id, _)| *id)
     }
 }
 
@@ -138,11 +146,19 @@ impl Worker {
             signal: spec.limits.signal,
             grace: Duration::from_millis(spec.limits.grace_ms).min(self.settings.grace_max),
             chunk_count: details.chunk_count,
-            staging: if has_files { StagingState::Absent } else { StagingState::Ready },
+            staging: if has_files {
+                StagingState::Absent
+            } else {
+                StagingState::Ready
+            },
             held: ChunkSet::new(),
             seed_peer,
             // On a worker without containers, chunks with an image fail before they run.
-            executor: spec.inputs.image.and(self.settings.containers).unwrap_or(Executor::Process),
+            executor: spec
+                .inputs
+                .image
+                .and(self.settings.containers)
+                .unwrap_or(Executor::Process),
             sandbox: match spec.host.no_sandbox || spec.inputs.image.is_some() {
                 true => SandboxLevel::None,
                 false => self.settings.sandbox,
@@ -153,13 +169,20 @@ impl Worker {
             idle_since: now,
         };
         self.jobs.jobs.insert(details.id, job);
-        self.timers.set_earlier(Timer::IdleJobs, now + self.settings.job_idle_max);
-        actions.push(Action::AddJob { details: Box::new(details) });
+        self.timers
+            .set_earlier(Timer::IdleJobs, now + self.settings.job_idle_max);
+        actions.push(Action::AddJob {
+            details: Box::new(details),
+        });
     }
 
     /// Sets the memory of the job's further runs.
     pub(super) fn set_memory(&mut self, id: JobId, bytes: u64) {
-        if let Some(job) = self.jobs.at_mut(id).filter(|job| job.shape.memory != Some(bytes)) {
+        if let Some(job) = self
+            .jobs
+            .at_mut(id)
+            .filter(|job| job.shape.memory != Some(bytes))
+        {
             job.shape.memory = Some(bytes);
             job.need = job.shape.need_on(&self.kind, job.need.account);
         }
@@ -169,27 +192,47 @@ impl Worker {
     /// the load balancer. A job in an image may start without a runtime, because it then fails with the reason.
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
         let (shape, owner) = (&job.shape, job.need.account);
-        let demand = JobDemand { shape, owner, time_limit: None, pools: &shape.requirements.named };
-        let facts =
-            WorkerFacts { node: self.settings.node, name: &self.settings.name, kind: &self.kind, time_left: None };
-        demand.misfits(facts).all(|misfit| misfit == Misfit::Containers)
+        let demand = JobDemand {
+            shape,
+            owner,
+            time_limit: None,
+            pools: &shape.requirements.named,
+        };
+        let facts = WorkerFacts {
+            node: self.settings.node,
+            name: &self.settings.name,
+            kind: &self.kind,
+            time_left: None,
+        };
+        demand
+            .misfits(facts)
+            .all(|misfit| misfit == Misfit::Containers)
     }
 
     /// False if a run that starts now could reach the end of this worker before its time limit.
     pub(super) fn ends_in_time(&self, job: &WorkerJob, now: Instant) -> bool {
-        self.settings.ends_at.is_none_or(|end| now + job.time_limit.unwrap_or_default() < end)
+        self.settings
+            .ends_at
+            .is_none_or(|end| now + job.time_limit.unwrap_or_default() < end)
     }
 
     /// Gives up the resources that the job holds for chunks that are no longer queued or running.
     pub(super) fn trim_holding(&mut self, id: JobId) {
         let queued = self.queue.count_of(id);
-        let job = self.jobs.at_mut(id).expect("only a known job holds resources");
+        let job = self
+            .jobs
+            .at_mut(id)
+            .expect("only a known job holds resources");
         job.holding = u64::from(job.holding).min(u64::from(job.running) + queued) as u32;
     }
 
     /// Fetches the job's files if they are absent.
     pub(super) fn stage(&mut self, id: JobId, actions: &mut Vec<Action>) {
-        let job = self.jobs.jobs.get_mut(&id).expect("only a known job is staged");
+        let job = self
+            .jobs
+            .jobs
+            .get_mut(&id)
+            .expect("only a known job is staged");
         if matches!(job.staging, StagingState::Absent | StagingState::Failed) {
             job.staging = StagingState::Fetching;
             actions.push(Action::Stage { job: id });
@@ -197,8 +240,16 @@ impl Worker {
     }
 
     pub(super) fn remove_job(&mut self, id: JobId, actions: &mut Vec<Action>) {
-        let job = self.jobs.jobs.remove(&id).expect("only a known job is removed");
-        assert!(job.held.is_empty(), "job {id} is removed while its chunks {:?} are held", job.held);
+        let job = self
+            .jobs
+            .jobs
+            .remove(&id)
+            .expect("only a known job is removed");
+        assert!(
+            job.held.is_empty(),
+            "job {id} is removed while its chunks {:?} are held",
+            job.held
+        );
         actions.push(Action::RemoveJob { job: id });
     }
 

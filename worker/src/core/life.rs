@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use wire::result::ChunkResult;
 use wire::{
-    Cause, ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind,
-    OutputRead, OutputStream, PeerId, ReadOutput, Record, RequeueChunk, SandboxLevel, SessionReply, SessionRequest,
-    SessionStep, SignalChunk, SignalTarget, StatusState, WallTime, WorkerRequest, WorkerStatus,
-    limit::OUTPUT_READ_SIZE_MAX,
+    Cause, ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, Executor, FixedPart,
+    Instant, JobId, Kind, OutputRead, OutputStream, PeerId, ReadOutput, Record, RequeueChunk,
+    SandboxLevel, SessionReply, SessionRequest, SessionStep, SignalChunk, SignalTarget,
+    StatusState, WallTime, WorkerRequest, WorkerStatus, limit::OUTPUT_READ_SIZE_MAX,
 };
 
 use super::event::{Action, Disturbance, JobDetails, KeyedRun, RunEnd, SlotIndex, Take, Usage};
@@ -15,13 +15,18 @@ use super::job::{StagingState, WorkerJob};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::retry::FailedStarts;
-use super::settings::{COLLECT_TIME_MAX, HELD_DURATION_MIN, JOBS_MAX, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX};
+use super::settings::{
+    COLLECT_TIME_MAX, HELD_DURATION_MIN, JOBS_MAX, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX,
+};
 use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
 
 const SIGKILL: u8 = 9;
 
-const ALL_CHUNKS: ChunkRange = ChunkRange { first: 0, count: u32::MAX };
+const ALL_CHUNKS: ChunkRange = ChunkRange {
+    first: 0,
+    count: u32::MAX,
+};
 
 impl Worker {
     /// Handles a request in the original protocol. It creates a seed job: a job with one chunk, whose result is sent
@@ -38,11 +43,23 @@ impl Worker {
         if let Some(job) = self.jobs.at(id) {
             if job.seed_peer != Some(from) {
                 let detail = format!("job {id} was already sent by another peer");
-                return self.refuse(from, ErrorCode::ExistsDifferent, kind, 0, id, &detail, actions);
+                return self.refuse(
+                    from,
+                    ErrorCode::ExistsDifferent,
+                    kind,
+                    0,
+                    id,
+                    &detail,
+                    actions,
+                );
             }
             if !job.held.is_empty() {
                 let is_running = self.slots.within(id, ChunkRange::one(0)).next().is_some();
-                let state = if is_running { StatusState::Running } else { StatusState::Accepted };
+                let state = if is_running {
+                    StatusState::Running
+                } else {
+                    StatusState::Accepted
+                };
                 return self.send_seed_status(from, id, state, actions);
             }
         }
@@ -54,30 +71,61 @@ impl Worker {
         if self.jobs.at(id).is_none() {
             match JobDetails::decode(request, body) {
                 Ok(details) => self.add_job(details, Some(from), now, actions),
-                Err(error) => return self.refuse(from, ErrorCode::Malformed, kind, 0, id, &error, actions),
+                Err(error) => {
+                    return self.refuse(from, ErrorCode::Malformed, kind, 0, id, &error, actions);
+                }
             }
         }
         self.send_seed_status(from, id, StatusState::Accepted, actions);
-        let queued = Queued { job: id, range: ChunkRange::one(0), attempt: 1, origin: Origin::default(), since: now };
+        let queued = Queued {
+            job: id,
+            range: ChunkRange::one(0),
+            attempt: 1,
+            origin: Origin::default(),
+            since: now,
+        };
         self.accept(queued, None, now, actions);
     }
 
-    fn send_seed_status(&self, to: PeerId, job: JobId, state: StatusState, actions: &mut Vec<Action>) {
-        let status = WorkerStatus { job_uuid: job, state: state as u8, ..WorkerStatus::DEFAULT };
-        actions.push(Action::Send { to, frame: status.seed_frame(self.settings.node, &[]) });
+    fn send_seed_status(
+        &self,
+        to: PeerId,
+        job: JobId,
+        state: StatusState,
+        actions: &mut Vec<Action>,
+    ) {
+        let status = WorkerStatus {
+            job_uuid: job,
+            state: state as u8,
+            ..WorkerStatus::DEFAULT
+        };
+        actions.push(Action::Send {
+            to,
+            frame: status.seed_frame(self.settings.node, &[]),
+        });
     }
 
     /// The slot and the number of the run, if this attempt of the chunk is running here.
     fn running_attempt(&self, job: JobId, chunk: u32, attempt: u32) -> Option<(SlotIndex, u64)> {
         let mut runs = self.slots.within(job, ChunkRange::one(chunk));
-        runs.find(|(_, run)| run.attempt == attempt && run.result.is_none()).map(|(slot, run)| (slot, run.run))
+        runs.find(|(_, run)| run.attempt == attempt && run.result.is_none())
+            .map(|(slot, run)| (slot, run.run))
     }
 
     /// Sends the output of a running chunk. The answer is empty if the requested attempt is not running here.
-    pub(super) fn on_read_output(&mut self, from: PeerId, request: &ReadOutput, actions: &mut Vec<Action>) {
+    pub(super) fn on_read_output(
+        &mut self,
+        from: PeerId,
+        request: &ReadOutput,
+        actions: &mut Vec<Action>,
+    ) {
         let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
-        let empty = OutputRead { request: request.request, ..OutputRead::DEFAULT };
-        let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream)) else {
+        let empty = OutputRead {
+            request: request.request,
+            ..OutputRead::DEFAULT
+        };
+        let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream))
+        else {
             return self.send(from, empty, b"", actions);
         };
         let answer = OutputRead {
@@ -88,50 +136,132 @@ impl Worker {
             run: self.settings.boot.0 ^ run,
             ..empty
         };
-        let (offset, length) = (request.offset, request.length.min(OUTPUT_READ_SIZE_MAX as u32));
-        actions.push(Action::SendOutput { to: from, slot, run, stream, offset, length, answer });
+        let (offset, length) = (
+            request.offset,
+            request.length.min(OUTPUT_READ_SIZE_MAX as u32),
+        );
+        actions.push(Action::SendOutput {
+            to: from,
+            slot,
+            run,
+            stream,
+            offset,
+            length,
+            answer,
+        });
     }
 
-    pub(super) fn on_requeue(&mut self, from: PeerId, request: &RequeueChunk, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_requeue(
+        &mut self,
+        from: PeerId,
+        request: &RequeueChunk,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
-        let answer = ChunkRequeued { request: request.request, was_running: found.is_some(), ..ChunkRequeued::DEFAULT };
+        let answer = ChunkRequeued {
+            request: request.request,
+            was_running: found.is_some(),
+            ..ChunkRequeued::DEFAULT
+        };
         self.send(from, answer, b"", actions);
         if let Some((slot, _)) = found {
             self.end_run(slot, StopReason::Requeued, now, actions);
         }
     }
 
-    pub(super) fn on_signal(&mut self, from: PeerId, request: &SignalChunk, actions: &mut Vec<Action>) {
-        let SignalChunk { request, job_uuid, chunk, attempt, nonce, signal, target, .. } = *request;
+    pub(super) fn on_signal(
+        &mut self,
+        from: PeerId,
+        request: &SignalChunk,
+        actions: &mut Vec<Action>,
+    ) {
+        let SignalChunk {
+            request,
+            job_uuid,
+            chunk,
+            attempt,
+            nonce,
+            signal,
+            target,
+            ..
+        } = *request;
         // With an image, the program that this worker has started is the container runtime.
-        let has_image = self.jobs.at(job_uuid).is_some_and(|job| job.shape.has_image);
+        let has_image = self
+            .jobs
+            .at(job_uuid)
+            .is_some_and(|job| job.shape.has_image);
         let found = self
             .running_attempt(job_uuid, chunk, attempt)
             .filter(|_| !has_image)
             .zip(SignalTarget::from_number(target));
         self.send(
             from,
-            ChunkSignaled { request, was_running: found.is_some(), ..ChunkSignaled::DEFAULT },
+            ChunkSignaled {
+                request,
+                was_running: found.is_some(),
+                ..ChunkSignaled::DEFAULT
+            },
             b"",
             actions,
         );
-        let Some(((slot, run), target)) = found else { return };
-        let nonces = &mut self.slots.at(slot).expect("it was just found").signal_nonces;
+        let Some(((slot, run), target)) = found else {
+            return;
+        };
+        let nonces = &mut self
+            .slots
+            .at(slot)
+            .expect("it was just found")
+            .signal_nonces;
         if !nonces.contains(&Some(nonce)) {
             nonces.rotate_right(1);
             nonces[0] = Some(nonce);
-            actions.push(Action::Signal { slot, run, number: signal, target });
+            actions.push(Action::Signal {
+                slot,
+                run,
+                number: signal,
+                target,
+            });
         }
     }
 
     /// Passes data to and from a session command (`zg job shell`).
-    pub(super) fn on_session(&mut self, from: PeerId, fixed: &SessionRequest, body: &[u8], actions: &mut Vec<Action>) {
-        let SessionRequest { request, job_uuid, chunk, attempt, session, .. } = *fixed;
-        match (self.running_attempt(job_uuid, chunk, attempt), SessionStep::from_record(body)) {
-            (Some((slot, run)), Ok(step)) => {
-                actions.push(Action::Converse { to: from, slot, run, request, session, step })
-            }
-            (None, _) | (_, Err(_)) => self.send(from, SessionReply { request, ..SessionReply::DEFAULT }, b"", actions),
+    pub(super) fn on_session(
+        &mut self,
+        from: PeerId,
+        fixed: &SessionRequest,
+        body: &[u8],
+        actions: &mut Vec<Action>,
+    ) {
+        let SessionRequest {
+            request,
+            job_uuid,
+            chunk,
+            attempt,
+            session,
+            ..
+        } = *fixed;
+        match (
+            self.running_attempt(job_uuid, chunk, attempt),
+            SessionStep::from_record(body),
+        ) {
+            (Some((slot, run)), Ok(step)) => actions.push(Action::Converse {
+                to: from,
+                slot,
+                run,
+                request,
+                session,
+                step,
+            }),
+            (None, _) | (_, Err(_)) => self.send(
+                from,
+                SessionReply {
+                    request,
+                    ..SessionReply::DEFAULT
+                },
+                b"",
+                actions,
+            ),
         }
     }
 
@@ -141,8 +271,16 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_stage_failed(&mut self, id: JobId, is_temporary: bool, now: Instant, actions: &mut Vec<Action>) {
-        let Some(job) = self.jobs.at_mut(id) else { return };
+    pub(super) fn on_stage_failed(
+        &mut self,
+        id: JobId,
+        is_temporary: bool,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(job) = self.jobs.at_mut(id) else {
+            return;
+        };
         if is_temporary {
             // The engine's trouble must not fail the chunks. Load balancers retract them if the disk stays full.
             job.staging = StagingState::Absent;
@@ -165,8 +303,18 @@ impl Worker {
     }
 
     /// Fails all queued chunks of a job that cannot run here.
-    pub(super) fn fail_queued(&mut self, id: JobId, cause: Cause, now: Instant, actions: &mut Vec<Action>) {
-        let result = ChunkResult { exit_code: None, cause, ..noop_result(WallTime(0)) };
+    pub(super) fn fail_queued(
+        &mut self,
+        id: JobId,
+        cause: Cause,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let result = ChunkResult {
+            exit_code: None,
+            cause,
+            ..noop_result(WallTime(0))
+        };
         let removed = self.queue.remove(id, ALL_CHUNKS);
         self.trim_holding(id);
         for queued in removed {
@@ -184,12 +332,23 @@ impl Worker {
         // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may ignore the credit.
         while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
             let may_start = |queued: &Queued| {
-                let job = self.jobs.at(queued.job).expect("a job with chunks is known");
-                is_ready(job) && !job.is_noop && job.running < job.holding && self.ends_in_time(job, now)
+                let job = self
+                    .jobs
+                    .at(queued.job)
+                    .expect("a job with chunks is known");
+                is_ready(job)
+                    && !job.is_noop
+                    && job.running < job.holding
+                    && self.ends_in_time(job, now)
             };
-            let Some(skipped) = self.queue.entries().skip(index).position(may_start) else { return };
+            let Some(skipped) = self.queue.entries().skip(index).position(may_start) else {
+                return;
+            };
             index += skipped;
-            let job = self.jobs.at_mut(self.queue.at(index).job).expect("a job with chunks is known");
+            let job = self
+                .jobs
+                .at_mut(self.queue.at(index).job)
+                .expect("a job with chunks is known");
             let room = self.slots.room();
             if room.count_of(&job.need) == 0 {
                 // A load balancer takes such a chunk back. In the original protocol nothing does, so smaller chunks
@@ -202,8 +361,15 @@ impl Worker {
             }
             job.running += 1;
             let (need, seed_peer) = (job.need.clone(), job.seed_peer);
-            let disturbance = (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
-            let Queued { job, range, attempt, origin, since: _ } = self.queue.take(index, 1);
+            let disturbance =
+                (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
+            let Queued {
+                job,
+                range,
+                attempt,
+                origin,
+                since: _,
+            } = self.queue.take(index, 1);
             self.last_run += 1;
             let run = SlotRun {
                 run: self.last_run,
@@ -232,7 +398,17 @@ impl Worker {
             let slot = self.slots.occupy(run, need, gpus.clone());
             self.set_time_limit(slot, now);
             let (run, chunk) = (run.run, run.chunk);
-            actions.push(Action::Start { slot, run, job, chunk, attempt, memory, cpus, cpus_milli, gpus });
+            actions.push(Action::Start {
+                slot,
+                run,
+                job,
+                chunk,
+                attempt,
+                memory,
+                cpus,
+                cpus_milli,
+                gpus,
+            });
             self.report_soon(now);
             self.expect_save(slot, job, now);
             if let Some(peer) = seed_peer {
@@ -243,14 +419,27 @@ impl Worker {
 
     /// Sets the timers for a run's time limit and for the warning signal that precedes it.
     pub(super) fn set_time_limit(&mut self, slot: SlotIndex, now: Instant) {
-        let SlotRun { job, started_at, is_warned, .. } = *self.slots.at(slot).expect("the slot has a run");
+        let SlotRun {
+            job,
+            started_at,
+            is_warned,
+            ..
+        } = *self.slots.at(slot).expect("the slot has a run");
         let job = self.jobs.at(job).expect("a job with chunks is known");
-        let Some(limit) = job.time_limit else { return self.stop_time_limit(slot) };
+        let Some(limit) = job.time_limit else {
+            return self.stop_time_limit(slot);
+        };
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
         // A signal sent right at the start would kill the program before it can install a handler.
-        let before = job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit);
+        let before = job
+            .signal
+            .map(|signal| Duration::from_millis(signal.before_ms))
+            .filter(|before| *before < limit);
         // If the signal was already sent and the limit has changed, send it again only if its new time is still ahead.
-        match before.map(|before| started_at + (limit - before)).filter(|at| !is_warned || now < *at) {
+        match before
+            .map(|before| started_at + (limit - before))
+            .filter(|at| !is_warned || now < *at)
+        {
             Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
         }
@@ -262,7 +451,9 @@ impl Worker {
     }
 
     pub(super) fn send_signal(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
-        let Some(run) = self.slots.at(slot) else { return };
+        let Some(run) = self.slots.at(slot) else {
+            return;
+        };
         run.is_warned = true;
         let signal = self.jobs.at(run.job).and_then(|job| job.signal);
         actions.extend(signal.map(|signal| Action::Signal {
@@ -286,7 +477,9 @@ impl Worker {
             return None;
         }
         let is_due = |job: &WorkerJob| job.is_noop && is_ready(job);
-        self.queue.entries().position(|entry| self.jobs.at(entry.job).is_some_and(is_due))
+        self.queue
+            .entries()
+            .position(|entry| self.jobs.at(entry.job).is_some_and(is_due))
     }
 
     fn noop_room(&self) -> u32 {
@@ -297,7 +490,11 @@ impl Worker {
     pub(super) fn end_noops(&mut self, at: WallTime) {
         while let Some(index) = self.next_noop() {
             let queued = self.queue.take(index, self.noop_room());
-            self.jobs.at_mut(queued.job).expect("it has chunks").pace.on_success(Duration::ZERO);
+            self.jobs
+                .at_mut(queued.job)
+                .expect("it has chunks")
+                .pace
+                .on_success(Duration::ZERO);
             self.trim_holding(queued.job);
             let ended = EndedChunk::new(queued.attempt, queued.origin, None, noop_result(at));
             self.results.add(queued.job, queued.range, ended);
@@ -312,15 +509,28 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let slots: Vec<_> = self.slots.runs().filter(|(_, run)| is_selected(run)).map(|(slot, _)| slot).collect();
+        let slots: Vec<_> = self
+            .slots
+            .runs()
+            .filter(|(_, run)| is_selected(run))
+            .map(|(slot, _)| slot)
+            .collect();
         for slot in slots {
             self.end_run(slot, stop, now, actions);
         }
     }
 
     /// Stops the run in a slot, first with SIGTERM.
-    pub(super) fn end_run(&mut self, slot: SlotIndex, stop: StopReason, now: Instant, actions: &mut Vec<Action>) {
-        let Some(run) = self.slots.at(slot) else { return };
+    pub(super) fn end_run(
+        &mut self,
+        slot: SlotIndex,
+        stop: StopReason,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(run) = self.slots.at(slot) else {
+            return;
+        };
         let was_stopped = run.stop != StopReason::No;
         // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk or the memory.
         let is_to_blame = matches!(run.stop, StopReason::Overfull | StopReason::OutOfMemory);
@@ -328,28 +538,46 @@ impl Worker {
             run.stop = stop;
         }
         let (number, has_ended) = (run.run, run.result.is_some());
-        let grace = self.jobs.at(run.job).expect("a job with chunks is known").grace;
+        let grace = self
+            .jobs
+            .at(run.job)
+            .expect("a job with chunks is known")
+            .grace;
         let time_left = match has_ended {
             true => COLLECT_TIME_MAX,
-            false if self.is_stopping || stop == StopReason::WorkerEnded => grace.min(STOP_GRACE_MAX),
+            false if self.is_stopping || stop == StopReason::WorkerEnded => {
+                grace.min(STOP_GRACE_MAX)
+            }
             false => grace,
         };
-        let deadline = run.deadline.map_or(now + time_left, |deadline| deadline.min(now + time_left));
+        let deadline = run
+            .deadline
+            .map_or(now + time_left, |deadline| deadline.min(now + time_left));
         run.deadline = Some(deadline);
         self.timers.set(Timer::Deadline(slot), deadline);
         self.stop_time_limit(slot);
         // A run that waits for the retry of its start has no processes, and ends at the next tick.
         let is_paused = self.end_pause(slot, now);
         if !was_stopped && !has_ended && !is_paused {
-            actions.push(Action::Terminate { slot, run: number, reason: stop.words() });
+            actions.push(Action::Terminate {
+                slot,
+                run: number,
+                reason: stop.words(),
+            });
         }
     }
 
     pub(super) fn on_deadline(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
         match self.slots.at(slot) {
             Some(SlotRun { retry: Some(_), .. }) => {}
-            Some(SlotRun { run, result: None, .. }) => actions.push(Action::Kill { slot, run: *run }),
-            Some(SlotRun { run, result: Some(_), .. }) => actions.push(Action::StopCollecting { slot, run: *run }),
+            Some(SlotRun {
+                run, result: None, ..
+            }) => actions.push(Action::Kill { slot, run: *run }),
+            Some(SlotRun {
+                run,
+                result: Some(_),
+                ..
+            }) => actions.push(Action::StopCollecting { slot, run: *run }),
             None => {}
         }
     }
@@ -378,14 +606,19 @@ impl Worker {
         if end == RunEnd::OutOfMemory {
             self.on_out_of_memory(run, usage, actions);
         }
-        let (slot, held) = self.slots.find(run).expect("a run exits once, and is in its slot until then");
+        let (slot, held) = self
+            .slots
+            .find(run)
+            .expect("a run exits once, and is in its slot until then");
         let job = self.jobs.at(held.job).expect("a job with chunks is known");
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
         let is_stopped = held.stop != StopReason::No;
         let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
-        let is_held =
-            has_run && !is_stopped && job.seed_peer.is_none() && now.since(held.started_at) > HELD_DURATION_MIN;
+        let is_held = has_run
+            && !is_stopped
+            && job.seed_peer.is_none()
+            && now.since(held.started_at) > HELD_DURATION_MIN;
         held.held_until = is_held.then_some(now + RESULT_HOLD);
         held.deadline = is_stopped.then_some(now + COLLECT_TIME_MAX);
         // The status message of the original protocol has no field for outputs.
@@ -402,22 +635,46 @@ impl Worker {
         self.timers.stop(Timer::Signal(slot));
         self.timers.stop(Timer::Save(slot));
         if is_stopped {
-            self.timers.set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
+            self.timers
+                .set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
         }
         self.drop_save(run, actions);
         actions.push(Action::Collect { slot, run, take });
     }
 
-    pub(super) fn on_collected(&mut self, run: u64, is_kept: bool, now: Instant, actions: &mut Vec<Action>) {
-        let (slot, _) = self.slots.find(run).expect("a run is in its slot until its outputs are collected");
-        let SlotRun { job, chunk, attempt, origin, started_at, stop, disturbance, held_until, result, .. } =
-            self.slots.release(slot);
+    pub(super) fn on_collected(
+        &mut self,
+        run: u64,
+        is_kept: bool,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let (slot, _) = self
+            .slots
+            .find(run)
+            .expect("a run is in its slot until its outputs are collected");
+        let SlotRun {
+            job,
+            chunk,
+            attempt,
+            origin,
+            started_at,
+            stop,
+            disturbance,
+            held_until,
+            result,
+            ..
+        } = self.slots.release(slot);
         self.cpus.release(run);
         self.stop_timers(slot);
-        self.jobs.at_mut(job).expect("a job with chunks is known").running -= 1;
+        self.jobs
+            .at_mut(job)
+            .expect("a job with chunks is known")
+            .running -= 1;
         self.trim_holding(job);
         // A canceled run is reported even without outputs, so that its time is counted.
-        let has_run = result.is_some_and(|result| result.duration_us > 0) && !self.jobs.is_seed(job);
+        let has_run =
+            result.is_some_and(|result| result.duration_us > 0) && !self.jobs.is_seed(job);
         if stop == StopReason::Canceled && !is_kept && !has_run {
             self.ended.canceled += 1;
             self.jobs.release(job, ChunkRange::one(chunk), now);
@@ -431,10 +688,21 @@ impl Worker {
                 result.cause = cause_of(by);
             }
             if result.cause == Cause::None {
-                self.jobs.at_mut(job).expect("found above").pace.on_success(now.since(started_at));
+                self.jobs
+                    .at_mut(job)
+                    .expect("found above")
+                    .pace
+                    .on_success(now.since(started_at));
             }
             let ended = EndedChunk::new(attempt, origin, is_kept.then_some(run), result);
-            self.end_chunk(job, chunk, ended, held_until.filter(|until| now < *until).zip(Some(slot)), now, actions);
+            self.end_chunk(
+                job,
+                chunk,
+                ended,
+                held_until.filter(|until| now < *until).zip(Some(slot)),
+                now,
+                actions,
+            );
         }
         self.answer_kills(actions);
     }
@@ -452,14 +720,20 @@ impl Worker {
     ) {
         let (count, state) = if ended.is_success() {
             (&mut self.ended.finished, StatusState::Succeeded)
-        } else if matches!(ended.result.cause, Cause::Canceled | Cause::Requeued | Cause::WorkerEnded) {
+        } else if matches!(
+            ended.result.cause,
+            Cause::Canceled | Cause::Requeued | Cause::WorkerEnded
+        ) {
             (&mut self.ended.canceled, StatusState::Killed)
         } else {
             (&mut self.ended.failed, StatusState::Failed)
         };
         *count += 1;
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
-        if state == StatusState::Failed && ended.result.cause != Cause::Interrupted && !known.pace.has_succeeded() {
+        if state == StatusState::Failed
+            && ended.result.cause != Cause::Interrupted
+            && !known.pace.has_succeeded()
+        {
             known.failures = known.failures.saturating_add(1);
         }
         if self.jobs.is_seed(job) {
@@ -480,7 +754,9 @@ impl Worker {
 
     /// Sends the final status of a seed job and removes the job. Does nothing for other jobs.
     fn finish_seed_job(&mut self, id: JobId, state: StatusState, actions: &mut Vec<Action>) {
-        let Some(peer) = self.jobs.at(id).and_then(|job| job.seed_peer) else { return };
+        let Some(peer) = self.jobs.at(id).and_then(|job| job.seed_peer) else {
+            return;
+        };
         self.send_seed_status(peer, id, state, actions);
         self.remove_job(id, actions);
     }
@@ -524,18 +800,24 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
     let cause = match run.stop {
         // These causes apply even if the program exited before it was killed.
         StopReason::TimedOut => Cause::Timeout,
-        StopReason::Overfull if run.disturbance == Some(Disturbance::Temporary) => Cause::Interrupted,
+        StopReason::Overfull if run.disturbance == Some(Disturbance::Temporary) => {
+            Cause::Interrupted
+        }
         StopReason::Overfull => Cause::Policy,
         StopReason::Requeued => Cause::Requeued,
         StopReason::WorkerEnded => Cause::WorkerEnded,
         StopReason::OutOfMemory => Cause::Oom,
         StopReason::Canceled => Cause::Canceled,
         StopReason::No => match end {
-            RunEnd::OutOfMemory if run.disturbance == Some(Disturbance::Temporary) => Cause::Interrupted,
+            RunEnd::OutOfMemory if run.disturbance == Some(Disturbance::Temporary) => {
+                Cause::Interrupted
+            }
             RunEnd::OutOfMemory => Cause::Oom,
             RunEnd::OutputTooLarge => Cause::Policy,
             // Even a successful program may have computed its outputs from missing or wrong bytes.
-            RunEnd::Code(_) | RunEnd::NotStarted { .. } | RunEnd::Signal(_) if let Some(by) = run.disturbance => {
+            RunEnd::Code(_) | RunEnd::NotStarted { .. } | RunEnd::Signal(_)
+                if let Some(by) = run.disturbance =>
+            {
                 cause_of(by)
             }
             RunEnd::Code(0) => Cause::None,

@@ -30,25 +30,45 @@ impl Worker {
             return;
         }
         let measured = |held: &SlotRun| held.load.map_or(0, |load| load.memory);
-        let (_, killed) = self.slots.find(run).expect("a run is in its slot until it has exited");
-        let (mut used, attempt) = (measured(killed).max(usage.max_rss_kib.saturating_mul(1024)), killed.attempt);
+        let (_, killed) = self
+            .slots
+            .find(run)
+            .expect("a run is in its slot until it has exited");
+        let (mut used, attempt) = (
+            measured(killed).max(usage.max_rss_kib.saturating_mul(1024)),
+            killed.attempt,
+        );
         if attempt > UNMEASURED_ATTEMPTS_MAX {
             let taken = |held: &SlotRun| match self.slots.need_of(held.run) {
                 need if need.is_memory_reserved => need.resources.memory,
                 _ => measured(held),
             };
-            let others = self.slots.runs().filter(|(_, held)| held.run != run).map(|(_, held)| taken(held));
+            let others = self
+                .slots
+                .runs()
+                .filter(|(_, held)| held.run != run)
+                .map(|(_, held)| taken(held));
             used = used.max(others.fold(self.kind.total.memory, u64::saturating_sub));
         }
         if used < self.memory_part(run) {
-            self.slots.disturb(Disturbance::Temporary, |held| held.run == run);
+            self.slots
+                .disturb(Disturbance::Temporary, |held| held.run == run);
         }
         let shares = |held: &SlotRun| !self.slots.need_of(held.run).is_memory_reserved;
-        let others = self.slots.runs().filter(|(_, held)| held.run != run && held.result.is_none() && shares(held));
-        let Some((slot, largest)) = others.max_by_key(|(_, held)| measured(held)) else { return };
-        let is_to_blame = measured(largest) > used && measured(largest) >= self.memory_part(largest.run);
+        let others = self
+            .slots
+            .runs()
+            .filter(|(_, held)| held.run != run && held.result.is_none() && shares(held));
+        let Some((slot, largest)) = others.max_by_key(|(_, held)| measured(held)) else {
+            return;
+        };
+        let is_to_blame =
+            measured(largest) > used && measured(largest) >= self.memory_part(largest.run);
         if is_to_blame && largest.stop == StopReason::No && largest.retry.is_none() {
-            actions.push(Action::Kill { slot, run: largest.run });
+            actions.push(Action::Kill {
+                slot,
+                run: largest.run,
+            });
             self.slots.at(slot).expect("listed above").stop = StopReason::OutOfMemory;
             self.stop_timers(slot);
         }
@@ -56,7 +76,11 @@ impl Worker {
 
     /// The part of the worker's memory that corresponds to the CPUs of a run, in bytes.
     fn memory_part(&self, run: u64) -> u64 {
-        let (cpus_milli, total) = (self.slots.need_of(run).resources.cpus_milli, &self.kind.total);
-        (u128::from(total.memory) * u128::from(cpus_milli) / u128::from(total.cpus_milli.max(1))) as u64
+        let (cpus_milli, total) = (
+            self.slots.need_of(run).resources.cpus_milli,
+            &self.kind.total,
+        );
+        (u128::from(total.memory) * u128::from(cpus_milli) / u128::from(total.cpus_milli.max(1)))
+            as u64
     }
 }

@@ -5,7 +5,10 @@
 //! chunks are kept until the masters confirm that the results are in the log. A load balancer can take back queued
 //! chunks, but not started ones.
 
-#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 
 mod assignment;
 mod cpus;
@@ -31,16 +34,17 @@ use wire::job::WorkerKind;
 use wire::record::InputCounts;
 use wire::secret::AssignmentProof;
 use wire::{
-    ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable, ToWorker, WallTime,
-    WorkerStatus,
+    ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable,
+    ToWorker, WallTime, WorkerStatus,
 };
 
 pub use event::{
-    Action, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, RunEnd, SlotIndex, StartTrouble, Take, Usage,
+    Action, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, RunEnd, SlotIndex,
+    StartTrouble, Take, Usage,
 };
 pub use settings::{
-    COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX, RESULT_HOLD,
-    ServerAddress, UNCONFIRMED_MAX,
+    COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
+    RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
@@ -130,7 +134,12 @@ pub struct Worker {
 impl Worker {
     pub fn new(mut settings: CoreConfig, now: Instant) -> Self {
         settings.offer.runs_containers = settings.containers.is_some();
-        let kind = WorkerKind::new(settings.slots.saturating_mul(1_000), settings.memory, None, &settings.offer);
+        let kind = WorkerKind::new(
+            settings.slots.saturating_mul(1_000),
+            settings.memory,
+            None,
+            &settings.offer,
+        );
         let mut timers = TimerTable::default();
         if let Some(end) = settings.ends_at {
             timers.set(Timer::End, end);
@@ -170,18 +179,29 @@ impl Worker {
         let (has_left, first_action) = (self.load_balancers.has_left, actions.len());
         match event {
             Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
-            Event::ConnectingMaster { peer, address } => self.masters.on_connecting(peer, address.clone(), actions),
+            Event::ConnectingMaster { peer, address } => {
+                self.masters.on_connecting(peer, address.clone(), actions)
+            }
             Event::Connecting { peer, endpoint } => self.on_connecting(peer, endpoint, actions),
             Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, now, actions),
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
-            Event::StageFailed { job, is_temporary } => self.on_stage_failed(job, is_temporary, now, actions),
+            Event::StageFailed { job, is_temporary } => {
+                self.on_stage_failed(job, is_temporary, now, actions)
+            }
             Event::Keyed { run, keyed } => self.on_keyed(run, keyed),
-            Event::StartFailed { run, trouble, at } => self.on_start_failed(run, trouble, at, now, actions),
+            Event::StartFailed { run, trouble, at } => {
+                self.on_start_failed(run, trouble, at, now, actions)
+            }
             Event::SlotProcessEnded { slot } => {
                 self.end_pause(slot, now);
             }
-            Event::Exited { run, end, usage, at } => self.on_exited(run, end, usage, at, now, actions),
+            Event::Exited {
+                run,
+                end,
+                usage,
+                at,
+            } => self.on_exited(run, end, usage, at, now, actions),
             Event::Collected { run, is_kept } => self.on_collected(run, is_kept, now, actions),
             Event::CleanFailed { run, is_kept } => self.on_clean_failed(run, is_kept, now),
             Event::Uploaded { file, parcels } => {
@@ -198,7 +218,9 @@ impl Worker {
             Event::Measured { loads } => self.on_measured(loads),
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
-            Event::JobDisturbed { job, by } => self.slots.disturb(by, |held| held.job == job && held.result.is_none()),
+            Event::JobDisturbed { job, by } => self
+                .slots
+                .disturb(by, |held| held.job == job && held.result.is_none()),
             Event::Tick { at } => self.on_tick(at, now, actions),
         }
         if self.masters.leader() != leader {
@@ -214,15 +236,18 @@ impl Worker {
         self.expect_noops(now);
         if has_left {
             // Any message would make a load balancer take this worker for a new one.
-            let is_for_balancer =
-                |action: &mut Action| matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to));
+            let is_for_balancer = |action: &mut Action| matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to));
             actions.extract_if(first_action.., is_for_balancer).count();
         }
     }
 
     /// Returns the time at which the core needs its next `Tick`. Any event may change it.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next_deadline().into_iter().chain(self.masters.next_deadline()).min()
+        self.timers
+            .next_deadline()
+            .into_iter()
+            .chain(self.masters.next_deadline())
+            .min()
     }
 
     pub fn node(&self) -> NodeId {
@@ -259,7 +284,10 @@ impl Worker {
 
     /// Returns the state and attempt number of a chunk if this worker holds it. Used by the simulator's checkers.
     pub fn holding_of(&self, job: JobId, chunk: u32) -> Option<(u8, u32)> {
-        let is_held = self.jobs.at(job).is_some_and(|job| job.held.contains(chunk));
+        let is_held = self
+            .jobs
+            .at(job)
+            .is_some_and(|job| job.held.contains(chunk));
         let mut items = self.held_items().filter(|_| is_held);
         let item = items.find(|item| item.job() == job && item.range().contains(chunk))?;
         Some((item.state, item.attempt))
@@ -269,7 +297,13 @@ impl Worker {
     pub fn proof_for(&self, slot: SlotIndex) -> Option<AssignmentProof> {
         let (_, run) = self.slots.runs().find(|(other, _)| *other == slot)?;
         let (epoch, seal) = (run.origin.epoch, run.origin.seal);
-        Some(AssignmentProof { chunk: run.chunk, attempt: run.attempt, epoch, range: seal.range(), mac: seal.mac })
+        Some(AssignmentProof {
+            chunk: run.chunk,
+            attempt: run.attempt,
+            epoch,
+            range: seal.range(),
+            mac: seal.mac,
+        })
     }
 
     /// The highest epoch seen.
@@ -279,7 +313,8 @@ impl Worker {
 
     /// False while no chunk may start.
     fn starts_chunks(&self) -> bool {
-        let is_leaving = self.is_stopping || self.must_restart || self.lifetime != EndStage::Running;
+        let is_leaving =
+            self.is_stopping || self.must_restart || self.lifetime != EndStage::Running;
         !self.is_disk_low && !self.is_disk_stalled && !is_leaving
     }
 
@@ -303,19 +338,41 @@ impl Worker {
             ToWorker::Error(..) => {}
             ToWorker::FileRequest(request, _) => {
                 let detail = format!("no file {} on this worker", request.file_uuid);
-                self.refuse(from, ErrorCode::FileUnknown, Some(kind), request.request, JobId::NIL, &detail, actions);
+                self.refuse(
+                    from,
+                    ErrorCode::FileUnknown,
+                    Some(kind),
+                    request.request,
+                    JobId::NIL,
+                    &detail,
+                    actions,
+                );
             }
             // Only peers that this worker has connected to may send the other messages.
             _ if !role.is_some_and(|role| kind.senders().contains(&role)) => {
                 let from_whom = role.map_or("a peer that it did not connect to", Role::word);
                 let detail = format!("a worker does not accept {} from {from_whom}", kind.name());
-                self.refuse(from, ErrorCode::NotAllowed, Some(kind), 0, JobId::NIL, &detail, actions);
+                self.refuse(
+                    from,
+                    ErrorCode::NotAllowed,
+                    Some(kind),
+                    0,
+                    JobId::NIL,
+                    &detail,
+                    actions,
+                );
             }
-            ToWorker::WorkerRequest(request, body) => self.on_worker_request(from, &request, body, now, actions),
+            ToWorker::WorkerRequest(request, body) => {
+                self.on_worker_request(from, &request, body, now, actions)
+            }
             ToWorker::Retract(retract, _) => self.on_retract(from, &retract, now, actions),
             ToWorker::Kill(kill, _) => self.on_kill(from, &kill, now, actions),
-            ToWorker::InventoryRequest(request, _) => self.on_inventory_request(from, request.epoch, now, actions),
-            ToWorker::NodeWelcome(welcome, body) => self.on_welcome(from, &welcome, body, now, actions),
+            ToWorker::InventoryRequest(request, _) => {
+                self.on_inventory_request(from, request.epoch, now, actions)
+            }
+            ToWorker::NodeWelcome(welcome, body) => {
+                self.on_welcome(from, &welcome, body, now, actions)
+            }
             ToWorker::LeaderHeartbeat(heartbeat, _) => {
                 self.masters.on_leader_heartbeat(from, &heartbeat, now);
                 self.on_restart_order(heartbeat.must_restart, actions);
@@ -327,7 +384,9 @@ impl Worker {
             ToWorker::ReadOutput(request, _) => self.on_read_output(from, &request, actions),
             ToWorker::RequeueChunk(request, _) => self.on_requeue(from, &request, now, actions),
             ToWorker::SignalChunk(request, _) => self.on_signal(from, &request, actions),
-            ToWorker::SessionRequest(request, body) => self.on_session(from, &request, body, actions),
+            ToWorker::SessionRequest(request, body) => {
+                self.on_session(from, &request, body, actions)
+            }
         }
     }
 
@@ -370,13 +429,24 @@ impl Worker {
     }
 
     fn send(&self, to: PeerId, message: impl FixedPart, body: &[u8], actions: &mut Vec<Action>) {
-        actions.push(Action::Send { to, frame: message.frame(self.settings.node, body) });
+        actions.push(Action::Send {
+            to,
+            frame: message.frame(self.settings.node, body),
+        });
     }
 
-    fn send_to_load_balancers(&self, message: impl FixedPart, body: &[u8], actions: &mut Vec<Action>) {
+    fn send_to_load_balancers(
+        &self,
+        message: impl FixedPart,
+        body: &[u8],
+        actions: &mut Vec<Action>,
+    ) {
         let frame = message.frame(self.settings.node, body);
         for to in self.load_balancers.peers() {
-            actions.push(Action::Send { to, frame: frame.clone() });
+            actions.push(Action::Send {
+                to,
+                frame: frame.clone(),
+            });
         }
     }
 

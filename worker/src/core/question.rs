@@ -14,33 +14,66 @@ use super::event::Action;
 pub(super) struct Questions(BTreeMap<u64, AnyQuestion>);
 
 impl Worker {
-    pub(super) fn on_ask(&mut self, request: u64, question: AnyQuestion, actions: &mut Vec<Action>) {
+    pub(super) fn on_ask(
+        &mut self,
+        request: u64,
+        question: AnyQuestion,
+        actions: &mut Vec<Action>,
+    ) {
         self.questions.0.insert(request, question);
         self.send_questions(request, actions);
     }
 
     /// Sends the queries numbered `first` and higher.
     pub(super) fn send_questions(&self, first: u64, actions: &mut Vec<Action>) {
-        let Some(leader) = self.masters.leader() else { return };
+        let Some(leader) = self.masters.leader() else {
+            return;
+        };
         for (request, question) in self.questions.0.range(first..) {
-            self.send(leader, Query { request: *request, ..Query::DEFAULT }, &question.to_record(), actions);
+            self.send(
+                leader,
+                Query {
+                    request: *request,
+                    ..Query::DEFAULT
+                },
+                &question.to_record(),
+                actions,
+            );
         }
     }
 
     pub(super) fn on_answer(&mut self, fixed: &Answer, body: &[u8], actions: &mut Vec<Action>) {
         let request = fixed.request;
         if self.questions.0.remove(&request).is_some() {
-            actions.push(Action::Answered { request, answer: Ok(body.to_vec()) });
+            actions.push(Action::Answered {
+                request,
+                answer: Ok(body.to_vec()),
+            });
         }
     }
 
     /// Handles a refused query. If the refusal is temporary, the query is repeated.
-    pub(super) fn on_question_refused(&mut self, error: &Error, detail: &[u8], actions: &mut Vec<Action>) {
+    pub(super) fn on_question_refused(
+        &mut self,
+        error: &Error,
+        detail: &[u8],
+        actions: &mut Vec<Action>,
+    ) {
         let code = ErrorCode::from_number(error.code);
-        let is_early =
-            matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotReady | ErrorCode::Busy | ErrorCode::UnknownNode));
+        let is_early = matches!(
+            code,
+            Some(
+                ErrorCode::NotLeader
+                    | ErrorCode::NotReady
+                    | ErrorCode::Busy
+                    | ErrorCode::UnknownNode
+            )
+        );
         if !is_early && self.questions.0.remove(&error.request).is_some() {
-            actions.push(Action::Answered { request: error.request, answer: Err(bytes_text(detail)) });
+            actions.push(Action::Answered {
+                request: error.request,
+                answer: Err(bytes_text(detail)),
+            });
         }
     }
 }

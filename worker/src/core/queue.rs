@@ -39,7 +39,11 @@ impl Queue {
 
     /// Number of the job's chunks.
     pub(super) fn count_of(&self, job: JobId) -> u64 {
-        self.entries.iter().filter(|entry| entry.job == job).map(|entry| u64::from(entry.range.count)).sum()
+        self.entries
+            .iter()
+            .filter(|entry| entry.job == job)
+            .map(|entry| u64::from(entry.range.count))
+            .sum()
     }
 
     pub(super) fn range_count(&self) -> usize {
@@ -74,7 +78,10 @@ impl Queue {
     pub(super) fn take(&mut self, index: usize, count_max: u32) -> Queued {
         let entry = &mut self.entries[index];
         let count = entry.range.count.min(count_max);
-        let taken = Queued { range: ChunkRange::new(entry.range.first, count), ..*entry };
+        let taken = Queued {
+            range: ChunkRange::new(entry.range.first, count),
+            ..*entry
+        };
         entry.range.first = entry.range.first.wrapping_add(count);
         entry.range.count -= count;
         if entry.range.count == 0 {
@@ -89,7 +96,12 @@ impl Queue {
         self.entries
             .iter()
             .filter(move |entry| entry.job == job)
-            .filter_map(move |entry| entry.range.within(range).map(|range| Queued { range, ..*entry }))
+            .filter_map(move |entry| {
+                entry
+                    .range
+                    .within(range)
+                    .map(|range| Queued { range, ..*entry })
+            })
     }
 
     pub(super) fn has_any(&self, job: JobId, range: ChunkRange) -> bool {
@@ -103,20 +115,47 @@ impl Queue {
             return removed;
         }
         self.rebuild(job, range, |_| None);
-        self.chunks -= removed.iter().map(|queued| u64::from(queued.range.count)).sum::<u64>();
+        self.chunks -= removed
+            .iter()
+            .map(|queued| u64::from(queued.range.count))
+            .sum::<u64>();
         removed
     }
 
     /// Raises the attempt number of the chunks in `range` to at least `attempt`. They keep their places in the queue.
-    pub(super) fn raise_attempt(&mut self, job: JobId, range: ChunkRange, attempt: u32, origin: Origin) {
-        if self.within(job, range).any(|queued| queued.attempt < attempt) {
-            let raise = |part: Queued| if part.attempt < attempt { Queued { attempt, origin, ..part } } else { part };
+    pub(super) fn raise_attempt(
+        &mut self,
+        job: JobId,
+        range: ChunkRange,
+        attempt: u32,
+        origin: Origin,
+    ) {
+        if self
+            .within(job, range)
+            .any(|queued| queued.attempt < attempt)
+        {
+            let raise = |part: Queued| {
+                if part.attempt < attempt {
+                    Queued {
+                        attempt,
+                        origin,
+                        ..part
+                    }
+                } else {
+                    part
+                }
+            };
             self.rebuild(job, range, |part| Some(raise(part)));
         }
     }
 
     /// Replaces the parts of entries that lie in `range`.
-    fn rebuild(&mut self, job: JobId, range: ChunkRange, replace: impl Fn(Queued) -> Option<Queued>) {
+    fn rebuild(
+        &mut self,
+        job: JobId,
+        range: ChunkRange,
+        replace: impl Fn(Queued) -> Option<Queued>,
+    ) {
         let mut entries = VecDeque::with_capacity(self.entries.len() + 2);
         for entry in self.entries.drain(..) {
             let Some(part) = entry.range.within(range).filter(|_| entry.job == job) else {
@@ -127,7 +166,10 @@ impl Queue {
             let after = ChunkRange::new(part.end() as u32, (entry.range.end() - part.end()) as u32);
             let rest = |range: ChunkRange| (range.count > 0).then_some(Queued { range, ..entry });
             entries.extend(rest(before));
-            entries.extend(replace(Queued { range: part, ..entry }));
+            entries.extend(replace(Queued {
+                range: part,
+                ..entry
+            }));
             entries.extend(rest(after));
         }
         self.entries = entries;
@@ -141,11 +183,20 @@ mod tests {
     const JOB: JobId = JobId([1; 16]);
 
     fn queued(first: u32, count: u32, attempt: u32) -> Queued {
-        Queued { job: JOB, range: ChunkRange::new(first, count), attempt, origin: Origin::default(), since: Instant(0) }
+        Queued {
+            job: JOB,
+            range: ChunkRange::new(first, count),
+            attempt,
+            origin: Origin::default(),
+            since: Instant(0),
+        }
     }
 
     fn contents(queue: &Queue) -> Vec<(u32, u32, u32)> {
-        queue.entries().map(|entry| (entry.range.first, entry.range.count, entry.attempt)).collect()
+        queue
+            .entries()
+            .map(|entry| (entry.range.first, entry.range.count, entry.attempt))
+            .collect()
     }
 
     #[test]
@@ -155,7 +206,10 @@ mod tests {
         queue.push(queued(50_000, 50_000, 1));
         assert_eq!(contents(&queue), [(0, 100_000, 1)]);
         assert_eq!(queue.take(0, 1), queued(0, 1, 1));
-        assert_eq!((queue.chunk_count(), contents(&queue)), (99_999, vec![(1, 99_999, 1)]));
+        assert_eq!(
+            (queue.chunk_count(), contents(&queue)),
+            (99_999, vec![(1, 99_999, 1)])
+        );
         assert_eq!(queue.take(0, 99_998), queued(1, 99_998, 1));
         assert_eq!(queue.take(0, 99_998), queued(99_999, 1, 1));
         assert_eq!((queue.chunk_count(), queue.range_count()), (0, 0));
@@ -166,9 +220,15 @@ mod tests {
         let mut queue = Queue::default();
         queue.push(queued(0, 10, 1));
         assert_eq!(queue.remove(JOB, ChunkRange::new(3, 4)), [queued(3, 4, 1)]);
-        assert_eq!((queue.chunk_count(), contents(&queue)), (6, vec![(0, 3, 1), (7, 3, 1)]));
+        assert_eq!(
+            (queue.chunk_count(), contents(&queue)),
+            (6, vec![(0, 3, 1), (7, 3, 1)])
+        );
         assert_eq!(queue.remove(JOB, ChunkRange::new(3, 4)), []);
-        assert_eq!(queue.remove(JobId([2; 16]), ChunkRange::new(0, u32::MAX)), []);
+        assert_eq!(
+            queue.remove(JobId([2; 16]), ChunkRange::new(0, u32::MAX)),
+            []
+        );
         assert_eq!(queue.remove(JOB, ChunkRange::new(0, u32::MAX)).len(), 2);
         assert_eq!((queue.chunk_count(), queue.range_count()), (0, 0));
     }
@@ -180,7 +240,10 @@ mod tests {
         queue.push(queued(9, 1, 1));
         queue.raise_attempt(JOB, ChunkRange::new(1, 2), 3, Origin::default());
         queue.raise_attempt(JOB, ChunkRange::new(0, 1), 1, Origin::default());
-        assert_eq!(contents(&queue), [(0, 1, 2), (1, 2, 3), (3, 1, 2), (9, 1, 1)]);
+        assert_eq!(
+            contents(&queue),
+            [(0, 1, 2), (1, 2, 3), (3, 1, 2), (9, 1, 1)]
+        );
         assert_eq!(queue.chunk_count(), 5);
     }
 

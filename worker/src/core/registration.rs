@@ -4,8 +4,8 @@ use wire::Duration;
 use wire::change::NodeStep;
 use wire::record::NodeRecord;
 use wire::{
-    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NodeHello, NodeNames, NodeWelcome, PeerId, Record, Role,
-    StatusState, WorkerStatus,
+    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NodeHello, NodeNames, NodeWelcome,
+    PeerId, Record, Role, StatusState, WorkerStatus,
 };
 
 use super::event::Action;
@@ -40,7 +40,10 @@ pub(super) struct LoadBalancers {
 impl LoadBalancers {
     pub(super) fn new(settings: &CoreConfig) -> Self {
         let mut load_balancers = Self::default();
-        settings.load_balancers.iter().for_each(|server| load_balancers.add(server.clone(), true));
+        settings
+            .load_balancers
+            .iter()
+            .for_each(|server| load_balancers.add(server.clone(), true));
         load_balancers
     }
 
@@ -55,8 +58,11 @@ impl LoadBalancers {
     /// Updates the load balancers to the masters' list, keeping those from the settings. Returns the connections to
     /// close.
     fn follow(&mut self, nodes: &[NodeRecord]) -> Vec<PeerId> {
-        let listed: Vec<ServerAddress> =
-            nodes.iter().filter(|node| node.role == Role::LoadBalancer).map(ServerAddress::of).collect();
+        let listed: Vec<ServerAddress> = nodes
+            .iter()
+            .filter(|node| node.role == Role::LoadBalancer)
+            .map(ServerAddress::of)
+            .collect();
         let mut left = Vec::new();
         self.links.retain(|link| {
             let stays = link.is_fixed || listed.contains(&link.server);
@@ -65,7 +71,9 @@ impl LoadBalancers {
             }
             stays
         });
-        listed.into_iter().for_each(|server| self.add(server, false));
+        listed
+            .into_iter()
+            .for_each(|server| self.add(server, false));
         left
     }
 
@@ -77,7 +85,14 @@ impl LoadBalancers {
         };
         if !server.endpoint.is_empty() && !self.links.iter().any(is_same) {
             let (peer, attempt) = (None, None);
-            self.links.push(Link { server, peer, attempt, is_requested: false, is_fixed, wants_inventory: false });
+            self.links.push(Link {
+                server,
+                peer,
+                attempt,
+                is_requested: false,
+                is_fixed,
+                wants_inventory: false,
+            });
         }
     }
 }
@@ -85,7 +100,10 @@ impl LoadBalancers {
 impl ServerAddress {
     fn of(node: &NodeRecord) -> Self {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
-        Self { endpoint: node.endpoint.clone(), key }
+        Self {
+            endpoint: node.endpoint.clone(),
+            key,
+        }
     }
 }
 
@@ -131,9 +149,24 @@ impl Worker {
         let node = self.settings.node;
         let mut messages = self.stopped_notices();
         if self.running_count() == 0 && self.unconfirmed_count() == 0 {
-            let leave = ChangeNode { request: 1, subject: node, ..ChangeNode::DEFAULT };
-            let leave = leave.frame(node, &NodeStep::Leave { boot: self.settings.boot }.to_record());
-            messages.extend(self.masters.recipients().into_iter().map(|to| (to, leave.clone())));
+            let leave = ChangeNode {
+                request: 1,
+                subject: node,
+                ..ChangeNode::DEFAULT
+            };
+            let leave = leave.frame(
+                node,
+                &NodeStep::Leave {
+                    boot: self.settings.boot,
+                }
+                .to_record(),
+            );
+            messages.extend(
+                self.masters
+                    .recipients()
+                    .into_iter()
+                    .map(|to| (to, leave.clone())),
+            );
         }
         messages
     }
@@ -143,7 +176,9 @@ impl Worker {
         if self.masters.contains(peer) {
             return Some(Role::Master);
         }
-        self.load_balancers.contains(peer).then_some(Role::LoadBalancer)
+        self.load_balancers
+            .contains(peer)
+            .then_some(Role::LoadBalancer)
     }
 
     /// Returns true if an inventory may be sent to this load balancer now. Otherwise it is sent after registration. The
@@ -151,21 +186,38 @@ impl Worker {
     /// they accepted from earlier boots of this worker are at or before that index.
     pub(super) fn may_send_inventory(&mut self, to: PeerId) -> bool {
         let is_settled = self.masters.is_registered() || self.settings.masters.is_empty();
-        if let Some(link) = self.load_balancers.links.iter_mut().find(|link| link.peer == Some(to)) {
+        if let Some(link) = self
+            .load_balancers
+            .links
+            .iter_mut()
+            .find(|link| link.peer == Some(to))
+        {
             link.wants_inventory = !is_settled;
         }
         is_settled
     }
 
     pub(super) fn connect_load_balancers(&mut self, actions: &mut Vec<Action>) {
-        for link in self.load_balancers.links.iter_mut().filter(|link| !link.is_requested) {
+        for link in self
+            .load_balancers
+            .links
+            .iter_mut()
+            .filter(|link| !link.is_requested)
+        {
             link.is_requested = true;
-            actions.push(Action::Connect { server: link.server.clone() });
+            actions.push(Action::Connect {
+                server: link.server.clone(),
+            });
         }
     }
 
     /// Records the peer id of a requested connection to a load balancer. The connection may never be established.
-    pub(super) fn on_connecting(&mut self, peer: PeerId, endpoint: &str, actions: &mut Vec<Action>) {
+    pub(super) fn on_connecting(
+        &mut self,
+        peer: PeerId,
+        endpoint: &str,
+        actions: &mut Vec<Action>,
+    ) {
         let is_it = |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none();
         match self.load_balancers.links.iter_mut().find(is_it) {
             Some(link) => link.attempt = Some(peer),
@@ -175,9 +227,16 @@ impl Worker {
     }
 
     /// Sends the first messages on a newly established connection to a load balancer.
-    pub(super) fn on_connected(&mut self, peer: PeerId, endpoint: &str, now: Instant, actions: &mut Vec<Action>) {
-        let is_it =
-            |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none_or(|attempt| attempt == peer);
+    pub(super) fn on_connected(
+        &mut self,
+        peer: PeerId,
+        endpoint: &str,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let is_it = |link: &&mut Link| {
+            link.server.endpoint == endpoint && link.attempt.is_none_or(|attempt| attempt == peer)
+        };
         let Some(link) = self.load_balancers.links.iter_mut().find(is_it) else {
             return actions.push(Action::Disconnect { peer });
         };
@@ -198,7 +257,9 @@ impl Worker {
         actions: &mut Vec<Action>,
     ) {
         let was_registered = self.masters.is_registered();
-        let Some(nodes) = self.masters.on_welcome(from, welcome, body, now, actions) else { return };
+        let Some(nodes) = self.masters.on_welcome(from, welcome, body, now, actions) else {
+            return;
+        };
         if !was_registered {
             // Any results that the masters accepted from an earlier boot of this node are at or before this index.
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
@@ -206,9 +267,16 @@ impl Worker {
         let left = self.load_balancers.follow(&nodes);
         actions.extend(left.into_iter().map(|peer| Action::Disconnect { peer }));
         self.connect_load_balancers(actions);
-        let storage = nodes.into_iter().filter(|node| node.role == Role::Storage).collect();
+        let storage = nodes
+            .into_iter()
+            .filter(|node| node.role == Role::Storage)
+            .collect();
         actions.push(Action::UseStorage { nodes: storage });
-        let waiting = self.load_balancers.links.iter().filter(|link| link.wants_inventory);
+        let waiting = self
+            .load_balancers
+            .links
+            .iter()
+            .filter(|link| link.wants_inventory);
         for peer in waiting.filter_map(|link| link.peer).collect::<Vec<_>>() {
             self.send_inventory(peer, now, actions);
         }
@@ -217,11 +285,13 @@ impl Worker {
     /// Sends the next heartbeat early, so that the masters soon learn of a program that has started.
     pub(super) fn report_soon(&mut self, now: Instant) {
         let earliest = self.heartbeat_at + self.settings.heartbeat_interval / 4;
-        self.timers.set_earlier(Timer::Heartbeat, earliest.max(now + START_REPORT_DELAY));
+        self.timers
+            .set_earlier(Timer::Heartbeat, earliest.max(now + START_REPORT_DELAY));
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.timers.set(Timer::Heartbeat, now + self.settings.heartbeat_interval);
+        self.timers
+            .set(Timer::Heartbeat, now + self.settings.heartbeat_interval);
         self.heartbeat_at = now;
         self.check_activity(now);
         let (num_items, running) = self.running_body(now);
@@ -236,7 +306,11 @@ impl Worker {
     }
 
     pub(super) fn idle_status(&self, num_items: u32) -> WorkerStatus {
-        let status = WorkerStatus { state: StatusState::Idle as u8, num_items, ..self.status() };
+        let status = WorkerStatus {
+            state: StatusState::Idle as u8,
+            num_items,
+            ..self.status()
+        };
         self.inputs.add_to(status)
     }
 }

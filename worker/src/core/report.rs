@@ -20,7 +20,10 @@ impl Worker {
         // The first result after a pause and the last result are sent immediately. Waiting pays off only while short
         // chunks end in quick succession and more are running or queued.
         let is_last = self.running_count() == 0 && self.queued_count() == 0;
-        let due = self.results.sent_at.map_or(now, |at| at + self.settings.result_delay);
+        let due = self
+            .results
+            .sent_at
+            .map_or(now, |at| at + self.settings.result_delay);
         if is_last || due <= now || self.results.ready_count >= READY_COUNT_MIN {
             self.report_results(now, actions);
         } else {
@@ -32,7 +35,9 @@ impl Worker {
     pub(super) fn report_results(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.timers.stop(Timer::Results);
         self.results.sent_at = Some(now);
-        let Some(leader) = self.masters.leader() else { return };
+        let Some(leader) = self.masters.leader() else {
+            return;
+        };
         if self.results.first_postponed().is_some() {
             return;
         }
@@ -66,9 +71,21 @@ impl Worker {
             let is_refused = self.is_stale(receipts_at, now);
             let due = if is_refused { now } else { now + interval };
             if !is_refused {
-                actions.push(Action::Send { to: leader, frame: frame.clone() });
+                actions.push(Action::Send {
+                    to: leader,
+                    frame: frame.clone(),
+                });
             }
-            let sent = Batch { job, chunks, frame, due, interval, is_refused, is_postponed: false, receipts_at };
+            let sent = Batch {
+                job,
+                chunks,
+                frame,
+                due,
+                interval,
+                is_refused,
+                is_postponed: false,
+                receipts_at,
+            };
             self.results.batches.insert(batch, sent);
             self.timers.set_earlier(Timer::Resend, due);
         }
@@ -82,7 +99,12 @@ impl Worker {
 
     /// Resends batches that were not confirmed in time.
     pub(super) fn resend_results(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let due: Vec<u64> = self.results.due().filter(|(_, due)| *due <= now).map(|(id, _)| id).collect();
+        let due: Vec<u64> = self
+            .results
+            .due()
+            .filter(|(_, due)| *due <= now)
+            .map(|(id, _)| id)
+            .collect();
         for id in due {
             let is_stale = self.is_stale(self.results.batches[&id].receipts_at, now);
             let batch = self.results.batches.get_mut(&id).expect("found above");
@@ -93,7 +115,10 @@ impl Worker {
             batch.interval = (batch.interval * 2).min(self.settings.resend_interval_max);
             batch.due = now + batch.interval;
             if let Some(to) = self.masters.leader() {
-                actions.push(Action::Send { to, frame: batch.frame.clone() });
+                actions.push(Action::Send {
+                    to,
+                    frame: batch.frame.clone(),
+                });
             }
         }
         if let Some(next) = self.results.due().map(|(_, due)| due).min() {
@@ -103,14 +128,25 @@ impl Worker {
 
     /// Sends all unconfirmed results to a new leader, which may not have received them.
     pub(super) fn resend_all_results(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        for batch in self.results.batches.values_mut().filter(|batch| !batch.is_refused) {
+        for batch in self
+            .results
+            .batches
+            .values_mut()
+            .filter(|batch| !batch.is_refused)
+        {
             (batch.due, batch.is_postponed) = (now, false);
             batch.interval = self.settings.resend_interval_min / 2;
         }
         self.resend_results(now, actions);
     }
 
-    pub(super) fn on_result_confirmed(&mut self, batch: u64, index: u64, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_result_confirmed(
+        &mut self,
+        batch: u64,
+        index: u64,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         if self.results.drop_batch(batch, &mut self.jobs, now, actions) {
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(index);
             self.resume_postponed(now, actions);
@@ -126,9 +162,17 @@ impl Worker {
             return;
         }
         let later = now + self.settings.resend_interval_min;
-        let postponed = self.results.batches.values_mut().filter(|batch| batch.is_postponed);
+        let postponed = self
+            .results
+            .batches
+            .values_mut()
+            .filter(|batch| batch.is_postponed);
         for (position, batch) in postponed.enumerate() {
-            (batch.is_postponed, batch.due) = if position < 2 { (false, now) } else { (true, later) };
+            (batch.is_postponed, batch.due) = if position < 2 {
+                (false, now)
+            } else {
+                (true, later)
+            };
         }
         self.resend_results(now, actions);
     }
@@ -154,7 +198,10 @@ impl Worker {
             return;
         }
         if code == Some(ErrorCode::UnknownJob) {
-            if self.results.drop_batch(request, &mut self.jobs, now, actions) {
+            if self
+                .results
+                .drop_batch(request, &mut self.jobs, now, actions)
+            {
                 self.resume_postponed(now, actions);
             } else {
                 self.on_save_answered(request, false, now, actions);

@@ -47,9 +47,24 @@ pub(super) enum ResultState {
 }
 
 impl EndedChunk {
-    pub(super) fn new(attempt: u32, origin: Origin, kept: Option<u64>, result: ChunkResult) -> Self {
-        let state = if kept.is_some() { ResultState::Uploading } else { ResultState::Ready };
-        Self { attempt, origin, kept, result, state }
+    pub(super) fn new(
+        attempt: u32,
+        origin: Origin,
+        kept: Option<u64>,
+        result: ChunkResult,
+    ) -> Self {
+        let state = if kept.is_some() {
+            ResultState::Uploading
+        } else {
+            ResultState::Ready
+        };
+        Self {
+            attempt,
+            origin,
+            kept,
+            result,
+            state,
+        }
     }
 
     pub(super) fn is_success(&self) -> bool {
@@ -74,8 +89,12 @@ impl EndedChunk {
     }
 
     fn drop_bundle(&self, files: &mut BTreeMap<FileId, OutputFile>) {
-        let Some(bundle) = self.own_bundle() else { return };
-        let file = files.get_mut(&bundle.file).expect("a file is kept as long as its bundles");
+        let Some(bundle) = self.own_bundle() else {
+            return;
+        };
+        let file = files
+            .get_mut(&bundle.file)
+            .expect("a file is kept as long as its bundles");
         file.references -= 1;
         if file.references == 0 {
             files.remove(&bundle.file);
@@ -143,7 +162,11 @@ impl Results {
 
     pub(super) fn items(&self) -> impl Iterator<Item = ChunkItem> {
         self.ended.iter().map(|((job, chunk), ended)| {
-            let state = if ended.is_success() { holding::ENDED_WELL } else { holding::ENDED_BADLY };
+            let state = if ended.is_success() {
+                holding::ENDED_WELL
+            } else {
+                holding::ENDED_BADLY
+            };
             ChunkItem::new(*job, ChunkRange::one(*chunk), ended.attempt, state)
         })
     }
@@ -152,7 +175,10 @@ impl Results {
     /// the result becomes ready once the outputs are stored.
     pub(super) fn add(&mut self, job: JobId, range: ChunkRange, ended: EndedChunk) {
         for chunk in range.chunks() {
-            assert!(self.ended.insert((job, chunk), ended).is_none(), "chunk {chunk} of job {job} ended twice");
+            assert!(
+                self.ended.insert((job, chunk), ended).is_none(),
+                "chunk {chunk} of job {job} ended twice"
+            );
         }
         match ended.kept {
             Some(run) => {
@@ -166,20 +192,43 @@ impl Results {
     }
 
     /// Like `add` for one chunk, but the result does not become ready before `release_holds` selects it.
-    pub(super) fn add_held(&mut self, job: JobId, chunk: u32, ended: EndedChunk, until: Instant, slot: SlotIndex) {
+    pub(super) fn add_held(
+        &mut self,
+        job: JobId,
+        chunk: u32,
+        ended: EndedChunk,
+        until: Instant,
+        slot: SlotIndex,
+    ) {
         self.holds.insert((job, chunk), (until, slot));
         if ended.kept.is_some() {
             return self.add(job, ChunkRange::one(chunk), ended);
         }
-        let known = self.ended.insert((job, chunk), EndedChunk { state: ResultState::Held, ..ended });
+        let known = self.ended.insert(
+            (job, chunk),
+            EndedChunk {
+                state: ResultState::Held,
+                ..ended
+            },
+        );
         assert!(known.is_none(), "chunk {chunk} of job {job} ended twice");
     }
 
     /// Ends the holds that `is_selected` chooses by their end and slot. With `is_returned`, their chunks run again.
-    pub(super) fn release_holds(&mut self, is_selected: impl Fn(Instant, SlotIndex) -> bool, is_returned: bool) {
-        let released: Vec<_> = self.holds.extract_if(.., |_, (until, slot)| is_selected(*until, *slot)).collect();
+    pub(super) fn release_holds(
+        &mut self,
+        is_selected: impl Fn(Instant, SlotIndex) -> bool,
+        is_returned: bool,
+    ) {
+        let released: Vec<_> = self
+            .holds
+            .extract_if(.., |_, (until, slot)| is_selected(*until, *slot))
+            .collect();
         for ((job, chunk), _) in released {
-            let ended = self.ended.get_mut(&(job, chunk)).expect("a hold is dropped with its result");
+            let ended = self
+                .ended
+                .get_mut(&(job, chunk))
+                .expect("a hold is dropped with its result");
             if is_returned {
                 ended.result.cause = Cause::Requeued;
             }
@@ -199,29 +248,56 @@ impl Results {
     }
 
     fn make_ready(&mut self, job: JobId, chunk: u32) {
-        let ended = self.ended.get_mut(&(job, chunk)).expect("only an ended chunk becomes ready");
+        let ended = self
+            .ended
+            .get_mut(&(job, chunk))
+            .expect("only an ended chunk becomes ready");
         if self.holds.contains_key(&(job, chunk)) {
             ended.state = ResultState::Held;
             return;
         }
         ended.state = ResultState::Ready;
-        self.ready.entry(ended.key(job)).or_default().insert(ChunkRange::one(chunk));
+        self.ready
+            .entry(ended.key(job))
+            .or_default()
+            .insert(ChunkRange::one(chunk));
         self.ready_count += 1;
     }
 
-    pub(super) fn on_uploaded(&mut self, file: Option<&StoredFile>, parcels: &[Parcel], now: Instant) {
+    pub(super) fn on_uploaded(
+        &mut self,
+        file: Option<&StoredFile>,
+        parcels: &[Parcel],
+        now: Instant,
+    ) {
         for parcel in parcels {
             // The result may have been dropped by a kill or a higher attempt.
-            let Some((job, chunk)) = self.uploading.remove(&parcel.run) else { continue };
-            let ended = self.ended.get_mut(&(job, chunk)).expect("a chunk has ended before its upload");
+            let Some((job, chunk)) = self.uploading.remove(&parcel.run) else {
+                continue;
+            };
+            let ended = self
+                .ended
+                .get_mut(&(job, chunk))
+                .expect("a chunk has ended before its upload");
             if parcel.is_refused && ended.is_success() {
                 ended.result.cause = Cause::Policy;
             }
             ended.result.bundle = parcel.bundle;
             if parcel.bundle.is_some() {
                 let file = file.expect("a bundle is in a file");
-                let references = self.files.get(&file.file).map_or(0, |known| known.references) + 1;
-                self.files.insert(file.file, OutputFile { stored: file.clone(), at: now, references });
+                let references = self
+                    .files
+                    .get(&file.file)
+                    .map_or(0, |known| known.references)
+                    + 1;
+                self.files.insert(
+                    file.file,
+                    OutputFile {
+                        stored: file.clone(),
+                        at: now,
+                        references,
+                    },
+                );
             }
             self.make_ready(job, chunk);
         }
@@ -241,7 +317,10 @@ impl Results {
             return;
         }
         let within = self.ended.range(keys(job, range));
-        let chunks: Vec<u32> = within.filter(|(_, ended)| is_selected(ended)).map(|((_, chunk), _)| *chunk).collect();
+        let chunks: Vec<u32> = within
+            .filter(|(_, ended)| is_selected(ended))
+            .map(|((_, chunk), _)| *chunk)
+            .collect();
         for chunk in chunks {
             self.drop_chunk(job, chunk, actions);
             jobs.release(job, ChunkRange::one(chunk), now);
@@ -249,15 +328,22 @@ impl Results {
     }
 
     fn drop_chunk(&mut self, job: JobId, chunk: u32, actions: &mut Vec<Action>) {
-        let ended = self.ended.remove(&(job, chunk)).expect("only an ended chunk has a result");
+        let ended = self
+            .ended
+            .remove(&(job, chunk))
+            .expect("only an ended chunk has a result");
         self.holds.remove(&(job, chunk));
         match ended.state {
             ResultState::Held => {}
             ResultState::Uploading => {
-                self.uploading.remove(&ended.kept.expect("an upload has outputs"));
+                self.uploading
+                    .remove(&ended.kept.expect("an upload has outputs"));
             }
             ResultState::Ready => {
-                let chunks = self.ready.get_mut(&ended.key(job)).expect("a ready chunk is listed by its key");
+                let chunks = self
+                    .ready
+                    .get_mut(&ended.key(job))
+                    .expect("a ready chunk is listed by its key");
                 chunks.remove(ChunkRange::one(chunk));
                 if chunks.is_empty() {
                     self.ready.remove(&ended.key(job));
@@ -265,7 +351,10 @@ impl Results {
                 self.ready_count -= 1;
             }
             ResultState::Sent { batch } => {
-                let sent = self.batches.get_mut(&batch).expect("a batch is kept as long as its chunks");
+                let sent = self
+                    .batches
+                    .get_mut(&batch)
+                    .expect("a batch is kept as long as its chunks");
                 sent.chunks.remove(ChunkRange::one(chunk));
                 if sent.chunks.is_empty() {
                     self.batches.remove(&batch);
@@ -284,7 +373,9 @@ impl Results {
         now: Instant,
         actions: &mut Vec<Action>,
     ) -> bool {
-        let Some(Batch { job, chunks, .. }) = self.batches.remove(&batch) else { return false };
+        let Some(Batch { job, chunks, .. }) = self.batches.remove(&batch) else {
+            return false;
+        };
         for range in chunks.ranges() {
             for (_, ended) in self.ended.extract_if(keys(job, range), |_, _| true) {
                 ended.drop_bundle(&mut self.files);
@@ -297,7 +388,10 @@ impl Results {
 
     /// Dissolves a batch and uploads its outputs again. Its results are sent in new batches.
     pub(super) fn upload_again(&mut self, batch: u64, actions: &mut Vec<Action>) {
-        let Batch { job, chunks, .. } = self.batches.remove(&batch).expect("only an unconfirmed batch is dissolved");
+        let Batch { job, chunks, .. } = self
+            .batches
+            .remove(&batch)
+            .expect("only an unconfirmed batch is dissolved");
         for chunk in chunks.iter() {
             let ended = self.ended[&(job, chunk)];
             let Some(run) = ended.kept else {
@@ -305,8 +399,18 @@ impl Results {
                 continue;
             };
             ended.drop_bundle(&mut self.files);
-            let result = ChunkResult { bundle: None, ..ended.result };
-            self.ended.insert((job, chunk), EndedChunk { result, state: ResultState::Uploading, ..ended });
+            let result = ChunkResult {
+                bundle: None,
+                ..ended.result
+            };
+            self.ended.insert(
+                (job, chunk),
+                EndedChunk {
+                    result,
+                    state: ResultState::Uploading,
+                    ..ended
+                },
+            );
             self.uploading.insert(run, (job, chunk));
             actions.push(Action::Upload { job, run });
         }
@@ -318,7 +422,9 @@ impl Results {
         let key = *entry.key();
         let mut taken = ChunkSet::new();
         while taken.len() < u64::from(BATCH_CHUNKS_MAX)
-            && let Some(range) = entry.get_mut().take_first(BATCH_CHUNKS_MAX - taken.len() as u32)
+            && let Some(range) = entry
+                .get_mut()
+                .take_first(BATCH_CHUNKS_MAX - taken.len() as u32)
         {
             taken.insert(range);
         }
@@ -332,7 +438,9 @@ impl Results {
     /// Records that chunks returned by `take_ready` were sent in this batch.
     pub(super) fn mark_sent(&mut self, job: JobId, chunks: &ChunkSet, batch: u64) {
         for range in chunks.ranges() {
-            self.ended.range_mut(keys(job, range)).for_each(|(_, ended)| ended.state = ResultState::Sent { batch });
+            self.ended
+                .range_mut(keys(job, range))
+                .for_each(|(_, ended)| ended.state = ResultState::Sent { batch });
         }
     }
 
@@ -343,14 +451,20 @@ impl Results {
 
     /// Time of the oldest receipt for outputs of these chunks.
     pub(super) fn receipts_at(&self, job: JobId, chunks: &ChunkSet) -> Option<Instant> {
-        let bundles = chunks.ranges().flat_map(|range| self.of(job, range)).filter_map(EndedChunk::own_bundle);
+        let bundles = chunks
+            .ranges()
+            .flat_map(|range| self.of(job, range))
+            .filter_map(EndedChunk::own_bundle);
         bundles.map(|bundle| self.files[&bundle.file].at).min()
     }
 
     /// Returns the seals of these chunks, which prove that they were assigned to this worker.
     pub(super) fn seals(&self, job: JobId, chunks: &ChunkSet) -> Vec<Seal> {
-        let mut seals: Vec<Seal> =
-            chunks.ranges().flat_map(|range| self.of(job, range)).map(|ended| ended.origin.seal).collect();
+        let mut seals: Vec<Seal> = chunks
+            .ranges()
+            .flat_map(|range| self.of(job, range))
+            .map(|ended| ended.origin.seal)
+            .collect();
         seals.dedup();
         seals
     }
@@ -366,30 +480,43 @@ impl Results {
             for mut result in self.of(job, range).map(|ended| ended.result) {
                 let is_reused = result.is_reused();
                 if let Some(bundle) = &mut result.bundle {
-                    bundle.file_index = *positions.entry((bundle.file, is_reused)).or_insert_with(|| {
-                        files.push(match is_reused {
-                            true => StoredFile::reference(bundle.file),
-                            false => self.files[&bundle.file].stored.clone(),
-                        });
-                        files.len() as u32 - 1
-                    });
+                    bundle.file_index =
+                        *positions
+                            .entry((bundle.file, is_reused))
+                            .or_insert_with(|| {
+                                files.push(match is_reused {
+                                    true => StoredFile::reference(bundle.file),
+                                    false => self.files[&bundle.file].stored.clone(),
+                                });
+                                files.len() as u32 - 1
+                            });
                 }
                 results.push(result);
             }
             runs.push(Run::new(range.first, results));
         }
-        (encode_results(&files, &runs), files.len() as u32, runs.len() as u32)
+        (
+            encode_results(&files, &runs),
+            files.len() as u32,
+            runs.len() as u32,
+        )
     }
 
     /// The oldest postponed batch. Only this one is sent again; once the leader accepts it, the others follow.
     pub(super) fn first_postponed(&self) -> Option<u64> {
-        self.batches.iter().find(|(_, batch)| batch.is_postponed).map(|(id, _)| *id)
+        self.batches
+            .iter()
+            .find(|(_, batch)| batch.is_postponed)
+            .map(|(id, _)| *id)
     }
 
     /// Returns the number and due time of each batch that may be resent.
     pub(super) fn due(&self) -> impl Iterator<Item = (u64, Instant)> + '_ {
         let first = self.first_postponed();
-        let batches = self.batches.iter().filter(move |(id, batch)| !batch.is_postponed || Some(**id) == first);
+        let batches = self
+            .batches
+            .iter()
+            .filter(move |(id, batch)| !batch.is_postponed || Some(**id) == first);
         batches.map(|(id, batch)| (*id, batch.due))
     }
 
@@ -408,7 +535,9 @@ impl Results {
                     held += 1;
                 }
                 ResultState::Ready => ready += 1,
-                ResultState::Sent { batch } => assert!(self.batches[&batch].chunks.contains(*chunk)),
+                ResultState::Sent { batch } => {
+                    assert!(self.batches[&batch].chunks.contains(*chunk))
+                }
             }
             if let Some(bundle) = ended.own_bundle() {
                 *references.entry(bundle.file).or_default() += 1;
@@ -424,12 +553,23 @@ impl Results {
         }
         for (id, batch) in &self.batches {
             assert!(!batch.chunks.is_empty());
-            let is_in_batch = |chunk| self.ended[&(batch.job, chunk)].state == ResultState::Sent { batch: *id };
-            assert!(batch.chunks.iter().all(is_in_batch), "batch {id} lists a chunk of another batch");
+            let is_in_batch =
+                |chunk| self.ended[&(batch.job, chunk)].state == ResultState::Sent { batch: *id };
+            assert!(
+                batch.chunks.iter().all(is_in_batch),
+                "batch {id} lists a chunk of another batch"
+            );
         }
         let sent: u64 = self.batches.values().map(|batch| batch.chunks.len()).sum();
-        assert_eq!(self.uploading.len() as u64 + held + ready + sent, self.ended.len() as u64);
-        assert!(self.files.iter().all(|(id, file)| references.remove(id) == Some(file.references)));
+        assert_eq!(
+            self.uploading.len() as u64 + held + ready + sent,
+            self.ended.len() as u64
+        );
+        assert!(
+            self.files
+                .iter()
+                .all(|(id, file)| references.remove(id) == Some(file.references))
+        );
         assert!(references.is_empty());
     }
 }

@@ -66,9 +66,19 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (slot, held) = self.slots.find(run).expect("a run is in its slot until it has ended");
+        let (slot, held) = self
+            .slots
+            .find(run)
+            .expect("a run is in its slot until it has ended");
         if held.stop != StopReason::No {
-            return self.on_exited(run, RunEnd::Signal(SIGTERM), Usage::default(), at, now, actions);
+            return self.on_exited(
+                run,
+                RunEnd::Signal(SIGTERM),
+                Usage::default(),
+                at,
+                now,
+                actions,
+            );
         }
         if let Some(pause) = held.failed_starts.count(trouble) {
             held.retry = Some(Retry::Start);
@@ -80,30 +90,63 @@ impl Worker {
         if trouble != StartTrouble::NoResources {
             held.disturbance = held.disturbance.max(Some(Disturbance::Temporary));
         }
-        self.on_exited(run, RunEnd::NOT_STARTABLE, Usage::default(), at, now, actions);
+        self.on_exited(
+            run,
+            RunEnd::NOT_STARTABLE,
+            Usage::default(),
+            at,
+            now,
+            actions,
+        );
     }
 
     pub(super) fn on_clean_failed(&mut self, run: u64, is_kept: bool, now: Instant) {
-        let (slot, held) = self.slots.find(run).expect("a run is in its slot until the slot is clean");
+        let (slot, held) = self
+            .slots
+            .find(run)
+            .expect("a run is in its slot until the slot is clean");
         held.retry = Some(Retry::Clean { is_kept });
         self.timers.set(Timer::Retry(slot), now + SLOT_PAUSE);
     }
 
     /// Ends the pause of a start that waits in this slot. Returns false if none waits.
     pub(super) fn end_pause(&mut self, slot: SlotIndex, now: Instant) -> bool {
-        let is_paused = self.slots.at(slot).is_some_and(|held| held.retry == Some(Retry::Start));
+        let is_paused = self
+            .slots
+            .at(slot)
+            .is_some_and(|held| held.retry == Some(Retry::Start));
         if is_paused {
             self.timers.set(Timer::Retry(slot), now);
         }
         is_paused
     }
 
-    pub(super) fn on_retry_due(&mut self, slot: SlotIndex, at: WallTime, now: Instant, actions: &mut Vec<Action>) {
-        let held = self.slots.at(slot).expect("a run keeps its slot during a pause");
+    pub(super) fn on_retry_due(
+        &mut self,
+        slot: SlotIndex,
+        at: WallTime,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let held = self
+            .slots
+            .at(slot)
+            .expect("a run keeps its slot during a pause");
         let (run, job) = (held.run, held.job);
-        match held.retry.take().expect("the timer is set only for a retry") {
+        match held
+            .retry
+            .take()
+            .expect("the timer is set only for a retry")
+        {
             Retry::Start if held.stop != StopReason::No => {
-                self.on_exited(run, RunEnd::Signal(SIGTERM), Usage::default(), at, now, actions);
+                self.on_exited(
+                    run,
+                    RunEnd::Signal(SIGTERM),
+                    Usage::default(),
+                    at,
+                    now,
+                    actions,
+                );
             }
             Retry::Start => {
                 actions.push(Action::StartAgain { slot, run });

@@ -10,7 +10,8 @@ use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
 use wire::run::{Run, encode_results};
 use wire::{
-    Cause, Duration, Executor, FixedPart, Instant, JobId, Keep, SandboxLevel, StatusState, WallTime, WorkerStatus,
+    Cause, Duration, Executor, FixedPart, Instant, JobId, Keep, SandboxLevel, StatusState,
+    WallTime, WorkerStatus,
 };
 
 use super::event::{Action, Parcel, SlotIndex};
@@ -47,13 +48,27 @@ pub(super) struct Saves {
 impl Saves {
     /// Creates a save for each run that the previous process left, numbered from 1.
     pub(super) fn new(left: &[LeftRun], now: Instant) -> Self {
-        let saves = left.iter().map(|left| Save { left: *left, running: None, begun_at: now, report: None });
-        Self { saves: (1..).zip(saves).collect() }
+        let saves = left.iter().map(|left| Save {
+            left: *left,
+            running: None,
+            begun_at: now,
+            report: None,
+        });
+        Self {
+            saves: (1..).zip(saves).collect(),
+        }
     }
 
     fn in_batch(&self, batch: u64) -> Option<u64> {
-        let is_in = |save: &Save| save.report.as_ref().is_some_and(|report| report.batch == batch);
-        self.saves.iter().find(|(_, save)| is_in(save)).map(|(number, _)| *number)
+        let is_in = |save: &Save| {
+            save.report
+                .as_ref()
+                .is_some_and(|report| report.batch == batch)
+        };
+        self.saves
+            .iter()
+            .find(|(_, save)| is_in(save))
+            .map(|(number, _)| *number)
     }
 }
 
@@ -67,16 +82,47 @@ impl Worker {
         }
     }
 
-    pub(super) fn save_run(&mut self, slot: SlotIndex, at: WallTime, now: Instant, actions: &mut Vec<Action>) {
-        let Some(run) = self.slots.at(slot).filter(|run| run.result.is_none()) else { return };
-        let started_at = WallTime(at.0.saturating_sub(now.since(run.started_at).as_micros() as u64));
+    pub(super) fn save_run(
+        &mut self,
+        slot: SlotIndex,
+        at: WallTime,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(run) = self.slots.at(slot).filter(|run| run.result.is_none()) else {
+            return;
+        };
+        let started_at =
+            WallTime(at.0.saturating_sub(now.since(run.started_at).as_micros() as u64));
         let (job, chunk, attempt) = (run.job, run.chunk, run.attempt);
-        let left = LeftRun { job, chunk, attempt, started_at, found_at: at };
-        let has_files = self.jobs.at(job).is_some_and(|job| job.save_every.is_some() && job.keep == Keep::All);
+        let left = LeftRun {
+            job,
+            chunk,
+            attempt,
+            started_at,
+            found_at: at,
+        };
+        let has_files = self
+            .jobs
+            .at(job)
+            .is_some_and(|job| job.save_every.is_some() && job.keep == Keep::All);
         self.last_run += 1;
-        actions.push(Action::Save { slot, run: run.run, save: self.last_run, has_files });
+        actions.push(Action::Save {
+            slot,
+            run: run.run,
+            save: self.last_run,
+            has_files,
+        });
         let running = Some((slot, run.run));
-        self.saves.saves.insert(self.last_run, Save { left, running, begun_at: now, report: None });
+        self.saves.saves.insert(
+            self.last_run,
+            Save {
+                left,
+                running,
+                begun_at: now,
+                report: None,
+            },
+        );
     }
 
     /// Reports the saves among these newly stored outputs to the masters.
@@ -89,12 +135,20 @@ impl Worker {
     ) {
         let own = self.status();
         for parcel in parcels {
-            let Some(save) = self.saves.saves.get_mut(&parcel.run) else { continue };
+            let Some(save) = self.saves.saves.get_mut(&parcel.run) else {
+                continue;
+            };
             let Some((bundle, file)) = parcel.bundle.zip(file) else {
                 self.end_save(parcel.run, now, actions);
                 continue;
             };
-            let LeftRun { job, chunk, attempt, started_at, found_at } = save.left;
+            let LeftRun {
+                job,
+                chunk,
+                attempt,
+                started_at,
+                found_at,
+            } = save.left;
             let result = ChunkResult {
                 started_at: Some(started_at),
                 duration_us: found_at.0.saturating_sub(started_at.0),
@@ -105,39 +159,86 @@ impl Worker {
                 exit_code: None,
                 signal: None,
                 cause: Cause::WorkerLost,
-                bundle: Some(Bundle { file_index: 0, ..bundle }),
+                bundle: Some(Bundle {
+                    file_index: 0,
+                    ..bundle
+                }),
                 cache: None,
             };
             self.results.last_batch += 1;
             let batch = self.results.last_batch;
             let state = StatusState::WritingBack as u8;
-            let of_chunk = WorkerStatus { job_uuid: job, state, batch, attempt, first: chunk, ..own };
-            let status = WorkerStatus { num_runs: 1, num_files: 1, ..of_chunk };
+            let of_chunk = WorkerStatus {
+                job_uuid: job,
+                state,
+                batch,
+                attempt,
+                first: chunk,
+                ..own
+            };
+            let status = WorkerStatus {
+                num_runs: 1,
+                num_files: 1,
+                ..of_chunk
+            };
             let body = encode_results(std::slice::from_ref(file), &[Run::new(chunk, [result])]);
-            save.report = Some(Report { batch, frame: status.frame(self.settings.node, &body), sent_at: None });
+            save.report = Some(Report {
+                batch,
+                frame: status.frame(self.settings.node, &body),
+                sent_at: None,
+            });
         }
         self.send_saves(now, actions);
     }
 
     /// Sends unconfirmed reports, each at most once per `resend_interval_min`.
     pub(super) fn send_saves(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Some(leader) = self.masters.leader() else { return };
-        for report in self.saves.saves.values_mut().filter_map(|save| save.report.as_mut()) {
-            if report.sent_at.is_none_or(|at| now.since(at) >= self.settings.resend_interval_min) {
+        let Some(leader) = self.masters.leader() else {
+            return;
+        };
+        for report in self
+            .saves
+            .saves
+            .values_mut()
+            .filter_map(|save| save.report.as_mut())
+        {
+            if report
+                .sent_at
+                .is_none_or(|at| now.since(at) >= self.settings.resend_interval_min)
+            {
                 report.sent_at = Some(now);
-                actions.push(Action::Send { to: leader, frame: report.frame.clone() });
+                actions.push(Action::Send {
+                    to: leader,
+                    frame: report.frame.clone(),
+                });
             }
         }
     }
 
     /// Handles the masters' answer to a save. Does nothing if `batch` is not a save. `is_stale` means that the receipts
     /// were refused, so storage may have deleted the outputs.
-    pub(super) fn on_save_answered(&mut self, batch: u64, is_stale: bool, now: Instant, actions: &mut Vec<Action>) {
-        let Some(number) = self.saves.in_batch(batch) else { return };
-        match self.saves.saves.get_mut(&number).filter(|save| is_stale && save.running.is_none()) {
+    pub(super) fn on_save_answered(
+        &mut self,
+        batch: u64,
+        is_stale: bool,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(number) = self.saves.in_batch(batch) else {
+            return;
+        };
+        match self
+            .saves
+            .saves
+            .get_mut(&number)
+            .filter(|save| is_stale && save.running.is_none())
+        {
             Some(save) => {
                 save.report = None;
-                actions.push(Action::Upload { job: save.left.job, run: number });
+                actions.push(Action::Upload {
+                    job: save.left.job,
+                    run: number,
+                });
             }
             None => self.end_save(number, now, actions),
         }
@@ -148,7 +249,10 @@ impl Worker {
         let save = self.saves.saves.remove(&number).expect("a save ends once");
         actions.push(Action::Release { run: number });
         if let Some((slot, run)) = save.running
-            && self.slots.at(slot).is_some_and(|held| held.run == run && held.result.is_none())
+            && self
+                .slots
+                .at(slot)
+                .is_some_and(|held| held.run == run && held.result.is_none())
         {
             let pause: Duration = now.since(save.begun_at) * PAUSE_FACTOR;
             self.expect_save(slot, save.left.job, now + pause);
@@ -157,8 +261,14 @@ impl Worker {
 
     /// Drops the save of a run that has ended, because the run's result supersedes it.
     pub(super) fn drop_save(&mut self, run: u64, actions: &mut Vec<Action>) {
-        let is_its = |(_, save): (&u64, &Save)| save.running.is_some_and(|(_, running)| running == run);
-        let number = self.saves.saves.iter().find(|it| is_its(*it)).map(|(number, _)| *number);
+        let is_its =
+            |(_, save): (&u64, &Save)| save.running.is_some_and(|(_, running)| running == run);
+        let number = self
+            .saves
+            .saves
+            .iter()
+            .find(|it| is_its(*it))
+            .map(|(number, _)| *number);
         if let Some(number) = number {
             self.saves.saves.remove(&number);
             actions.push(Action::Release { run: number });

@@ -2,7 +2,10 @@
 
 use wire::Instant;
 use wire::record::WorkerOffer;
-use wire::{BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel, WallTime};
+use wire::{
+    BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel,
+    WallTime,
+};
 
 /// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit is 0.
 pub const UNCONFIRMED_MAX: usize = 65_536;
@@ -120,7 +123,10 @@ impl CoreConfig {
             slots,
             cpus: (0..slots).collect(),
             memory: 4 << 30,
-            offer: WorkerOffer { default_memory: DEFAULT_MEMORY, ..WorkerOffer::default() },
+            offer: WorkerOffer {
+                default_memory: DEFAULT_MEMORY,
+                ..WorkerOffer::default()
+            },
             ends_at: None,
             idle_max: None,
             leaderless_max: None,

@@ -125,7 +125,10 @@ impl Slots {
                 used = used.saturating_add(run.load.map_or(0, |load| load.memory));
             }
         }
-        room.memory_in_use = used.saturating_sub(counted).div_ceil(MEMORY_STEP).saturating_mul(MEMORY_STEP);
+        room.memory_in_use = used
+            .saturating_sub(counted)
+            .div_ceil(MEMORY_STEP)
+            .saturating_mul(MEMORY_STEP);
         room
     }
 
@@ -138,10 +141,14 @@ impl Slots {
         // Runs with and without a memory limit are in different control groups, so a slot that changes between them
         // needs a new process.
         let mut free = (0..self.runs.len()).filter(|slot| self.runs[*slot].is_none());
-        let alike = free.clone().find(|slot| self.had_limit[*slot] == need.is_memory_reserved);
-        let has_spare =
-            self.runs.len() as u64 >= (2 * self.unused.free.cpus_milli / 1000).min(self.unused.slots.into());
-        let slot = alike.or_else(|| free.next().filter(|_| has_spare)).unwrap_or(self.runs.len());
+        let alike = free
+            .clone()
+            .find(|slot| self.had_limit[*slot] == need.is_memory_reserved);
+        let has_spare = self.runs.len() as u64
+            >= (2 * self.unused.free.cpus_milli / 1000).min(self.unused.slots.into());
+        let slot = alike
+            .or_else(|| free.next().filter(|_| has_spare))
+            .unwrap_or(self.runs.len());
         if slot == self.runs.len() {
             self.runs.push(None);
             self.had_limit.push(false);
@@ -153,7 +160,9 @@ impl Slots {
     }
 
     pub(super) fn release(&mut self, slot: SlotIndex) -> SlotRun {
-        let run = self.runs[slot as usize].take().expect("only an occupied slot is released");
+        let run = self.runs[slot as usize]
+            .take()
+            .expect("only an occupied slot is released");
         self.holds.remove(&run.run);
         run
     }
@@ -162,11 +171,26 @@ impl Slots {
     pub(super) fn check_invariants(&self) {
         let mut room = self.unused.clone();
         for RunHold { need, devices } in self.holds.values() {
-            assert!(room.free.covers(&need.resources) && room.slots > 0, "{need:?} overcommits the worker");
-            assert_eq!(devices.len() as u64, need.resources.gpus_milli.div_ceil(1000));
-            for device in devices.iter().map(|position| &room.devices[*position as usize]) {
-                assert!(device.account.is_none_or(|account| account == need.account), "a device serves two accounts");
-                assert!(need.resources.gpus_milli.min(1000) <= device.free_milli, "a device is overcommitted");
+            assert!(
+                room.free.covers(&need.resources) && room.slots > 0,
+                "{need:?} overcommits the worker"
+            );
+            assert_eq!(
+                devices.len() as u64,
+                need.resources.gpus_milli.div_ceil(1000)
+            );
+            for device in devices
+                .iter()
+                .map(|position| &room.devices[*position as usize])
+            {
+                assert!(
+                    device.account.is_none_or(|account| account == need.account),
+                    "a device serves two accounts"
+                );
+                assert!(
+                    need.resources.gpus_milli.min(1000) <= device.free_milli,
+                    "a device is overcommitted"
+                );
             }
             room.take_on(need, devices);
         }
@@ -177,21 +201,37 @@ impl Slots {
     }
 
     pub(super) fn find(&mut self, run: u64) -> Option<(SlotIndex, &mut SlotRun)> {
-        let slot = self.runs.iter().position(|place| place.as_ref().is_some_and(|held| held.run == run))?;
+        let slot = self
+            .runs
+            .iter()
+            .position(|place| place.as_ref().is_some_and(|held| held.run == run))?;
         self.runs[slot].as_mut().map(|run| (slot as SlotIndex, run))
     }
 
     /// Records a disturbance of the selected runs.
     pub(super) fn disturb(&mut self, by: Disturbance, is_selected: impl Fn(&SlotRun) -> bool) {
-        for run in self.runs.iter_mut().flatten().filter(|run| is_selected(run)) {
+        for run in self
+            .runs
+            .iter_mut()
+            .flatten()
+            .filter(|run| is_selected(run))
+        {
             run.disturbance = run.disturbance.max(Some(by));
         }
     }
 
     /// Raises the attempt number of the runs in `range` to at least `attempt`.
-    pub(super) fn raise_attempt(&mut self, job: JobId, range: ChunkRange, attempt: u32, origin: Origin) {
+    pub(super) fn raise_attempt(
+        &mut self,
+        job: JobId,
+        range: ChunkRange,
+        attempt: u32,
+        origin: Origin,
+    ) {
         let runs = self.runs.iter_mut().flatten();
-        for run in runs.filter(|run| run.job == job && range.contains(run.chunk) && run.attempt < attempt) {
+        for run in
+            runs.filter(|run| run.job == job && range.contains(run.chunk) && run.attempt < attempt)
+        {
             (run.attempt, run.origin) = (attempt, origin);
         }
     }
@@ -202,7 +242,12 @@ impl Slots {
     }
 
     /// The runs of chunks in the range.
-    pub(super) fn within(&self, job: JobId, range: ChunkRange) -> impl Iterator<Item = (SlotIndex, &SlotRun)> {
-        self.runs().filter(move |(_, run)| run.job == job && range.contains(run.chunk))
+    pub(super) fn within(
+        &self,
+        job: JobId,
+        range: ChunkRange,
+    ) -> impl Iterator<Item = (SlotIndex, &SlotRun)> {
+        self.runs()
+            .filter(move |(_, run)| run.job == job && range.contains(run.chunk))
     }
 }

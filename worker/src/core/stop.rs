@@ -38,7 +38,11 @@ pub(super) struct Activity {
 
 impl Activity {
     pub(super) fn new(now: Instant) -> Self {
-        Self { busy_at: now, led_at: now, ended: EndedCounts::default() }
+        Self {
+            busy_at: now,
+            led_at: now,
+            ended: EndedCounts::default(),
+        }
     }
 }
 
@@ -54,7 +58,9 @@ impl Worker {
 
     /// True if the worker was told to restart, and would lose nothing by it.
     pub fn may_restart(&self) -> bool {
-        self.must_restart && self.lifetime == EndStage::Running && self.running_count() + self.unconfirmed_count() == 0
+        self.must_restart
+            && self.lifetime == EndStage::Running
+            && self.running_count() + self.unconfirmed_count() == 0
     }
 
     pub(super) fn on_restart_order(&mut self, must_restart: bool, actions: &mut Vec<Action>) {
@@ -77,17 +83,27 @@ impl Worker {
 
     /// Ends a guest that has been idle, or without a leader, for too long.
     pub(super) fn check_activity(&mut self, now: Instant) {
-        let has_chunks = self.running_count() + self.unconfirmed_count() > 0 || self.queued_count() > 0;
+        let has_chunks =
+            self.running_count() + self.unconfirmed_count() > 0 || self.queued_count() > 0;
         if has_chunks || self.ended != self.activity.ended {
-            self.activity = Activity { busy_at: now, ended: self.ended, ..self.activity };
+            self.activity = Activity {
+                busy_at: now,
+                ended: self.ended,
+                ..self.activity
+            };
         }
         if self.masters.leader().is_some() {
             self.activity.led_at = now;
         }
-        let exceeds = |since: Instant, max: Option<Duration>| max.is_some_and(|max| now.since(since) >= max);
-        if self.lifetime == EndStage::Running && exceeds(self.activity.led_at, self.settings.leaderless_max) {
+        let exceeds =
+            |since: Instant, max: Option<Duration>| max.is_some_and(|max| now.since(since) >= max);
+        if self.lifetime == EndStage::Running
+            && exceeds(self.activity.led_at, self.settings.leaderless_max)
+        {
             self.lifetime = EndStage::Leaderless;
-        } else if self.lifetime == EndStage::Running && exceeds(self.activity.busy_at, self.settings.idle_max) {
+        } else if self.lifetime == EndStage::Running
+            && exceeds(self.activity.busy_at, self.settings.idle_max)
+        {
             self.lifetime = EndStage::Idle;
         }
     }
@@ -99,7 +115,12 @@ impl Worker {
         }
         self.lifetime = EndStage::Ended;
         self.timers.set(Timer::End, now + END_WAIT_MAX);
-        self.end_runs(|run| run.stop == StopReason::No && run.result.is_none(), StopReason::WorkerEnded, now, actions);
+        self.end_runs(
+            |run| run.stop == StopReason::No && run.result.is_none(),
+            StopReason::WorkerEnded,
+            now,
+            actions,
+        );
     }
 
     pub(super) fn on_stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
@@ -121,15 +142,28 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        self.results.release_holds(|_, slot| is_selected(slot), true);
-        let slots: Vec<SlotIndex> = self.slots.runs().map(|(slot, _)| slot).filter(|slot| is_selected(*slot)).collect();
+        self.results
+            .release_holds(|_, slot| is_selected(slot), true);
+        let slots: Vec<SlotIndex> = self
+            .slots
+            .runs()
+            .map(|(slot, _)| slot)
+            .filter(|slot| is_selected(*slot))
+            .collect();
         for slot in slots {
             let run = self.slots.at(slot).expect("listed above");
-            if let (Some(result), Some(_)) = (&mut run.result, run.held_until.take().filter(|until| now < *until)) {
+            if let (Some(result), Some(_)) = (
+                &mut run.result,
+                run.held_until.take().filter(|until| now < *until),
+            ) {
                 result.cause = Cause::Requeued;
             }
             // A run that has reached its time limit keeps that cause.
-            let stop = if run.stop == StopReason::No { StopReason::Requeued } else { run.stop };
+            let stop = if run.stop == StopReason::No {
+                StopReason::Requeued
+            } else {
+                run.stop
+            };
             self.end_run(slot, stop, now, actions);
         }
     }
@@ -144,14 +178,27 @@ impl Worker {
     /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange with them. The
     /// remains of the runs still go to the masters.
     pub(super) fn return_all(&mut self, actions: &mut Vec<Action>) {
-        actions.extend(self.stopped_notices().into_iter().map(|(to, frame)| Action::Send { to, frame }));
+        actions.extend(
+            self.stopped_notices()
+                .into_iter()
+                .map(|(to, frame)| Action::Send { to, frame }),
+        );
         self.load_balancers.has_left = true;
     }
 
     /// The messages that tell the load balancers that this boot holds no chunks any more.
     pub fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
-        let stopped = Inventory { boot: self.settings.boot, has_stopped: true, ..Inventory::DEFAULT };
-        let peers = self.load_balancers.peers().filter(|_| self.masters.is_registered());
-        peers.map(|to| (to, stopped.frame(self.settings.node, &[]))).collect()
+        let stopped = Inventory {
+            boot: self.settings.boot,
+            has_stopped: true,
+            ..Inventory::DEFAULT
+        };
+        let peers = self
+            .load_balancers
+            .peers()
+            .filter(|_| self.masters.is_registered());
+        peers
+            .map(|to| (to, stopped.frame(self.settings.node, &[])))
+            .collect()
     }
 }

@@ -106,7 +106,10 @@ struct OpenInode<K: Kernel> {
 
 impl<K: Kernel> OpenInode<K> {
     fn new() -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self { counts: OpenCounts::default(), backing: None }))
+        Arc::new(Mutex::new(Self {
+            counts: OpenCounts::default(),
+            backing: None,
+        }))
     }
 }
 
@@ -174,7 +177,11 @@ impl<K: Kernel> FileServer<K> {
             // The process has ended and receives no error.
             Ancestry::Ended => Vec::new(),
         };
-        let error = self.cache.overflow().map_or(error, InputError::from).about(format_args!("file {file}"));
+        let error = self
+            .cache
+            .overflow()
+            .map_or(error, InputError::from)
+            .about(format_args!("file {file}"));
         let mut missed = lock(&self.missed);
         for who in affected {
             let known = missed.entry(who).or_insert_with(|| error.clone());
@@ -185,9 +192,9 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
-        let is_in_ending_slot =
-            |reader| matches!(origin_of(reader), Ancestry::Child(it) if slot_processes.contains(&it));
-        self.waiting.fail_slow(|reader| is_ending(reader) || is_in_ending_slot(reader));
+        let is_in_ending_slot = |reader| matches!(origin_of(reader), Ancestry::Child(it) if slot_processes.contains(&it));
+        self.waiting
+            .fail_slow(|reader| is_ending(reader) || is_in_ending_slot(reader));
     }
 
     /// Closes all cache files that are registered for passthrough but not open, so that evicting them frees disk space.
@@ -206,9 +213,22 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn counts(&self) -> InputCounts {
-        let Counts { passthrough, cached, waited, missed, failed, bytes_served } = &self.counts;
-        let [opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served] =
-            [passthrough, cached, waited, failed, bytes_served].map(|count| count.load(Ordering::Relaxed));
+        let Counts {
+            passthrough,
+            cached,
+            waited,
+            missed,
+            failed,
+            bytes_served,
+        } = &self.counts;
+        let [
+            opens_passthrough,
+            opens_cached,
+            opens_waited,
+            reads_failed,
+            bytes_served,
+        ] = [passthrough, cached, waited, failed, bytes_served]
+            .map(|count| count.load(Ordering::Relaxed));
         let bytes_fetched = self.supplier.bytes_fetched();
         InputCounts {
             opens_passthrough,
@@ -225,14 +245,18 @@ impl<K: Kernel> FileServer<K> {
     /// Calls `check_for_change` for every open file.
     pub(super) fn check_open_files(&self) {
         let open: Vec<Arc<OpenFile>> = lock(&self.open).files.values().cloned().collect();
-        open.iter().for_each(|open_file| self.check_for_change(open_file));
+        open.iter()
+            .for_each(|open_file| self.check_for_change(open_file));
     }
 
     /// Fails the jobs that use a file if it has changed since it was opened. Skips verified files that are read through
     /// the worker, because each of their reads makes this check.
     fn check_for_change(&self, open_file: &OpenFile) {
-        let Some((cached, observation)) = &open_file.cached else { return };
-        let is_checked_by_reads = observation.was_sealed() && open_file.mode() != OpenMode::Passthrough;
+        let Some((cached, observation)) = &open_file.cached else {
+            return;
+        };
+        let is_checked_by_reads =
+            observation.was_sealed() && open_file.mode() != OpenMode::Passthrough;
         if is_checked_by_reads || !cached.was_touched_since(observation) {
             return;
         }
@@ -245,7 +269,9 @@ impl<K: Kernel> FileServer<K> {
                 return;
             }
             for job in jobs {
-                missed.entry(job).or_insert_with(|| InputError::temporary(format_args!("file {file} was changed")));
+                missed.entry(job).or_insert_with(|| {
+                    InputError::temporary(format_args!("file {file} was changed"))
+                });
             }
         }
         tracing::error!(%file, "an input was changed while it was open: chunks that read it run again");
@@ -259,8 +285,16 @@ impl<K: Kernel> FileServer<K> {
         *lock(&self.open) = OpenFiles::new(next);
     }
 
-    pub(super) fn open(self: &Arc<Self>, inode: u64, reader: u32, has_waited: bool, reply: K::OpenReply) {
-        let Some(content) = self.inodes().content(inode) else { return K::fail_open(reply, libc::ENOENT) };
+    pub(super) fn open(
+        self: &Arc<Self>,
+        inode: u64,
+        reader: u32,
+        has_waited: bool,
+        reply: K::OpenReply,
+    ) {
+        let Some(content) = self.inodes().content(inode) else {
+            return K::fail_open(reply, libc::ENOENT);
+        };
         if content.length == 0 {
             return self.opened(reply, OpenFile::new(inode, content, None, None, None), None);
         }
@@ -274,13 +308,18 @@ impl<K: Kernel> FileServer<K> {
         {
             return self.open_restored(inode, reader, (listing, pin), reply);
         }
-        let cached = match self.cache.store().cached(content.file, content.hash, content.file_length) {
-            Ok(cached) => cached,
-            Err(error) => {
-                self.failed(content.file, reader, error.into());
-                return K::fail_open(reply, libc::EIO);
-            }
-        };
+        let cached =
+            match self
+                .cache
+                .store()
+                .cached(content.file, content.hash, content.file_length)
+            {
+                Ok(cached) => cached,
+                Err(error) => {
+                    self.failed(content.file, reader, error.into());
+                    return K::fail_open(reply, libc::EIO);
+                }
+            };
         let observation = cached.observe();
         let facts = FileFacts {
             length: content.length,
@@ -290,13 +329,17 @@ impl<K: Kernel> FileServer<K> {
             has_waited,
         };
         if !facts.can_pass_through() {
-            let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, observation)), None);
+            let open_file =
+                OpenFile::new(inode, content, Some(pin), Some((cached, observation)), None);
             return self.opened(reply, open_file, None);
         }
         let shared = {
             let mut open = lock(&self.open);
             open.idle.remove(inode);
-            open.by_inode.entry(inode).or_insert_with(OpenInode::new).clone()
+            open.by_inode
+                .entry(inode)
+                .or_insert_with(OpenInode::new)
+                .clone()
         };
         let mut open_inode = lock(&shared);
         let mut mode = open_inode.counts.decide(facts);
@@ -315,7 +358,11 @@ impl<K: Kernel> FileServer<K> {
                 Registration::Rejected => mode = OpenMode::Cached,
                 Registration::Conflict => {
                     drop(open_inode);
-                    self.failed(content.file, reader, InputError::temporary("it was changed while it was open"));
+                    self.failed(
+                        content.file,
+                        reader,
+                        InputError::temporary("it was changed while it was open"),
+                    );
                     return K::fail_open(reply, libc::EIO);
                 }
             }
@@ -328,9 +375,19 @@ impl<K: Kernel> FileServer<K> {
             // The file is left from an earlier boot. Once it is verified it can use passthrough.
             self.supplier.want(wanted(&content), Fetching::Whole);
         }
-        let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, observation)), Some(mode));
+        let open_file = OpenFile::new(
+            inode,
+            content,
+            Some(pin),
+            Some((cached, observation)),
+            Some(mode),
+        );
         // Reply while still holding the lock, so that no concurrent open uses the other mode.
-        self.opened(reply, open_file, open_inode.backing.as_ref().map(|(backing, _)| backing));
+        self.opened(
+            reply,
+            open_file,
+            open_inode.backing.as_ref().map(|(backing, _)| backing),
+        );
     }
 
     /// Opens the file once it is complete, or after a timeout.
@@ -349,7 +406,8 @@ impl<K: Kernel> FileServer<K> {
             // Without the pin, a full cache would evict the file while it arrives.
             drop(pin);
         };
-        self.supplier.request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
+        self.supplier
+            .request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
     /// Rebuilds a sparse result in the cache, then opens it.
@@ -361,27 +419,35 @@ impl<K: Kernel> FileServer<K> {
         reply: K::OpenReply,
     ) {
         let server = self.clone();
-        let reply = self.waiting.add(reader, reply, |reply| K::fail_open(reply, libc::EIO));
+        let reply = self
+            .waiting
+            .add(reader, reply, |reply| K::fail_open(reply, libc::EIO));
         // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
         // program gets an error.
-        let started = thread::Builder::new().name("restoring".into()).spawn(move || {
-            let restored = listing.restore(pin.file, &server.stored_reader());
-            let Some(reply) = reply.take() else { return };
-            match restored {
-                Ok(()) => server.open(inode, reader, true, reply),
-                Err(why) => {
-                    server.failed(pin.file, reader, why);
-                    K::fail_open(reply, libc::EIO);
+        let started = thread::Builder::new()
+            .name("restoring".into())
+            .spawn(move || {
+                let restored = listing.restore(pin.file, &server.stored_reader());
+                let Some(reply) = reply.take() else { return };
+                match restored {
+                    Ok(()) => server.open(inode, reader, true, reply),
+                    Err(why) => {
+                        server.failed(pin.file, reader, why);
+                        K::fail_open(reply, libc::EIO);
+                    }
                 }
-            }
-        });
+            });
         if let Err(error) = started {
             tracing::error!(%error, "cannot restore a result with holes");
         }
     }
 
     fn stored_reader(&self) -> StoredReader<'_> {
-        StoredReader { supplier: &self.supplier, cache: &*self.cache, timeout: self.read_timeout }
+        StoredReader {
+            supplier: &self.supplier,
+            cache: &*self.cache,
+            timeout: self.read_timeout,
+        }
     }
 
     /// Registers the cache file with the kernel unless it is registered already.
@@ -397,7 +463,8 @@ impl<K: Kernel> FileServer<K> {
             Ok((file, (metadata.dev(), metadata.ino())))
         });
         let known = open_inode.backing.as_ref().map(|(_, number)| *number);
-        if !is_sealed || known.is_some() && opened.as_ref().ok().map(|(_, number)| *number) != known {
+        if !is_sealed || known.is_some() && opened.as_ref().ok().map(|(_, number)| *number) != known
+        {
             if !open_inode.counts.is_idle() {
                 return Registration::Conflict;
             }
@@ -406,7 +473,8 @@ impl<K: Kernel> FileServer<K> {
         if open_inode.backing.is_some() {
             return Registration::Done;
         }
-        let backed = opened.and_then(|(file, number)| Ok((K::register_backing(reply, &file)?, number)));
+        let backed =
+            opened.and_then(|(file, number)| Ok((K::register_backing(reply, &file)?, number)));
         match backed {
             Ok(backed) => {
                 open_inode.backing = Some(backed);
@@ -426,7 +494,8 @@ impl<K: Kernel> FileServer<K> {
         let mode = open_file.mode();
         let (number, keeps_pages) = {
             let mut open = lock(&self.open);
-            let keeps_pages = mode == OpenMode::Passthrough || !open.changed.remove(&open_file.inode);
+            let keeps_pages =
+                mode == OpenMode::Passthrough || !open.changed.remove(&open_file.inode);
             open.next += 1;
             let number = open.next;
             open.files.insert(number, Arc::new(open_file));
@@ -448,14 +517,22 @@ impl<K: Kernel> FileServer<K> {
         // Check the file before removing it from the list. A concurrent `check_open_files` must either still find the
         // file or see the outcome of this check.
         let open_file = lock(&self.open).files.get(&number).cloned();
-        open_file.iter().for_each(|open_file| self.check_for_change(open_file));
-        let Some(open_file) = lock(&self.open).files.remove(&number) else { return };
+        open_file
+            .iter()
+            .for_each(|open_file| self.check_for_change(open_file));
+        let Some(open_file) = lock(&self.open).files.remove(&number) else {
+            return;
+        };
         if let Some((cached, _)) = &open_file.cached {
             // The blocks that were fetched while it was open must not make the next open a miss.
             cached.take_filled();
         }
-        let (inode, Some(mode)) = (open_file.inode, open_file.counted) else { return };
-        let Some(shared) = lock(&self.open).by_inode.get(&inode).cloned() else { return };
+        let (inode, Some(mode)) = (open_file.inode, open_file.counted) else {
+            return;
+        };
+        let Some(shared) = lock(&self.open).by_inode.get(&inode).cloned() else {
+            return;
+        };
         let keeps_backing = {
             let mut open_inode = lock(&shared);
             match mode {
@@ -478,9 +555,18 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    pub(super) fn read(self: &Arc<Self>, number: u64, reader: u32, offset: u64, size: u32, mut reply: K::ReadReply) {
+    pub(super) fn read(
+        self: &Arc<Self>,
+        number: u64,
+        reader: u32,
+        offset: u64,
+        size: u32,
+        mut reply: K::ReadReply,
+    ) {
         let open_file = lock(&self.open).files.get(&number).cloned();
-        let Some(open_file) = open_file else { return K::fail_read(reply, libc::EBADF) };
+        let Some(open_file) = open_file else {
+            return K::fail_read(reply, libc::EBADF);
+        };
         let left = open_file.content.length.saturating_sub(offset);
         let size = u64::from(size).min(left) as usize;
         let Some((cached, observation)) = open_file.cached.as_ref().filter(|_| size > 0) else {
@@ -504,7 +590,9 @@ impl<K: Kernel> FileServer<K> {
         }
         let server = self.clone();
         self.close_idle_files_if_evicted();
-        let reply = self.waiting.add(reader, reply, |reply| K::fail_read(reply, libc::EIO));
+        let reply = self
+            .waiting
+            .add(reader, reply, |reply| K::fail_read(reply, libc::EIO));
         let then = move |answer: Result<Supplied<'_>, &FetchError>| {
             let Some(reply) = reply.take() else { return };
             let answer = match answer {
@@ -514,17 +602,33 @@ impl<K: Kernel> FileServer<K> {
                     return K::fail_read(reply, libc::EIO);
                 }
             };
-            let handed = match server.cache.store().cached(content.file, content.hash, content.file_length) {
-                Ok(cached) => server.answer_read(&cached, &cached.observe(), offset, size, answer.recent_block, reply),
-                Err(error) => Err((reply, io::Error::other(error))),
-            };
+            let handed =
+                match server
+                    .cache
+                    .store()
+                    .cached(content.file, content.hash, content.file_length)
+                {
+                    Ok(cached) => server.answer_read(
+                        &cached,
+                        &cached.observe(),
+                        offset,
+                        size,
+                        answer.recent_block,
+                        reply,
+                    ),
+                    Err(error) => Err((reply, io::Error::other(error))),
+                };
             if let Err((reply, error)) = handed {
                 server.failed(content.file, reader, InputError::temporary(error));
                 K::fail_read(reply, libc::EIO);
             }
         };
-        let need = NeededData::Range { offset, length: size as u64 };
-        self.supplier.request(wanted(&content), need, self.read_timeout, then);
+        let need = NeededData::Range {
+            offset,
+            length: size as u64,
+        };
+        self.supplier
+            .request(wanted(&content), need, self.read_timeout, then);
     }
 
     /// Answers a read from a recently fetched block or the cache file.
@@ -537,8 +641,13 @@ impl<K: Kernel> FileServer<K> {
         newest: Option<&Arc<Block>>,
         reply: K::ReadReply,
     ) -> Result<(), (K::ReadReply, io::Error)> {
-        let covering = newest.is_none().then(|| self.supplier.recent_block(cached.file, offset)).flatten();
-        let found = newest.or(covering.as_ref()).and_then(|block| Some((block, block.covers(offset, size)?)));
+        let covering = newest
+            .is_none()
+            .then(|| self.supplier.recent_block(cached.file, offset))
+            .flatten();
+        let found = newest
+            .or(covering.as_ref())
+            .and_then(|block| Some((block, block.covers(offset, size)?)));
         if let Some((block, bytes)) = found {
             K::read(reply, bytes);
             if block.offset + block.bytes.len() as u64 == offset + size as u64 {
@@ -551,7 +660,11 @@ impl<K: Kernel> FileServer<K> {
             let read = cached.read_at(&mut buffer[..size], offset);
             // Check for changes after reading, because the kernel would cache a wrong answer.
             let is_changed = observation.was_sealed() && cached.was_touched_since(observation);
-            let read = if is_changed { Err(io::Error::other("the file was changed")) } else { read };
+            let read = if is_changed {
+                Err(io::Error::other("the file was changed"))
+            } else {
+                read
+            };
             if let Err(error) = read {
                 return Err((reply, error));
             }
@@ -562,7 +675,13 @@ impl<K: Kernel> FileServer<K> {
         Ok(())
     }
 
-    pub(super) fn lookup(self: &Arc<Self>, reader: u32, parent: u64, name: &[u8], reply: K::LookupReply) {
+    pub(super) fn lookup(
+        self: &Arc<Self>,
+        reader: u32,
+        parent: u64,
+        name: &[u8],
+        reply: K::LookupReply,
+    ) {
         let looked = self.inodes().lookup(parent, name);
         match looked {
             Lookup::Found(attr) => K::found(reply, Some(&attr)),
@@ -594,12 +713,14 @@ impl<K: Kernel> FileServer<K> {
         let then = self.waiting.add(reader, then, |then| then(Err(libc::EIO)));
         // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
         // program gets an error.
-        let started = thread::Builder::new().name("listing".into()).spawn(move || {
-            let listed = server.list(inode, reader);
-            if let Some(then) = then.take() {
-                then(listed);
-            }
-        });
+        let started = thread::Builder::new()
+            .name("listing".into())
+            .spawn(move || {
+                let listed = server.list(inode, reader);
+                if let Some(then) = then.take() {
+                    then(listed);
+                }
+            });
         if let Err(error) = started {
             tracing::error!(%error, "cannot list results");
         }
@@ -609,13 +730,16 @@ impl<K: Kernel> FileServer<K> {
     fn list(&self, inode: u64, reader: u32) -> Result<(), i32> {
         // Other programs may be waiting for the same page.
         let _one_at_a_time = lock(&self.listing);
-        let Some((listing, page)) = self.inodes().unlisted(inode) else { return Ok(()) };
+        let Some((listing, page)) = self.inodes().unlisted(inode) else {
+            return Ok(());
+        };
         let from = self.stored_reader();
         let first = page * PAGE_CHUNKS;
         let range = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
         let tree = listing.tree(range, &from).and_then(|bytes| {
             let file = FileId::of(content::hash_bytes(&bytes));
-            InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string().into())
+            InputTree::decode(file, TreeBytes(Arc::new(bytes)))
+                .map_err(|error| error.to_string().into())
         });
         match tree {
             Ok(tree) => {
@@ -634,7 +758,9 @@ impl<K: Kernel> FileServer<K> {
         let server = self.clone();
         let then = move |answer: Result<Supplied<'_>, &FetchError>| match answer {
             Ok(answer) => {
-                let attr = server.inodes_mut().add_by_id(Content::whole(file, None, answer.length));
+                let attr = server
+                    .inodes_mut()
+                    .add_by_id(Content::whole(file, None, answer.length));
                 K::found(reply, Some(&attr));
             }
             Err(FetchError::FileUnknown(_)) => K::fail_lookup(reply, libc::ENOENT),
@@ -643,13 +769,21 @@ impl<K: Kernel> FileServer<K> {
                 K::fail_lookup(reply, libc::EIO);
             }
         };
-        let wanted = Wanted { file, hash: None, length: None };
-        self.supplier.request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
+        let wanted = Wanted {
+            file,
+            hash: None,
+            length: None,
+        };
+        self.supplier
+            .request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
     }
 
     /// Cancels fetching these files unless something needs them.
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
-        files.iter().for_each(|file| self.cache.if_unneeded(*file, &|| self.supplier.forget(*file)));
+        files.iter().for_each(|file| {
+            self.cache
+                .if_unneeded(*file, &|| self.supplier.forget(*file))
+        });
         self.close_idle_files();
     }
 }
@@ -669,7 +803,11 @@ enum Registration {
 }
 
 fn wanted(content: &Content) -> Wanted {
-    Wanted { file: content.file, hash: content.hash, length: Some(content.file_length) }
+    Wanted {
+        file: content.file,
+        hash: content.hash,
+        length: Some(content.file_length),
+    }
 }
 
 /// Returns true if all blocks are in the cache, verified or not.
@@ -685,16 +823,27 @@ impl OpenFile {
         cached: Option<(Arc<Cached>, Observation)>,
         counted: Option<OpenMode>,
     ) -> Self {
-        Self { inode, content, _pin: pin, cached, counted, is_changed: AtomicBool::new(false) }
+        Self {
+            inode,
+            content,
+            _pin: pin,
+            cached,
+            counted,
+            is_changed: AtomicBool::new(false),
+        }
     }
 
     /// True if its content is not in the cache yet, or was fetched since the file was last open.
     fn is_miss(&self) -> bool {
-        let Some((cached, _)) = &self.cached else { return false };
+        let Some((cached, _)) = &self.cached else {
+            return false;
+        };
         let Content { offset, length, .. } = self.content;
         let block_size = BLOCK_SIZE as u64;
-        let mut blocks = offset / block_size..(offset + length).min(cached.length).div_ceil(block_size);
-        cached.take_filled() || !cached.is_whole() && blocks.any(|block| cached.state(block) == BlockState::Absent)
+        let mut blocks =
+            offset / block_size..(offset + length).min(cached.length).div_ceil(block_size);
+        cached.take_filled()
+            || !cached.is_whole() && blocks.any(|block| cached.state(block) == BlockState::Absent)
     }
 
     fn mode(&self) -> OpenMode {
@@ -705,14 +854,21 @@ impl OpenFile {
 impl<K: Kernel> OpenFiles<K> {
     fn new(next: u64) -> Self {
         let (files, by_inode, changed) = Default::default();
-        Self { next, files, by_inode, idle: IdleFiles::default(), changed }
+        Self {
+            next,
+            files,
+            by_inode,
+            idle: IdleFiles::default(),
+            changed,
+        }
     }
 
     /// Forgets a file that is not open.
     fn remove_unused(&mut self, inode: u64) {
         // If another thread holds a reference, it is about to open or close the file and will call this again.
         let open_inode = self.by_inode.get_mut(&inode).and_then(Arc::get_mut);
-        let open_inode = open_inode.map(|open_inode| open_inode.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let open_inode = open_inode
+            .map(|open_inode| open_inode.get_mut().unwrap_or_else(PoisonError::into_inner));
         if open_inode.is_some_and(|open_inode| open_inode.counts.is_idle()) {
             self.by_inode.remove(&inode);
         }

@@ -156,7 +156,11 @@ pub struct InodeTable {
 
 /// A job's directories before they have inode numbers.
 enum PathTree {
-    Directory { children: BTreeMap<Vec<u8>, PathTree>, mode: u32, modified: EntryTime },
+    Directory {
+        children: BTreeMap<Vec<u8>, PathTree>,
+        mode: u32,
+        modified: EntryTime,
+    },
     Inode(u64),
 }
 
@@ -185,13 +189,20 @@ impl InodeTable {
     ) -> Result<(), BaseWithdrawn> {
         assert!(!self.jobs.contains_key(&job), "{job} is shown already");
         let mut root = match base {
-            Some(base) => PathTree::Inode(split(self.jobs.get(&base).ok_or(BaseWithdrawn)?.inode).1),
+            Some(base) => {
+                PathTree::Inode(split(self.jobs.get(&base).ok_or(BaseWithdrawn)?.inode).1)
+            }
             None => self.empty_directory(),
         };
-        let (mut trees, mut files, mut directories) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let (mut trees, mut files, mut directories) =
+            (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for PublishedInput { path, kind } in inputs {
             let leaf = match kind {
-                InputKind::File { content, mode, modified } => {
+                InputKind::File {
+                    content,
+                    mode,
+                    modified,
+                } => {
                     files.insert(content.file);
                     // As in a tree, the owner can write to it through the overlay.
                     self.file_inode(content, mode | 0o600, modified)
@@ -212,47 +223,77 @@ impl InodeTable {
                 }
                 InputKind::Listing(listing) => {
                     files.insert(listing.file);
-                    let inode = self.add(Inode::Listing { listing, pages: BTreeMap::new() });
+                    let inode = self.add(Inode::Listing {
+                        listing,
+                        pages: BTreeMap::new(),
+                    });
                     directories.push(inode);
                     inode
                 }
             };
             *self.descend(&mut root, &path) = PathTree::Inode(leaf);
         }
-        let position = self.owners.iter().position(|known| *known == owner).unwrap_or_else(|| {
-            self.owners.push(owner);
-            self.owners.len() - 1
-        });
+        let position = self
+            .owners
+            .iter()
+            .position(|known| *known == owner)
+            .unwrap_or_else(|| {
+                self.owners.push(owner);
+                self.owners.len() - 1
+            });
         // Its root needs a new number even if nothing was added: the kernel may remember the old one.
         self.children_of(&mut root);
         let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
         let inode = self.number(root, &mut directories) | bits;
-        self.jobs.insert(job, JobInodes { inode, directories, trees, files });
+        self.jobs.insert(
+            job,
+            JobInodes {
+                inode,
+                directories,
+                trees,
+                files,
+            },
+        );
         Ok(())
     }
 
     fn next_view(&mut self) -> u64 {
-        let used: BTreeSet<u64> = self.jobs.values().map(|job| (job.inode & VIEW_BITS) >> VIEW_SHIFT).collect();
+        let used: BTreeSet<u64> = self
+            .jobs
+            .values()
+            .map(|job| (job.inode & VIEW_BITS) >> VIEW_SHIFT)
+            .collect();
         let mut views = (1..=VIEWS).map(|step| (self.view + step) % VIEWS);
-        self.view = views.find(|view| !used.contains(view)).unwrap_or((self.view + 1) % VIEWS);
+        self.view = views
+            .find(|view| !used.contains(view))
+            .unwrap_or((self.view + 1) % VIEWS);
         self.view
     }
 
     fn empty_directory(&self) -> PathTree {
-        PathTree::Directory { children: BTreeMap::new(), mode: 0o755, modified: self.modified }
+        PathTree::Directory {
+            children: BTreeMap::new(),
+            mode: 0o755,
+            modified: self.modified,
+        }
     }
 
     fn is_directory(&self, tree: &PathTree) -> bool {
         match tree {
             PathTree::Directory { .. } => true,
-            PathTree::Inode(inode) => self.attr(*inode).is_some_and(|attr| attr.kind == EntryKind::Directory),
+            PathTree::Inode(inode) => self
+                .attr(*inode)
+                .is_some_and(|attr| attr.kind == EntryKind::Directory),
         }
     }
 
     /// Returns the place of a path. Whatever lies above it becomes a directory.
     fn descend<'a>(&self, mut tree: &'a mut PathTree, path: &[u8]) -> &'a mut PathTree {
         for name in path.split(|byte| *byte == b'/') {
-            tree = self.children_of(tree).entry(name.to_vec()).or_insert_with(|| self.empty_directory());
+            tree = self
+                .children_of(tree)
+                .entry(name.to_vec())
+                .or_insert_with(|| self.empty_directory());
         }
         tree
     }
@@ -266,7 +307,11 @@ impl InodeTable {
                 false
             });
             *tree = match self.attr(inode).filter(|_| is_listed) {
-                Some(Attr { mode, modified, .. }) => PathTree::Directory { children, mode, modified },
+                Some(Attr { mode, modified, .. }) => PathTree::Directory {
+                    children,
+                    mode,
+                    modified,
+                },
                 None => self.empty_directory(),
             };
         }
@@ -278,7 +323,9 @@ impl InodeTable {
 
     /// Removes a job, and returns its input files. Does nothing if the job has no inputs here.
     pub fn withdraw(&mut self, job: JobId) -> BTreeSet<FileId> {
-        let Some(inodes) = self.jobs.remove(&job) else { return BTreeSet::new() };
+        let Some(inodes) = self.jobs.remove(&job) else {
+            return BTreeSet::new();
+        };
         for directory in inodes.directories {
             self.inodes.remove(&directory);
         }
@@ -289,32 +336,50 @@ impl InodeTable {
     /// Returns the listing and the page that contain this chunk directory, or `None` if there is nothing left to list.
     pub fn unlisted(&self, inode: u64) -> Option<(Arc<Listing>, u32)> {
         let (_, inode) = split(inode);
-        let (base, Inode::Listing { listing, pages }) = self.inodes.range(..=inode).next_back()? else { return None };
+        let (base, Inode::Listing { listing, pages }) = self.inodes.range(..=inode).next_back()?
+        else {
+            return None;
+        };
         let page = u32::try_from((inode - base).checked_sub(1)?).ok()? / PAGE_CHUNKS;
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
     /// Returns the listing that contains this sparse result, among those of the user who owns `inode`.
     pub fn listing_with(&self, inode: u64, file: FileId) -> Option<Arc<Listing>> {
-        let jobs = self.jobs.values().filter(|job| job.inode >> OWNER_SHIFT == inode >> OWNER_SHIFT);
+        let jobs = self
+            .jobs
+            .values()
+            .filter(|job| job.inode >> OWNER_SHIFT == inode >> OWNER_SHIFT);
         let directories = jobs.flat_map(|job| &job.directories);
         let listings = directories.filter_map(|directory| match self.inodes.get(directory) {
             Some(Inode::Listing { listing, .. }) => Some(listing),
             _ => None,
         });
-        listings.into_iter().find(|listing| listing.is_sparse(file)).cloned()
+        listings
+            .into_iter()
+            .find(|listing| listing.is_sparse(file))
+            .cloned()
     }
 
     /// Adds the page that contains the chunk directory `inode`. Does nothing if the job was removed meanwhile.
     pub fn add_page(&mut self, inode: u64, page: u32, tree: Arc<InputTree>) {
         let (_, inode) = split(inode);
-        let Some((base, Inode::Listing { .. })) = self.inodes.range(..=inode).next_back() else { return };
-        let (base, files) = (*base, tree.files().map(|(file, ..)| file).collect::<Vec<_>>());
+        let Some((base, Inode::Listing { .. })) = self.inodes.range(..=inode).next_back() else {
+            return;
+        };
+        let (base, files) = (
+            *base,
+            tree.files().map(|(file, ..)| file).collect::<Vec<_>>(),
+        );
         let tree = self.add_tree(tree);
         if let Some(Inode::Listing { pages, .. }) = self.inodes.get_mut(&base) {
             pages.insert(page, tree);
         }
-        for job in self.jobs.values_mut().filter(|job| job.directories.contains(&base)) {
+        for job in self
+            .jobs
+            .values_mut()
+            .filter(|job| job.directories.contains(&base))
+        {
             job.trees.insert(tree);
             job.files.extend(&files);
         }
@@ -322,7 +387,10 @@ impl InodeTable {
 
     /// Returns the jobs that have this stored file as an input or within an input tree.
     pub fn jobs_with(&self, file: FileId) -> impl Iterator<Item = JobId> {
-        self.jobs.iter().filter(move |(_, inodes)| inodes.files.contains(&file)).map(|(job, _)| *job)
+        self.jobs
+            .iter()
+            .filter(move |(_, inodes)| inodes.files.contains(&file))
+            .map(|(job, _)| *job)
     }
 
     /// Adds a stored file under `by-id`.
@@ -339,13 +407,19 @@ impl InodeTable {
                 _ => Lookup::Absent,
             },
             BY_ID => {
-                let Some(file) = parsed::<FileId>(name) else { return Lookup::Absent };
+                let Some(file) = parsed::<FileId>(name) else {
+                    return Lookup::Absent;
+                };
                 let shown = self.whole_file(file).and_then(|inode| self.attr(inode));
                 shown.map_or(Lookup::ById(file), Lookup::Found)
             }
             JOBS => {
-                let Some(job) = parsed::<JobId>(name) else { return Lookup::Absent };
-                self.jobs.get(&job).map_or(Lookup::Missing, |inodes| self.found(inodes.inode))
+                let Some(job) = parsed::<JobId>(name) else {
+                    return Lookup::Absent;
+                };
+                self.jobs
+                    .get(&job)
+                    .map_or(Lookup::Missing, |inodes| self.found(inodes.inode))
             }
             parent => self.lookup_below(split(parent), name),
         }
@@ -361,7 +435,9 @@ impl InodeTable {
             }
             Some(Target::TreeEntry(inodes, entry)) => {
                 let child = inodes.tree.tree.find(entry, name);
-                child.map_or(Lookup::Absent, |child| self.found(owner | inodes.of_entry(child)))
+                child.map_or(Lookup::Absent, |child| {
+                    self.found(owner | inodes.of_entry(child))
+                })
             }
             Some(Target::Unlisted) => Lookup::Unlisted,
             Some(Target::Listing(listing, first)) => match listing.chunk(name) {
@@ -377,19 +453,49 @@ impl InodeTable {
         let (owner, plain) = split(inode);
         let user = *self.owners.get((owner >> OWNER_SHIFT) as usize)?;
         let (kind, modified) = (EntryKind::Directory, self.modified);
-        let directory = Attr { inode, kind, length: 0, mode: 0o755, user, modified };
+        let directory = Attr {
+            inode,
+            kind,
+            length: 0,
+            mode: 0o755,
+            user,
+            modified,
+        };
         if matches!(inode, ROOT | BY_ID | JOBS) {
             return Some(directory);
         }
         let attr = match self.find(plain)? {
-            Target::Directory { mode, modified, .. } => Attr { mode, modified, ..directory },
+            Target::Directory { mode, modified, .. } => Attr {
+                mode,
+                modified,
+                ..directory
+            },
             Target::Unlisted | Target::Listing(..) => directory,
-            Target::File { content, mode, modified } => {
-                Attr { inode, kind: EntryKind::File, length: content.length, mode, user, modified }
-            }
-            Target::TreeEntry(inodes, entry) => Attr { user, ..inodes.tree.attr(entry, inode) },
+            Target::File {
+                content,
+                mode,
+                modified,
+            } => Attr {
+                inode,
+                kind: EntryKind::File,
+                length: content.length,
+                mode,
+                user,
+                modified,
+            },
+            Target::TreeEntry(inodes, entry) => Attr {
+                user,
+                ..inodes.tree.attr(entry, inode)
+            },
         };
-        Some(if attr.kind == EntryKind::Directory { attr } else { Attr { inode: inode & !VIEW_BITS, ..attr } })
+        Some(if attr.kind == EntryKind::Directory {
+            attr
+        } else {
+            Attr {
+                inode: inode & !VIEW_BITS,
+                ..attr
+            }
+        })
     }
 
     /// Returns the target of a symbolic link.
@@ -406,50 +512,75 @@ impl InodeTable {
     pub fn content(&self, inode: u64) -> Option<Content> {
         match self.find(split(inode).1)? {
             Target::File { content, .. } => Some(*content),
-            Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::File => Some(inodes.tree.content(entry)),
+            Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::File => {
+                Some(inodes.tree.content(entry))
+            }
             _ => None,
         }
     }
 
     /// Calls `add` for each entry of a directory, starting at position `from`, until `add` returns true to indicate
     /// that its buffer is full. Returns false if the inode is not a directory.
-    pub fn entries(&self, inode: u64, from: u64, add: &mut dyn FnMut(u64, &[u8], &Attr) -> bool) -> bool {
+    pub fn entries(
+        &self,
+        inode: u64,
+        from: u64,
+        add: &mut dyn FnMut(u64, &[u8], &Attr) -> bool,
+    ) -> bool {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         let (owner, inode) = split(inode);
         let mut add = |at: usize, name: &[u8], child: u64| {
             // A child inherits the owner bits of its parent. The numbers of job directories already include theirs.
-            let Some(attr) = self.attr(owner | child) else { return false };
+            let Some(attr) = self.attr(owner | child) else {
+                return false;
+            };
             add(at as u64 + 1, name, &attr)
         };
         match inode {
             ROOT => {
                 let names: [(&[u8], u64); 2] = [(b"by-id", BY_ID), (b"job", JOBS)];
-                let _ = names.iter().enumerate().skip(from).any(|(at, (name, child))| add(at, name, *child));
+                let _ = names
+                    .iter()
+                    .enumerate()
+                    .skip(from)
+                    .any(|(at, (name, child))| add(at, name, *child));
                 return true;
             }
             BY_ID => return true,
             JOBS => {
                 let mut jobs = self.jobs.iter().enumerate().skip(from);
-                let _ = jobs.any(|(at, (job, inodes))| add(at, job.to_string().as_bytes(), inodes.inode));
+                let _ = jobs
+                    .any(|(at, (job, inodes))| add(at, job.to_string().as_bytes(), inodes.inode));
                 return true;
             }
             _ => {}
         }
         match self.find(inode) {
             Some(Target::Directory { children, .. }) => {
-                let _ = children.iter().enumerate().skip(from).any(|(at, (name, child))| add(at, name, *child));
+                let _ = children
+                    .iter()
+                    .enumerate()
+                    .skip(from)
+                    .any(|(at, (name, child))| add(at, name, *child));
                 true
             }
             Some(Target::TreeEntry(inodes, entry)) => {
                 let tree = &inodes.tree.tree;
                 let mut children = tree.children(entry).enumerate().skip(from);
-                let _ = children.any(|(at, child)| add(at, tree.name(&tree.entries()[child]), inodes.of_entry(child)));
+                let _ = children.any(|(at, child)| {
+                    add(
+                        at,
+                        tree.name(&tree.entries()[child]),
+                        inodes.of_entry(child),
+                    )
+                });
                 entry.kind() == EntryKind::Directory
             }
             Some(Target::Listing(listing, first)) => {
                 let count = listing.count() as usize;
                 let mut chunks = from.min(count)..count;
-                let _ = chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
+                let _ =
+                    chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
                 true
             }
             Some(Target::File { .. } | Target::Unlisted) | None => false,
@@ -475,24 +606,54 @@ impl InodeTable {
         match owner {
             Inode::Tree { shown, .. } => {
                 let inodes = shown.as_ref()?;
-                Some(Target::TreeEntry(inodes, inodes.tree.tree.entries().get((inode - base) as usize)?))
+                Some(Target::TreeEntry(
+                    inodes,
+                    inodes.tree.tree.entries().get((inode - base) as usize)?,
+                ))
             }
             Inode::Listing { listing, pages } => {
                 let Some(chunk) = (inode - base).checked_sub(1) else {
                     return Some(Target::Listing(listing, base + 1));
                 };
-                let chunk = u32::try_from(chunk).ok().filter(|chunk| *chunk < listing.count())?;
-                let Some(tree) = pages.get(&(chunk / PAGE_CHUNKS)) else { return Some(Target::Unlisted) };
-                let Some(Inode::Tree { shown: Some(inodes), .. }) = self.inodes.get(tree) else { return None };
+                let chunk = u32::try_from(chunk)
+                    .ok()
+                    .filter(|chunk| *chunk < listing.count())?;
+                let Some(tree) = pages.get(&(chunk / PAGE_CHUNKS)) else {
+                    return Some(Target::Unlisted);
+                };
+                let Some(Inode::Tree {
+                    shown: Some(inodes),
+                    ..
+                }) = self.inodes.get(tree)
+                else {
+                    return None;
+                };
                 let entries = inodes.tree.tree.entries();
-                let at = inodes.tree.tree.find(&entries[0], listing.name(chunk).as_bytes())?;
+                let at = inodes
+                    .tree
+                    .tree
+                    .find(&entries[0], listing.name(chunk).as_bytes())?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
             Inode::Directory { .. } | Inode::File { .. } if inode != *base => None,
-            Inode::Directory { children, mode, modified } => {
-                Some(Target::Directory { children, mode: *mode, modified: *modified })
-            }
-            Inode::File { content, mode, modified } => Some(Target::File { content, mode: *mode, modified: *modified }),
+            Inode::Directory {
+                children,
+                mode,
+                modified,
+            } => Some(Target::Directory {
+                children,
+                mode: *mode,
+                modified: *modified,
+            }),
+            Inode::File {
+                content,
+                mode,
+                modified,
+            } => Some(Target::File {
+                content,
+                mode: *mode,
+                modified: *modified,
+            }),
         }
     }
 
@@ -511,12 +672,18 @@ impl InodeTable {
     fn file_inode(&mut self, content: Content, mode: u32, modified: EntryTime) -> u64 {
         let key = (content.file, content.offset, content.length, mode, modified);
         let Some(inode) = self.files.get(&key).copied() else {
-            let inode = self.add(Inode::File { content, mode, modified });
+            let inode = self.add(Inode::File {
+                content,
+                mode,
+                modified,
+            });
             self.files.insert(key, inode);
             return inode;
         };
         // The hash may have been unknown before.
-        if let (Some(Inode::File { content: known, .. }), Some(_)) = (self.inodes.get_mut(&inode), content.hash) {
+        if let (Some(Inode::File { content: known, .. }), Some(_)) =
+            (self.inodes.get_mut(&inode), content.hash)
+        {
             known.hash = content.hash;
         }
         inode
@@ -561,10 +728,21 @@ impl InodeTable {
     fn number(&mut self, tree: PathTree, directories: &mut Vec<u64>) -> u64 {
         let (children, mode, modified) = match tree {
             PathTree::Inode(inode) => return inode,
-            PathTree::Directory { children, mode, modified } => (children, mode, modified),
+            PathTree::Directory {
+                children,
+                mode,
+                modified,
+            } => (children, mode, modified),
         };
-        let children = children.into_iter().map(|(name, child)| (name, self.number(child, directories))).collect();
-        let inode = self.add(Inode::Directory { children, mode, modified });
+        let children = children
+            .into_iter()
+            .map(|(name, child)| (name, self.number(child, directories)))
+            .collect();
+        let inode = self.add(Inode::Directory {
+            children,
+            mode,
+            modified,
+        });
         directories.push(inode);
         inode
     }
@@ -572,7 +750,10 @@ impl InodeTable {
 
 impl TreeInodes {
     fn of_entry(&self, entry: usize) -> u64 {
-        self.large.get(&(entry as u32)).copied().unwrap_or(self.base + entry as u64)
+        self.large
+            .get(&(entry as u32))
+            .copied()
+            .unwrap_or(self.base + entry as u64)
     }
 }
 

@@ -38,7 +38,13 @@ pub struct Content {
 
 impl Content {
     pub fn whole(file: FileId, hash: Option<Hash>, length: u64) -> Self {
-        Self { file, hash, file_length: length, offset: 0, length }
+        Self {
+            file,
+            hash,
+            file_length: length,
+            offset: 0,
+            length,
+        }
     }
 
     pub fn is_whole(&self) -> bool {
@@ -98,19 +104,29 @@ impl InputTree {
     /// Decodes and checks the stored file `file`.
     pub fn decode(file: FileId, bytes: TreeBytes) -> Result<Self, TreeError> {
         let tree = wire::tree::Tree::decode(bytes)?;
-        let is_large = |entry: &Entry| entry.kind() == EntryKind::File && entry.length() > PACKED_SIZE_MAX;
-        let large = tree.entries().iter().enumerate().filter(|(_, entry)| is_large(entry));
+        let is_large =
+            |entry: &Entry| entry.kind() == EntryKind::File && entry.length() > PACKED_SIZE_MAX;
+        let large = tree
+            .entries()
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| is_large(entry));
         let large = large.map(|(at, _)| at as u32).collect();
         Ok(Self { file, tree, large })
     }
 
     /// Returns the id, hash and length of each stored file that holds contents of the tree.
     pub fn files(&self) -> impl Iterator<Item = (FileId, Hash, u64)> {
-        self.tree.files().iter().map(|file| (file.file(), file.hash, file.length.get()))
+        self.tree
+            .files()
+            .iter()
+            .map(|file| (file.file(), file.hash, file.length.get()))
     }
 
     pub(super) fn content(&self, entry: &Entry) -> Content {
-        let stored = entry.place().and_then(|(at, offset)| Some((self.tree.files().get(at as usize)?, offset)));
+        let stored = entry
+            .place()
+            .and_then(|(at, offset)| Some((self.tree.files().get(at as usize)?, offset)));
         match stored {
             Some((stored, offset)) => Content {
                 file: stored.file(),
@@ -127,10 +143,19 @@ impl InputTree {
         Attr {
             inode,
             kind: entry.kind(),
-            length: if entry.kind() == EntryKind::Directory { 0 } else { entry.length() },
+            length: if entry.kind() == EntryKind::Directory {
+                0
+            } else {
+                entry.length()
+            },
             // Always give the owner write access. The mount is read-only, but programs see these permissions through a
             // writable overlay.
-            mode: entry.mode() | if entry.kind() == EntryKind::Directory { 0o700 } else { 0o600 },
+            mode: entry.mode()
+                | if entry.kind() == EntryKind::Directory {
+                    0o700
+                } else {
+                    0o600
+                },
             user: 0,
             modified: entry.modified(),
         }

@@ -105,7 +105,13 @@ impl Keeper {
         server: Arc<FileServer<Fuser>>,
         current: Arc<Mutex<Option<CurrentMount>>>,
     ) -> Result<Self, MountError> {
-        let mut keeper = Self { settings, server, current, mounts: 0, mounted: None };
+        let mut keeper = Self {
+            settings,
+            server,
+            current,
+            mounts: 0,
+            mounted: None,
+        };
         keeper.mount_and_watch()?;
         Ok(keeper)
     }
@@ -141,8 +147,14 @@ impl Keeper {
     fn connect(&self, path: &Path, source: &str) -> Result<FuseConnection, MountError> {
         let mut tries = 0;
         loop {
-            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            made.map_err(|source| MountError::Directory { path: path.to_owned(), source })?;
+            let made = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path);
+            made.map_err(|source| MountError::Directory {
+                path: path.to_owned(),
+                source,
+            })?;
             match FuseConnection::open(path, source, &self.server) {
                 Ok(connection) => return Ok(connection),
                 // The watchdog of an earlier process may just have removed the directory.
@@ -171,7 +183,11 @@ impl Keeper {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            if self.mounted.as_ref().is_some_and(|(connection, _)| connection.has_ended()) {
+            if self
+                .mounted
+                .as_ref()
+                .is_some_and(|(connection, _)| connection.has_ended())
+            {
                 tracing::error!("the file system was unmounted by another process: mounting again");
                 self.unmount();
             }
@@ -183,8 +199,12 @@ impl Keeper {
                     if !is_stuck && !watchdog.send_heartbeat() {
                         tracing::error!("the watchdog of the mount has exited: starting another");
                         match self.start_watchdog() {
-                            Ok(started) => self.mounted.as_mut().expect("it is mounted").1 = started,
-                            Err(error) => tracing::error!(%error, "cannot start the watchdog of the mount"),
+                            Ok(started) => {
+                                self.mounted.as_mut().expect("it is mounted").1 = started
+                            }
+                            Err(error) => {
+                                tracing::error!(%error, "cannot start the watchdog of the mount")
+                            }
                         }
                     }
                 }
@@ -201,14 +221,22 @@ impl Keeper {
 
     fn start_watchdog(&self) -> io::Result<Watchdog> {
         let _gate = lock(&self.settings.gate);
-        Watchdog::start(&self.settings.path(), &mount_table::source(self.settings.node, self.settings.boot))
+        Watchdog::start(
+            &self.settings.path(),
+            &mount_table::source(self.settings.node, self.settings.boot),
+        )
     }
 
     fn unmount(&mut self) {
         *lock(&self.current) = None;
-        let Some((connection, watchdog)) = self.mounted.take() else { return };
+        let Some((connection, watchdog)) = self.mounted.take() else {
+            return;
+        };
         let path = self.settings.path();
-        unmount_all(&path, &mount_table::source(self.settings.node, self.settings.boot));
+        unmount_all(
+            &path,
+            &mount_table::source(self.settings.node, self.settings.boot),
+        );
         if let Err(error) = connection.join() {
             tracing::debug!(%error, "the connection of the mount was closed");
         }
@@ -241,7 +269,11 @@ impl Watchdog {
     fn start(path: &Path, source: &str) -> io::Result<Self> {
         let mut command = Command::new(WORKER_EXECUTABLE);
         command.arg0(WORKER_NAME).arg("watch").arg(path).arg(source);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::inherit()).spawn()?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::inherit())
+            .spawn()?;
         let heartbeats = child.stdin.take().expect("it is piped");
         rustix::io::ioctl_fionbio(&heartbeats, true)?;
         Ok(Self { child, heartbeats })

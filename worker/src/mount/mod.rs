@@ -52,15 +52,31 @@ pub struct Mount {
 
 impl Mount {
     /// Removes mounts left by earlier processes, then mounts the file system.
-    pub fn open(settings: MountSettings, cache: Arc<dyn FileCache>, supplier: Supplier) -> Result<Self, MountError> {
+    pub fn open(
+        settings: MountSettings,
+        cache: Arc<dyn FileCache>,
+        supplier: Supplier,
+    ) -> Result<Self, MountError> {
         let inodes = InodeTable::new(settings.mtime_s, rustix::process::geteuid().as_raw());
-        let server = Arc::new(FileServer::new(inodes, cache, supplier, settings.read_timeout));
+        let server = Arc::new(FileServer::new(
+            inodes,
+            cache,
+            supplier,
+            settings.read_timeout,
+        ));
         let (path, current) = (settings.path(), Arc::default());
         let keeper = Keeper::mount(settings, Arc::clone(&server), Arc::clone(&current))?;
         let (withdrawn, waiting) = channel::to_helper(WITHDRAWN_MAX);
-        let thread = thread::Builder::new().name("mount".into()).spawn(move || keeper.run(&waiting));
+        let thread = thread::Builder::new()
+            .name("mount".into())
+            .spawn(move || keeper.run(&waiting));
         let keeper = Mutex::new(Some((withdrawn, thread.map_err(MountError::Thread)?)));
-        Ok(Self { server, path, current, keeper })
+        Ok(Self {
+            server,
+            path,
+            current,
+            keeper,
+        })
     }
 
     pub fn path(&self) -> &Path {
@@ -73,7 +89,10 @@ impl Mount {
         let current = lock(&self.current);
         let mount = current.as_ref()?;
         // The descriptor has an error once the kernel has closed the connection.
-        let events = poll(&mut [PollFd::new(&mount.device, PollFlags::empty())], Some(&Timespec::default()));
+        let events = poll(
+            &mut [PollFd::new(&mount.device, PollFlags::empty())],
+            Some(&Timespec::default()),
+        );
         (events == Ok(0)).then_some(mount.number)
     }
 
@@ -130,7 +149,9 @@ impl Mount {
 
     /// Unmounts, even if the file system is in use.
     pub fn close(&self) {
-        let Some((withdrawn, keeper)) = lock(&self.keeper).take() else { return };
+        let Some((withdrawn, keeper)) = lock(&self.keeper).take() else {
+            return;
+        };
         drop(withdrawn);
         if keeper.join().is_err() {
             tracing::error!("the thread of the mount has panicked");

@@ -36,7 +36,10 @@ fn prefix(node: NodeId) -> String {
 pub fn unmount_earlier(node: NodeId) -> io::Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
     for _ in 0..STACKED_MAX {
-        let Some(mount) = listed()?.into_iter().find(|mount| mount.source.starts_with(&prefix(node))) else {
+        let Some(mount) = listed()?
+            .into_iter()
+            .find(|mount| mount.source.starts_with(&prefix(node)))
+        else {
             return Ok(removed);
         };
         unmount(&mount.path)?;
@@ -44,7 +47,9 @@ pub fn unmount_earlier(node: NodeId) -> io::Result<Vec<PathBuf>> {
             removed.push(mount.path);
         }
     }
-    Err(io::Error::other("mounts of an earlier process keep reappearing"))
+    Err(io::Error::other(
+        "mounts of an earlier process keep reappearing",
+    ))
 }
 
 /// Returns the mount with this source.
@@ -54,7 +59,10 @@ pub fn find(source: &str) -> io::Result<Option<WorkerMount>> {
 
 /// Unmounts the topmost mount at `path`, even if it is in use.
 pub fn unmount(path: &Path) -> io::Result<()> {
-    Ok(rustix::mount::unmount(path, UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?)
+    Ok(rustix::mount::unmount(
+        path,
+        UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+    )?)
 }
 
 /// Unmounts all mounts of this source.
@@ -98,9 +106,17 @@ fn parse(mounts: &[u8]) -> Vec<WorkerMount> {
         let source = String::from_utf8(unescape(fields.nth(1)?)).ok()?;
         let connection = device.split_once(':')?.1.parse().ok()?;
         let path = PathBuf::from(std::ffi::OsString::from_vec(path));
-        source.starts_with("ziggurat:").then_some(WorkerMount { path, source, connection })
+        source.starts_with("ziggurat:").then_some(WorkerMount {
+            path,
+            source,
+            connection,
+        })
     };
-    mounts.split(|byte| *byte == b'\n').rev().filter_map(line).collect()
+    mounts
+        .split(|byte| *byte == b'\n')
+        .rev()
+        .filter_map(line)
+        .collect()
 }
 
 /// Decodes the octal escapes that the kernel writes for spaces and some other characters.
@@ -108,7 +124,10 @@ fn unescape(field: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((first, after)) = rest.split_first() {
-        let digits = after.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = after
+            .get(..3)
+            .filter(|_| *first == b'\\')
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             Some(byte) => {
                 plain.push(byte);
@@ -133,9 +152,17 @@ mod tests {
             36 22 0:98 / /run/a\\040b\\134 ro shared:1 master:2 - fuse.zg ziggurat:n:1 rw,user_id=0\n\
             37 22 0:99 / /mnt rw - fuse.sshfs host: rw\n\
             38 22 0:100 / /run/c ro - fuse.zg ziggurat:n:2 rw\nnonsense\n";
-        let found: Vec<_> =
-            parse(mounts).into_iter().map(|mount| (mount.path, mount.source, mount.connection)).collect();
-        let expected = [("/run/c", "ziggurat:n:2", 100), ("/run/a b\\", "ziggurat:n:1", 98)];
-        assert_eq!(found, expected.map(|(path, source, minor)| (PathBuf::from(path), source.to_owned(), minor)));
+        let found: Vec<_> = parse(mounts)
+            .into_iter()
+            .map(|mount| (mount.path, mount.source, mount.connection))
+            .collect();
+        let expected = [
+            ("/run/c", "ziggurat:n:2", 100),
+            ("/run/a b\\", "ziggurat:n:1", 98),
+        ];
+        assert_eq!(
+            found,
+            expected.map(|(path, source, minor)| (PathBuf::from(path), source.to_owned(), minor))
+        );
     }
 }

@@ -59,7 +59,9 @@ impl OpenCounts {
         let passes = facts.can_pass_through() && self.cached == 0;
         match facts.is_sealed {
             true if passes => OpenMode::Passthrough,
-            false if passes && facts.length <= AWAITED_SIZE_MAX && !facts.has_waited => OpenMode::Wait,
+            false if passes && facts.length <= AWAITED_SIZE_MAX && !facts.has_waited => {
+                OpenMode::Wait
+            }
             true | false => OpenMode::Cached,
         }
     }
@@ -119,25 +121,93 @@ mod tests {
     fn a_complete_verified_file_uses_passthrough() {
         let not_open = OpenCounts::default();
         assert_eq!(not_open.decide(SEALED), OpenMode::Passthrough);
-        assert_eq!(not_open.decide(FileFacts { length: SMALL_SIZE_MAX + 1, ..SEALED }), OpenMode::Passthrough);
-        assert_eq!(not_open.decide(FileFacts { length: SMALL_SIZE_MAX, ..SEALED }), OpenMode::Cached);
-        assert_eq!(not_open.decide(FileFacts { is_piece: true, ..SEALED }), OpenMode::Cached);
-        assert_eq!(not_open.decide(FileFacts { allows_passthrough: false, ..SEALED }), OpenMode::Cached);
-        assert_eq!(OpenCounts { cached: 1, passthrough: 0 }.decide(SEALED), OpenMode::Cached);
+        assert_eq!(
+            not_open.decide(FileFacts {
+                length: SMALL_SIZE_MAX + 1,
+                ..SEALED
+            }),
+            OpenMode::Passthrough
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                length: SMALL_SIZE_MAX,
+                ..SEALED
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                is_piece: true,
+                ..SEALED
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                allows_passthrough: false,
+                ..SEALED
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            OpenCounts {
+                cached: 1,
+                passthrough: 0
+            }
+            .decide(SEALED),
+            OpenMode::Cached
+        );
     }
 
     #[test]
     fn an_open_waits_once_and_only_for_small_files_that_can_use_passthrough() {
-        let absent = FileFacts { is_sealed: false, ..SEALED };
-        let soon = FileFacts { length: AWAITED_SIZE_MAX, ..absent };
+        let absent = FileFacts {
+            is_sealed: false,
+            ..SEALED
+        };
+        let soon = FileFacts {
+            length: AWAITED_SIZE_MAX,
+            ..absent
+        };
         let not_open = OpenCounts::default();
         assert_eq!(not_open.decide(absent), OpenMode::Cached);
         assert_eq!(not_open.decide(soon), OpenMode::Wait);
-        assert_eq!(not_open.decide(FileFacts { has_waited: true, ..soon }), OpenMode::Cached);
-        assert_eq!(not_open.decide(FileFacts { length: SMALL_SIZE_MAX, ..soon }), OpenMode::Cached);
-        assert_eq!(not_open.decide(FileFacts { allows_passthrough: false, ..soon }), OpenMode::Cached);
-        assert_eq!(not_open.decide(FileFacts { is_piece: true, ..soon }), OpenMode::Cached);
-        assert_eq!(OpenCounts { cached: 1, passthrough: 0 }.decide(soon), OpenMode::Cached);
+        assert_eq!(
+            not_open.decide(FileFacts {
+                has_waited: true,
+                ..soon
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                length: SMALL_SIZE_MAX,
+                ..soon
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                allows_passthrough: false,
+                ..soon
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            not_open.decide(FileFacts {
+                is_piece: true,
+                ..soon
+            }),
+            OpenMode::Cached
+        );
+        assert_eq!(
+            OpenCounts {
+                cached: 1,
+                passthrough: 0
+            }
+            .decide(soon),
+            OpenMode::Cached
+        );
     }
 
     proptest! {

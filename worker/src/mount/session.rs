@@ -11,9 +11,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{
-    BackgroundSession, BackingId, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, Notifier, OpenFlags, ReplyAttr, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, Request, Session, SessionACL,
+    BackgroundSession, BackingId, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
+    FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, Notifier,
+    OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, Request, Session, SessionACL,
 };
 use wire::JobId;
 use wire::limit::MIB;
@@ -49,7 +50,11 @@ impl Kernel for Fuser {
     }
 
     fn opened(reply: ReplyOpen, handle: u64, keeps_pages: bool) {
-        let keep = if keeps_pages { FopenFlags::FOPEN_KEEP_CACHE } else { FopenFlags::empty() };
+        let keep = if keeps_pages {
+            FopenFlags::FOPEN_KEEP_CACHE
+        } else {
+            FopenFlags::empty()
+        };
         reply.opened(FileHandle(handle), keep | FopenFlags::FOPEN_NOFLUSH);
     }
 
@@ -79,8 +84,14 @@ impl Kernel for Fuser {
     }
 }
 
-const ABSENT: Attr =
-    Attr { inode: 0, kind: EntryKind::File, length: 0, mode: 0, user: 0, modified: EntryTime { s: 0, ns: 0 } };
+const ABSENT: Attr = Attr {
+    inode: 0,
+    kind: EntryKind::File,
+    length: 0,
+    mode: 0,
+    user: 0,
+    modified: EntryTime { s: 0, ns: 0 },
+};
 
 fn file_attr(attr: &Attr) -> FileAttr {
     let time = content::entry_time(attr.modified);
@@ -131,7 +142,9 @@ impl Filesystem for FuseHandler {
         }
         let is_supported = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
             && config.set_max_stack_depth(STACK_DEPTH).is_ok();
-        self.server.allows_passthrough.store(is_supported, Ordering::Relaxed);
+        self.server
+            .allows_passthrough
+            .store(is_supported, Ordering::Relaxed);
         // If the kernel rejects these limits, its defaults work too.
         let _ = config.set_max_background(BACKGROUND_MAX);
         let _ = config.set_max_write(MIB as u32);
@@ -139,7 +152,8 @@ impl Filesystem for FuseHandler {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.server.lookup(request.pid(), parent.0, name.as_bytes(), reply);
+        self.server
+            .lookup(request.pid(), parent.0, name.as_bytes(), reply);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -171,7 +185,8 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.server.read(handle.0, request.pid(), offset, size, reply);
+        self.server
+            .read(handle.0, request.pid(), offset, size, reply);
     }
 
     fn release(
@@ -195,30 +210,80 @@ impl Filesystem for FuseHandler {
         } else {
             FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE
         };
-        self.server.when_listed(inode.0, request.pid(), move |listed| match listed {
-            Ok(()) => reply.opened(FileHandle(0), flags),
-            Err(error) => reply.error(Errno::from_i32(error)),
-        });
+        self.server
+            .when_listed(inode.0, request.pid(), move |listed| match listed {
+                Ok(()) => reply.opened(FileHandle(0), flags),
+                Err(error) => reply.error(Errno::from_i32(error)),
+            });
     }
 
-    fn readdir(&self, _: &Request, inode: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let is_directory = self.server.inodes().entries(inode.0, offset, &mut |next, name, attr| {
-            reply.add(INodeNo(attr.inode), next, file_type(attr.kind), OsStr::from_bytes(name))
-        });
-        if is_directory { reply.ok() } else { reply.error(Errno::ENOENT) }
+    fn readdir(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let is_directory =
+            self.server
+                .inodes()
+                .entries(inode.0, offset, &mut |next, name, attr| {
+                    reply.add(
+                        INodeNo(attr.inode),
+                        next,
+                        file_type(attr.kind),
+                        OsStr::from_bytes(name),
+                    )
+                });
+        if is_directory {
+            reply.ok()
+        } else {
+            reply.error(Errno::ENOENT)
+        }
     }
 
-    fn readdirplus(&self, _: &Request, inode: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
-        let is_directory = self.server.inodes().entries(inode.0, offset, &mut |next, name, attr| {
-            let inode = INodeNo(attr.inode);
-            reply.add(inode, next, OsStr::from_bytes(name), &TTL, &file_attr(attr), Generation(0))
-        });
-        if is_directory { reply.ok() } else { reply.error(Errno::ENOENT) }
+    fn readdirplus(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectoryPlus,
+    ) {
+        let is_directory =
+            self.server
+                .inodes()
+                .entries(inode.0, offset, &mut |next, name, attr| {
+                    let inode = INodeNo(attr.inode);
+                    reply.add(
+                        inode,
+                        next,
+                        OsStr::from_bytes(name),
+                        &TTL,
+                        &file_attr(attr),
+                        Generation(0),
+                    )
+                });
+        if is_directory {
+            reply.ok()
+        } else {
+            reply.error(Errno::ENOENT)
+        }
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let block = MIB as u32;
-        reply.statfs(0, 0, 0, 0, 0, block, wire::limit::NAME_SIZE_MAX as u32, block);
+        reply.statfs(
+            0,
+            0,
+            0,
+            0,
+            0,
+            block,
+            wire::limit::NAME_SIZE_MAX as u32,
+            block,
+        );
     }
 }
 
@@ -231,7 +296,11 @@ pub(super) struct FuseConnection {
 
 impl FuseConnection {
     /// Mounts at `path`, an empty directory.
-    pub(super) fn open(path: &Path, source: &str, server: &Arc<FileServer<Fuser>>) -> io::Result<Self> {
+    pub(super) fn open(
+        path: &Path,
+        source: &str,
+        server: &Arc<FileServer<Fuser>>,
+    ) -> io::Result<Self> {
         server.reset_open_files();
         let mut config = Config::default();
         config.mount_options = vec![
@@ -247,9 +316,18 @@ impl FuseConnection {
         config.acl = SessionACL::All;
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
-        let session = Session::new(FuseHandler { server: server.clone() }, path, &config)?;
+        let session = Session::new(
+            FuseHandler {
+                server: server.clone(),
+            },
+            path,
+            &config,
+        )?;
         let device = session.as_fd().try_clone_to_owned()?;
-        Ok(Self { session: session.spawn()?, device })
+        Ok(Self {
+            session: session.spawn()?,
+            device,
+        })
     }
 
     /// Returns true if the connection was closed by another process.
@@ -280,6 +358,8 @@ pub(super) struct NameInvalidator(Notifier);
 impl NameInvalidator {
     pub(super) fn forget_job(&self, job: JobId) {
         // Fails if the kernel has not cached the name.
-        let _ = self.0.inval_entry(INodeNo(JOBS), OsStr::new(&job.to_string()));
+        let _ = self
+            .0
+            .inval_entry(INodeNo(JOBS), OsStr::new(&job.to_string()));
     }
 }

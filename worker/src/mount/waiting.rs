@@ -44,10 +44,22 @@ pub(super) struct WaitingRequests(Mutex<Vec<WaitingRequest>>);
 
 impl WaitingRequests {
     /// Registers a request. `fail` answers it with an error.
-    pub(super) fn add<R: Send + 'static>(&self, reader: u32, reply: R, fail: fn(R)) -> Arc<SharedReply<R>> {
-        let shared = Arc::new(SharedReply { reply: Mutex::new(Some(reply)), fail });
+    pub(super) fn add<R: Send + 'static>(
+        &self,
+        reader: u32,
+        reply: R,
+        fail: fn(R),
+    ) -> Arc<SharedReply<R>> {
+        let shared = Arc::new(SharedReply {
+            reply: Mutex::new(Some(reply)),
+            fail,
+        });
         let reply = Arc::downgrade(&shared) as Weak<SharedReply<R>>;
-        lock(&self.0).push(WaitingRequest { reader, reply, is_slow: false });
+        lock(&self.0).push(WaitingRequest {
+            reader,
+            reply,
+            is_slow: false,
+        });
         shared
     }
 
@@ -55,7 +67,9 @@ impl WaitingRequests {
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
         let mut slow = Vec::new();
         lock(&self.0).retain_mut(|request| {
-            let Some(reply) = request.reply.upgrade() else { return false };
+            let Some(reply) = request.reply.upgrade() else {
+                return false;
+            };
             if std::mem::replace(&mut request.is_slow, true) {
                 slow.push((request.reader, reply));
             }

@@ -33,14 +33,19 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use node::remove::{metadata, remove_tree, set_directory_mode};
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2, statat};
+use rustix::fs::{
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2,
+    statat,
+};
 use wire::{JobId, OutputStream};
 
 use super::sweep::Sweeper;
 use crate::directory_state::{DEFAULT_ACL, DirState, directory_state};
 
 /// The subdirectories that are emptied at each start.
-const CLEARED: [&str; 8] = ["slot", "jobs", "images", "outbox", "previous", "trash", "points", "software"];
+const CLEARED: [&str; 8] = [
+    "slot", "jobs", "images", "outbox", "previous", "trash", "points", "software",
+];
 
 /// The paths below a worker's data directory.
 #[derive(Clone, Debug)]
@@ -53,10 +58,15 @@ pub(super) struct Directory {
 impl Directory {
     /// Refuses a directory that no node has used yet, if a start would delete something in it.
     pub(super) fn check_own(root: &Path) -> Result<(), String> {
-        match CLEARED.iter().map(|name| root.join(name)).find(|path| path.exists()) {
-            Some(path) if !root.join("NODE").exists() => {
-                Err(format!("a worker would delete {}: give it a directory of its own", path.display()))
-            }
+        match CLEARED
+            .iter()
+            .map(|name| root.join(name))
+            .find(|path| path.exists())
+        {
+            Some(path) if !root.join("NODE").exists() => Err(format!(
+                "a worker would delete {}: give it a directory of its own",
+                path.display()
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -64,7 +74,10 @@ impl Directory {
     /// Deletes leftovers of the previous process and creates the directories. The path becomes absolute, because
     /// programs see it.
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        let directory = Self { root: root.canonicalize()?, mount: None };
+        let directory = Self {
+            root: root.canonicalize()?,
+            mount: None,
+        };
         let left = directory.left();
         remove_tree(&left)?;
         match fs::rename(directory.root.join("slot"), &left) {
@@ -82,7 +95,9 @@ impl Directory {
         fs::create_dir_all(directory.cache())?;
         // Keep other users out. They must not read the files of jobs, nor change them while root works on them, and a
         // program that runs as root in a container could leave setuid programs there.
-        for private in ["cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash", "software"] {
+        for private in [
+            "cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash", "software",
+        ] {
             fs::set_permissions(directory.root.join(private), Permissions::from_mode(0o700))?;
         }
         Ok(directory)
@@ -103,7 +118,10 @@ impl Directory {
     /// Directory with the job's input files. The worker must not access it, because it may be on the worker's own
     /// mount.
     pub(super) fn files(&self, job: JobId) -> PathBuf {
-        let mounted = self.mount.as_ref().map(|mount| mount.join("job").join(job.to_string()));
+        let mounted = self
+            .mount
+            .as_ref()
+            .map(|mount| mount.join("job").join(job.to_string()));
         mounted.unwrap_or_else(|| self.staged_files(job))
     }
 
@@ -188,22 +206,30 @@ const HELD_ENTRIES_MAX: usize = 100_000;
 
 /// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its hard links.
 pub(super) fn held_by_tree(path: &Path) -> u64 {
-    let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else { return 0 };
+    let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
+        return 0;
+    };
     let mut held = 0;
     let mut waiting = vec![PathBuf::from(".")];
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
         // A running program may replace a directory with a link. Unreadable and vanished directories count as empty.
-        let (flags, resolve) = (OFlags::DIRECTORY | OFlags::CLOEXEC, ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV);
-        let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else { continue };
+        let (flags, resolve) = (
+            OFlags::DIRECTORY | OFlags::CLOEXEC,
+            ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV,
+        );
+        let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else {
+            continue;
+        };
         for entry in Dir::read_from(&directory).into_iter().flatten().flatten() {
             seen += 1;
             if seen > HELD_ENTRIES_MAX {
                 return held;
             }
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
-            let found =
-                statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW).ok().filter(|_| name != "." && name != "..");
+            let found = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)
+                .ok()
+                .filter(|_| name != "." && name != "..");
             let Some(found) = found else { continue };
             held += (i128::from(found.st_blocks) * 512 / i128::from(found.st_nlink).max(1)) as u64;
             if FileType::from_raw_mode(found.st_mode).is_dir() {
@@ -255,7 +281,10 @@ mod tests {
         fs::write(dir.path().join("cache/files/f"), "12345").expect("written");
         let names = |name: &str| fs::read_dir(dir.path().join(name)).map_or(0, Iterator::count);
         Directory::open(dir.path()).expect("we own it");
-        assert_eq!((names("cache/files"), names("slot"), names("jobs")), (1, 0, 0));
+        assert_eq!(
+            (names("cache/files"), names("slot"), names("jobs")),
+            (1, 0, 0)
+        );
         // Other users of the machine cannot read what programs leave.
         for name in ["slot", "outbox", "trash"] {
             let metadata = fs::metadata(dir.path().join(name)).expect("it exists");
@@ -270,7 +299,9 @@ mod tests {
         let empty = held_by_tree(dir.path());
         fs::write(dir.path().join("a/b/f"), vec![1; 1 << 20]).expect("written");
         // A sparse file has a length but uses no disk space.
-        fs::File::create(dir.path().join("sparse")).and_then(|file| file.set_len(1 << 30)).expect("created");
+        fs::File::create(dir.path().join("sparse"))
+            .and_then(|file| file.set_len(1 << 30))
+            .expect("created");
         std::os::unix::fs::symlink("/", dir.path().join("link")).expect("created");
         let held = held_by_tree(dir.path()) - empty;
         assert!((1 << 20..2 << 20).contains(&held), "{held}");

@@ -27,7 +27,12 @@ pub(super) struct DiskMonitor {
 
 impl DiskMonitor {
     pub(super) fn new(root: PathBuf, free_bytes_min: u64) -> Self {
-        Self { root, free_bytes_min, free_bytes: u64::MAX, due: Instant::default() }
+        Self {
+            root,
+            free_bytes_min,
+            free_bytes: u64::MAX,
+            due: Instant::default(),
+        }
     }
 
     pub(super) fn is_low(&self) -> bool {
@@ -53,21 +58,32 @@ impl Shell {
         // The cache gives way before anything is killed.
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {
-            may_shrink = self.inputs.give_way() || self.inputs.software.clone().give_way(|path| self.discard(path));
+            may_shrink = self.inputs.give_way()
+                || self
+                    .inputs
+                    .software
+                    .clone()
+                    .give_way(|path| self.discard(path));
             self.disk.measure(self.now);
         }
         let is_low = self.disk.is_low();
         if is_low != was_low {
             let (free, free_bytes_min) = (self.disk.free_bytes, self.disk.free_bytes_min);
             if is_low {
-                tracing::error!(free, free_bytes_min, "the disk is almost full: no program starts until space is free");
+                tracing::error!(
+                    free,
+                    free_bytes_min,
+                    "the disk is almost full: no program starts until space is free"
+                );
             } else {
                 tracing::info!(free, free_bytes_min, "the disk has enough free space again");
             }
             self.step(Event::DiskLow { is_low })?;
         }
         if is_low && !self.sweeper.is_busy() {
-            self.step(Event::DiskMeasured { usage: &self.disk_usage() })?;
+            self.step(Event::DiskMeasured {
+                usage: &self.disk_usage(),
+            })?;
         }
         Ok(())
     }
@@ -82,10 +98,18 @@ impl Shell {
     }
 
     /// Kills a run that uses `bytes` of the disk, and notes the reason for its standard error.
-    pub(super) fn evict(&mut self, slot: SlotIndex, run: u64, bytes: u64, is_engine_to_blame: bool) {
-        let [held, free, least] = [bytes, self.disk.free_bytes, self.disk.free_bytes_min].map(mebibytes);
+    pub(super) fn evict(
+        &mut self,
+        slot: SlotIndex,
+        run: u64,
+        bytes: u64,
+        is_engine_to_blame: bool,
+    ) {
+        let [held, free, least] =
+            [bytes, self.disk.free_bytes, self.disk.free_bytes_min].map(mebibytes);
         let why = if is_engine_to_blame {
-            "this run was stopped because outputs that wait for storage fill the disk of its worker".to_owned()
+            "this run was stopped because outputs that wait for storage fill the disk of its worker"
+                .to_owned()
         } else {
             format!(
                 "this run filled the disk of its worker and was killed: it used {held} while {free} were free, and \
@@ -123,6 +147,9 @@ mod tests {
 
     #[test]
     fn sizes_are_formatted_for_people() {
-        assert_eq!([0, 1 << 19, 128 << 20].map(mebibytes), ["0.0 MiB", "0.5 MiB", "128.0 MiB"]);
+        assert_eq!(
+            [0, 1 << 19, 128 << 20].map(mebibytes),
+            ["0.0 MiB", "0.5 MiB", "128.0 MiB"]
+        );
     }
 }

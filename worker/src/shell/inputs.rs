@@ -36,7 +36,9 @@ use cache::{Cache, CacheLimits};
 use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
 use mounting::{Mounted, mount};
 use secrets::RecentSecrets;
-use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult};
+use stage::{
+    JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult,
+};
 use written::WrittenSoftware;
 
 /// Interval at which reads of programs that are to end are failed.
@@ -73,19 +75,46 @@ impl InputState {
         startup: &mut Startup<'_>,
         runtime: Result<ContainerRuntime, String>,
     ) -> Result<Self, ShellError> {
-        let Startup { config, ourselves, directory, storage, gate, bell } = startup;
+        let Startup {
+            config,
+            ourselves,
+            directory,
+            storage,
+            gate,
+            bell,
+        } = startup;
         let cache_limits = CacheLimits {
-            size_max: config.cache_size_max.unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
+            size_max: config
+                .cache_size_max
+                .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
             disk: directory.cache(),
             // The cache gives way before the disk counts as almost full.
-            free_bytes_min: config.free_bytes_min.saturating_add(config.free_bytes_min / 2),
+            free_bytes_min: config
+                .free_bytes_min
+                .saturating_add(config.free_bytes_min / 2),
         };
-        let cache = Arc::new(Cache::new(Store::open(&directory.cache(), ourselves.node)?, cache_limits)?);
+        let cache = Arc::new(Cache::new(
+            Store::open(&directory.cache(), ourselves.node)?,
+            cache_limits,
+        )?);
         let certificate = ourselves.certificate.clone();
-        let settings = SupplySettings { spreads: true, ..SupplySettings::default() };
-        let supplier = Supplier::start(ourselves.node, ourselves.boot, certificate, cache.clone(), settings)?;
+        let settings = SupplySettings {
+            spreads: true,
+            ..SupplySettings::default()
+        };
+        let supplier = Supplier::start(
+            ourselves.node,
+            ourselves.boot,
+            certificate,
+            cache.clone(),
+            settings,
+        )?;
         supplier.set_holders(storage.addresses());
-        let mount = if config.fuse { mount(config, ourselves, &cache, &supplier, gate) } else { None };
+        let mount = if config.fuse {
+            mount(config, ourselves, &cache, &supplier, gate)
+        } else {
+            None
+        };
         let mounted = Mounted(mount.clone());
         if mount.is_some() {
             // Read the files of local storage nodes in place only if inputs are mounted. Otherwise a program could
@@ -95,15 +124,24 @@ impl InputState {
         directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
         let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
-        let images = Arc::new(Images::new(runtime, directory.images(), config.free_bytes_min));
+        let images = Arc::new(Images::new(
+            runtime,
+            directory.images(),
+            config.free_bytes_min,
+        ));
         let software = Arc::new(WrittenSoftware::default());
         let secrets = Arc::new(RecentSecrets::default());
         let has_masters = !config.masters.is_empty();
         let masters = has_masters.then(|| MasterQueries::new(questions_tx));
         if let Some(masters) = &masters {
             volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
-            deleted::sweep(cache.clone(), mount.clone(), masters.clone(), config.sweep_interval)
-                .map_err(cannot_start_threads)?;
+            deleted::sweep(
+                cache.clone(),
+                mount.clone(),
+                masters.clone(),
+                config.sweep_interval,
+            )
+            .map_err(cannot_start_threads)?;
         }
         let context = StagingContext {
             directory: directory.clone(),
@@ -129,8 +167,16 @@ impl InputState {
             mount,
             stage_failures: BTreeMap::new(),
             staged_jobs: BTreeMap::new(),
-            stager: OrderQueue::new(context.start(JOB_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
-            run_stager: OrderQueue::new(context.start(RUN_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
+            stager: OrderQueue::new(
+                context
+                    .start(JOB_STAGERS, &staged_tx)
+                    .map_err(cannot_start_threads)?,
+            ),
+            run_stager: OrderQueue::new(
+                context
+                    .start(RUN_STAGERS, &staged_tx)
+                    .map_err(cannot_start_threads)?,
+            ),
             has_masters,
             secrets,
             staged,
@@ -145,15 +191,27 @@ impl InputState {
     pub(super) fn counts(&self) -> InputCounts {
         let counts = match &self.mount {
             Some(mount) => mount.counts(),
-            None => InputCounts { bytes_fetched: self.supplier.bytes_fetched(), ..InputCounts::default() },
+            None => InputCounts {
+                bytes_fetched: self.supplier.bytes_fetched(),
+                ..InputCounts::default()
+            },
         };
-        let cache_bytes = self.cache.used_now().unwrap_or(self.reported_counts.cache_bytes);
-        InputCounts { cache_bytes, cache_bytes_max: self.cache.size_max(), ..counts }
+        let cache_bytes = self
+            .cache
+            .used_now()
+            .unwrap_or(self.reported_counts.cache_bytes);
+        InputCounts {
+            cache_bytes,
+            cache_bytes_max: self.cache.size_max(),
+            ..counts
+        }
     }
 
     /// The time of the next check for reads of ending programs. `None` without a mount.
     pub(super) fn reads_check_due(&self) -> Option<Instant> {
-        self.mount.is_some().then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
+        self.mount
+            .is_some()
+            .then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
     }
 
     /// Fails the reads of programs that are to end. `ending` has the process ids of their slot processes.
@@ -188,7 +246,12 @@ impl Shell {
         while let Ok(staged) = self.inputs.staged.try_recv() {
             self.on_staged(staged)?;
         }
-        while let Ok(MasterQuestion { request, question, answer }) = self.inputs.questions.try_recv() {
+        while let Ok(MasterQuestion {
+            request,
+            question,
+            answer,
+        }) = self.inputs.questions.try_recv()
+        {
             self.inputs.open_questions.insert(request, answer);
             self.step(Event::Ask { request, question })?;
         }
@@ -204,7 +267,12 @@ impl Shell {
     }
 
     fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
-        let StagingResult { job, inputs, run, result } = staged;
+        let StagingResult {
+            job,
+            inputs,
+            run,
+            result,
+        } = staged;
         let result = match (result, run) {
             (Ok(StagedFiles::Run(run)), _) => return self.on_run_staged(run.id, inputs, Ok(*run)),
             (Err(error), Some(run)) => return self.on_run_staged(run, inputs, Err(error)),
@@ -219,7 +287,9 @@ impl Shell {
             self.release_inputs(job);
         }
         self.inputs.stage_failures.remove(&job);
-        let Err(error) = result else { return self.step(Event::Staged { job }) };
+        let Err(error) = result else {
+            return self.step(Event::Staged { job });
+        };
         tracing::warn!(%job, %error, "cannot fetch the inputs");
         self.check_disk()?;
         let is_temporary = error.kind == Disturbance::Temporary;
@@ -233,7 +303,10 @@ impl Shell {
     pub(super) fn release_inputs(&mut self, job: JobId) {
         self.inputs.staged_jobs.remove(&job);
         self.inputs.cache.release(job);
-        self.inputs.images.clone().release(job, |path| self.discard(path));
+        self.inputs
+            .images
+            .clone()
+            .release(job, |path| self.discard(path));
         // This comes last, because it cancels fetches of files that no job needs any more.
         if let Some(mount) = &self.inputs.mount {
             mount.withdraw(job);

@@ -13,7 +13,10 @@ pub(super) struct OrderQueue<T> {
 
 impl<T> OrderQueue<T> {
     pub(super) fn new(orders: Orders<T>) -> Self {
-        Self { orders, waiting: VecDeque::new() }
+        Self {
+            orders,
+            waiting: VecDeque::new(),
+        }
     }
 
     pub(super) fn push(&mut self, order: T) {

@@ -39,13 +39,36 @@ pub(super) struct OutputState {
 
 impl OutputState {
     /// Starts the helper threads. Also returns the runs that the earlier process of this worker left.
-    pub(super) fn start(startup: &Startup<'_>, cache: Arc<Cache>, now: WallTime) -> io::Result<(Self, Vec<LeftRun>)> {
-        let Startup { config, ourselves, directory, storage, bell, .. } = startup;
+    pub(super) fn start(
+        startup: &Startup<'_>,
+        cache: Arc<Cache>,
+        now: WallTime,
+    ) -> io::Result<(Self, Vec<LeftRun>)> {
+        let Startup {
+            config,
+            ourselves,
+            directory,
+            storage,
+            bell,
+            ..
+        } = startup;
         let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
-        let disk = OutboxDisk { root: config.dir.clone(), free_bytes_min: config.free_bytes_min };
-        let uploader =
-            Uploader::start(ourselves.clone(), storage.clone(), config.output_size_max, disk, cache, uploaded_tx)?;
-        let limits = OutputLimits { size_max: config.output_size_max, free_bytes_min: config.free_bytes_min / 2 };
+        let disk = OutboxDisk {
+            root: config.dir.clone(),
+            free_bytes_min: config.free_bytes_min,
+        };
+        let uploader = Uploader::start(
+            ourselves.clone(),
+            storage.clone(),
+            config.output_size_max,
+            disk,
+            cache,
+            uploaded_tx,
+        )?;
+        let limits = OutputLimits {
+            size_max: config.output_size_max,
+            free_bytes_min: config.free_bytes_min / 2,
+        };
         let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
         let left_runs = collect_left(directory, limits, now, &left_tx)?;
         let outputs = Self {
@@ -67,7 +90,10 @@ impl OutputState {
     }
 
     pub(super) fn upload(&mut self, run: u64) {
-        let outputs = self.outbox.get(&run).expect("outputs are collected before they are uploaded");
+        let outputs = self
+            .outbox
+            .get(&run)
+            .expect("outputs are collected before they are uploaded");
         self.uploader.push(outputs.clone());
     }
 }
@@ -82,11 +108,18 @@ impl Shell {
         }
         while let Ok(Uploaded { file, parcels }) = self.outputs.uploaded.try_recv() {
             self.on_uploaded(&parcels);
-            self.step(Event::Uploaded { file: file.as_ref(), parcels: &parcels })?;
+            self.step(Event::Uploaded {
+                file: file.as_ref(),
+                parcels: &parcels,
+            })?;
         }
         while let Some(read) = self.outputs.reader.next() {
             // If the run has ended, these bytes may belong to the next run in its slot.
-            let frame = if self.runs.slots.is_running(read.slot, read.run) { read.frame } else { read.empty };
+            let frame = if self.runs.slots.is_running(read.slot, read.run) {
+                read.frame
+            } else {
+                read.empty
+            };
             self.perform(Action::Send { to: read.to, frame })?;
         }
         self.outputs.uploader.flush();
@@ -95,7 +128,11 @@ impl Shell {
 
     /// Deletes the outputs of a run from the outbox.
     pub(super) fn release_outputs(&mut self, run: u64) {
-        let outputs = self.outputs.outbox.remove(&run).expect("outputs are collected before they are released");
+        let outputs = self
+            .outputs
+            .outbox
+            .remove(&run)
+            .expect("outputs are collected before they are released");
         self.outputs.outbox_memory -= outputs.memory();
         for file in outputs.files() {
             self.discard(file);

@@ -63,7 +63,11 @@ impl RunState {
         let mut slots = SlotPool::new(startup.gate.clone(), &hidden_paths(startup), groups)?;
         let mount = mount.and_then(Mount::current);
         slots.open(0, &startup.directory);
-        let level = if startup.config.sandbox { slots.find_level(0, mount, sweeper)? } else { SandboxLevel::None };
+        let level = if startup.config.sandbox {
+            slots.find_level(0, mount, sweeper)?
+        } else {
+            SandboxLevel::None
+        };
         tracing::info!(%level, "selected the sandbox level for programs");
         let isolates = slots.can_isolate(0, level, sweeper)?;
         for slot in 0..settings.slots {
@@ -88,22 +92,42 @@ impl RunState {
 /// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all that this process may use.
 pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
     let usable = sched_getaffinity(None)?;
-    let usable: Vec<u32> = (0..CpuSet::MAX_CPU).filter(|cpu| usable.is_set(*cpu)).map(|cpu| cpu as u32).collect();
+    let usable: Vec<u32> = (0..CpuSet::MAX_CPU)
+        .filter(|cpu| usable.is_set(*cpu))
+        .map(|cpu| cpu as u32)
+        .collect();
     if let Some(cpu) = chosen.iter().find(|cpu| !usable.contains(cpu)) {
-        return Err(io::Error::other(format!("the setting `cpus` has {cpu}, but only {usable:?} can be used")));
+        return Err(io::Error::other(format!(
+            "the setting `cpus` has {cpu}, but only {usable:?} can be used"
+        )));
     }
-    Ok(if chosen.is_empty() { usable } else { chosen.to_vec() })
+    Ok(if chosen.is_empty() {
+        usable
+    } else {
+        chosen.to_vec()
+    })
 }
 
 /// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs must not see keys or
 /// the files of other jobs.
 fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
-    let Startup { config, directory, .. } = startup;
-    let mut paths = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"].map(PathBuf::from).to_vec();
-    paths.extend([node::directory::state_dir(), directory.root().to_owned(), config.certificate.clone()]);
+    let Startup {
+        config, directory, ..
+    } = startup;
+    let mut paths = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"]
+        .map(PathBuf::from)
+        .to_vec();
+    paths.extend([
+        node::directory::state_dir(),
+        directory.root().to_owned(),
+        config.certificate.clone(),
+    ]);
     paths.extend(config.certificates_dir.clone());
     paths.extend(directory.mount.clone());
     paths.extend(config.storage_dirs.iter().chain(&config.hidden).cloned());
     // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
-    paths.iter().filter_map(|path| path.canonicalize().ok()).collect()
+    paths
+        .iter()
+        .filter_map(|path| path.canonicalize().ok())
+        .collect()
 }

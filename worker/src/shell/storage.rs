@@ -15,13 +15,19 @@ pub(super) struct StorageList(Arc<Mutex<Vec<HolderAddress>>>);
 impl StorageList {
     /// The nodes listed in the settings.
     pub(super) fn of_settings(servers: &[node::settings::Server]) -> Self {
-        let address = |server: &node::settings::Server| HolderAddress::control(&server.endpoint, Some(server.key));
+        let address = |server: &node::settings::Server| {
+            HolderAddress::control(&server.endpoint, Some(server.key))
+        };
         let addresses = servers.iter().map(address).collect();
         Self(Arc::new(Mutex::new(addresses)))
     }
 
     pub(super) fn replace(&self, nodes: &[NodeRecord]) {
-        let addresses = nodes.iter().filter(|node| !node.endpoint.is_empty()).map(HolderAddress::of_node).collect();
+        let addresses = nodes
+            .iter()
+            .filter(|node| !node.endpoint.is_empty())
+            .map(HolderAddress::of_node)
+            .collect();
         *lock(&self.0) = addresses;
     }
 
@@ -38,7 +44,10 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn new(ourselves: LocalIdentity, list: StorageList) -> Self {
-        Self { list, holders: Holders::new(ourselves) }
+        Self {
+            list,
+            holders: Holders::new(ourselves),
+        }
     }
 
     /// Returns the current nodes, and closes connections to all others.

@@ -26,13 +26,20 @@ impl Sweeper {
         let (orders, waiting) = channel::to_helper::<PathBuf>(WAITING_MAX);
         let pending = Arc::new(AtomicUsize::new(0));
         let count = pending.clone();
-        thread::Builder::new().name("sweeper".into()).spawn(move || {
-            while let Ok(path) = waiting.recv() {
-                remove(&path);
-                count.fetch_sub(1, Ordering::Relaxed);
-            }
-        })?;
-        Ok(Self { trash, number: 0, orders, pending })
+        thread::Builder::new()
+            .name("sweeper".into())
+            .spawn(move || {
+                while let Ok(path) = waiting.recv() {
+                    remove(&path);
+                    count.fetch_sub(1, Ordering::Relaxed);
+                }
+            })?;
+        Ok(Self {
+            trash,
+            number: 0,
+            orders,
+            pending,
+        })
     }
 
     /// True while deletions are pending that will free disk space.

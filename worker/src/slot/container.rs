@@ -27,7 +27,10 @@ const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
 const VOLATILE_OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work,volatile";
 
 /// Left by the overlay of the previous run; see `Sandbox::clear_overlay_mark`.
-const INPUTS_MARK: [&CStr; 2] = [c"../overlay/work/incompat/volatile/dirty", c"../overlay/work/incompat/volatile"];
+const INPUTS_MARK: [&CStr; 2] = [
+    c"../overlay/work/incompat/volatile/dirty",
+    c"../overlay/work/incompat/volatile",
+];
 
 /// The operation that failed in the new process.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +60,8 @@ pub(super) struct ContainerLaunch<'a> {
 impl ContainerLaunch<'_> {
     /// Returns the process id once the program has been executed, or the operation that failed.
     pub(super) fn start(&self) -> Result<pid_t, (LaunchStep, Errno)> {
-        let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
+        let (reader, writer) =
+            pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = self.inputs.map(inputs_options);
         // SAFETY: the child makes only system calls, so it does not matter what the other thread was doing.
         let pid = unsafe { libc::fork() };
@@ -80,7 +84,10 @@ impl ContainerLaunch<'_> {
         }
         let _ = waitpid(Pid::from_raw(pid), WaitOptions::empty());
         let [step, errno @ ..] = message;
-        Err((LaunchStep::ALL[usize::from(step)], Errno::from_raw_os_error(i32::from_le_bytes(errno))))
+        Err((
+            LaunchStep::ALL[usize::from(step)],
+            Errno::from_raw_os_error(i32::from_le_bytes(errno)),
+        ))
     }
 
     /// Runs in the new process. Returns only if it fails.
@@ -97,12 +104,18 @@ impl ContainerLaunch<'_> {
         let isolated = setpgid(None, None)
             // SAFETY: only unsharing the descriptor table would be unsafe.
             .and_then(|()| unsafe { unshare_unsafe(UnshareFlags::NEWNS) })
-            .and_then(|()| mount_change(c"/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE))
+            .and_then(|()| {
+                mount_change(
+                    c"/",
+                    MountPropagationFlags::REC | MountPropagationFlags::PRIVATE,
+                )
+            })
             .and_then(|()| chdir(self.directory));
         if let Err(errno) = isolated {
             return (LaunchStep::Isolate, errno);
         }
-        let mount_overlay = |options: &CStr| mount(c"zg", c"root", c"overlay", MountFlags::NODEV, options);
+        let mount_overlay =
+            |options: &CStr| mount(c"zg", c"root", c"overlay", MountFlags::NODEV, options);
         if let Err(errno) = mount_overlay(VOLATILE_OPTIONS).or_else(|_| mount_overlay(OPTIONS)) {
             return (LaunchStep::Mount, errno);
         }
@@ -115,7 +128,13 @@ impl ContainerLaunch<'_> {
         // Fails on machines without control groups, which have nothing to hide.
         let _ = mount(c"zg", GROUPS, c"tmpfs", MountFlags::empty(), None);
         // SAFETY: the strings live as long as this process, and both lists end in a null pointer.
-        unsafe { libc::execve(self.program.as_ptr(), self.arguments.as_ptr(), self.variables.as_ptr()) };
+        unsafe {
+            libc::execve(
+                self.program.as_ptr(),
+                self.arguments.as_ptr(),
+                self.variables.as_ptr(),
+            )
+        };
         (LaunchStep::Execute, last_errno())
     }
 }

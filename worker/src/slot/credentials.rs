@@ -26,10 +26,26 @@ pub(crate) const CLUSTER_USER_HOME: &str = "/tmp";
 impl Credentials {
     /// Returns the contents of `/etc/passwd` and `/etc/group` with entries for this user and its group.
     pub(crate) fn added_to(&self, [passwd, group]: [&str; 2], name: &str) -> [String; 2] {
-        let Self { user, group: id, .. } = self;
-        let has_group = group.lines().any(|line| line.split(':').nth(2) == Some(&id.to_string()));
-        let passwd = with_entry(passwd, *user, name, &format!("{id}::{CLUSTER_USER_HOME}:/bin/sh"));
-        [passwd, if has_group { group.to_owned() } else { with_entry(group, *id, name, "") }]
+        let Self {
+            user, group: id, ..
+        } = self;
+        let has_group = group
+            .lines()
+            .any(|line| line.split(':').nth(2) == Some(&id.to_string()));
+        let passwd = with_entry(
+            passwd,
+            *user,
+            name,
+            &format!("{id}::{CLUSTER_USER_HOME}:/bin/sh"),
+        );
+        [
+            passwd,
+            if has_group {
+                group.to_owned()
+            } else {
+                with_entry(group, *id, name, "")
+            },
+        ]
     }
 
     /// Makes this thread the user, with no way back.
@@ -39,7 +55,14 @@ impl Credentials {
 
     fn assume(&self, saved_user: Uid, saved_group: Gid) -> Result<(), Errno> {
         let (user, group) = (Uid::from_raw(self.user), Gid::from_raw(self.group));
-        set_thread_groups(&self.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+        set_thread_groups(
+            &self
+                .groups
+                .iter()
+                .copied()
+                .map(Gid::from_raw)
+                .collect::<Vec<_>>(),
+        )?;
         set_thread_res_gid(group, group, saved_group)?;
         set_thread_res_uid(user, user, saved_user)
     }
@@ -48,8 +71,13 @@ impl Credentials {
 /// Appends the line `name:x:id:rest`, in place of lines with the same name or id.
 fn with_entry(file: &str, id: u32, name: &str, rest: &str) -> String {
     let id = id.to_string();
-    let is_other = |line: &&str| line.split(':').next() != Some(name) && line.split(':').nth(2) != Some(&id);
-    let others: String = file.lines().filter(is_other).flat_map(|line| [line, "\n"]).collect();
+    let is_other =
+        |line: &&str| line.split(':').next() != Some(name) && line.split(':').nth(2) != Some(&id);
+    let others: String = file
+        .lines()
+        .filter(is_other)
+        .flat_map(|line| [line, "\n"])
+        .collect();
     format!("{others}{name}:x:{id}:{rest}\n")
 }
 

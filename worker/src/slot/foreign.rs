@@ -45,15 +45,26 @@ pub(super) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
         fs::create_dir_all(root.join(directory))?;
     }
     for directory in memory_directories {
-        fs::create_dir_all(root.join(directory.as_ref().strip_prefix("/").expect("the path is absolute")))?;
+        fs::create_dir_all(
+            root.join(
+                directory
+                    .as_ref()
+                    .strip_prefix("/")
+                    .expect("the path is absolute"),
+            ),
+        )?;
     }
     for path in SYSTEM {
         show(Path::new(path), root)?;
     }
     protect_mounts(root)?;
     // The slot denies the GPUs that are not the job's.
-    let names = fs::read_dir("/dev")?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-    for device in names.filter(|name| DEVICES.contains(&name.as_str()) || name.starts_with("nvidia")) {
+    let names = fs::read_dir("/dev")?
+        .flatten()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned());
+    for device in
+        names.filter(|name| DEVICES.contains(&name.as_str()) || name.starts_with("nvidia"))
+    {
         show(&Path::new("dev").join(device), root)?;
     }
     for (path, target) in LINKS {
@@ -61,15 +72,23 @@ pub(super) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
     }
     let (user, group) = (getuid().as_raw(), getgid().as_raw());
     let name = if user == 0 { "root" } else { CLUSTER_USER_NAME };
-    fs::write(root.join("etc/passwd"), format!("{name}:x:{user}:{group}::{CLUSTER_USER_HOME}:/bin/sh\n"))?;
+    fs::write(
+        root.join("etc/passwd"),
+        format!("{name}:x:{user}:{group}::{CLUSTER_USER_HOME}:/bin/sh\n"),
+    )?;
     fs::write(root.join("etc/group"), format!("{name}:x:{group}:\n"))?;
-    fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n::1 localhost\n")
+    fs::write(
+        root.join("etc/hosts"),
+        "127.0.0.1 localhost\n::1 localhost\n",
+    )
 }
 
 /// Makes a path of the machine appear in the new root directory, if it exists.
 fn show(path: &Path, root: &Path) -> io::Result<()> {
     let (from, to) = (Path::new("/").join(path), root.join(path));
-    let Ok(metadata) = fs::symlink_metadata(&from) else { return Ok(()) };
+    let Ok(metadata) = fs::symlink_metadata(&from) else {
+        return Ok(());
+    };
     if metadata.is_symlink() {
         return symlink(fs::read_link(&from)?, &to);
     }
@@ -85,14 +104,29 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
 /// may be allowed to write there.
 fn protect_mounts(root: &Path) -> io::Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
-    for point in table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " ")) {
-        let is_shown = SYSTEM.iter().any(|path| Path::new(&point).starts_with(root.join(path)));
+    for point in table
+        .lines()
+        .filter_map(|line| line.split(' ').nth(4))
+        .map(|point| point.replace("\\040", " "))
+    {
+        let is_shown = SYSTEM
+            .iter()
+            .any(|path| Path::new(&point).starts_with(root.join(path)));
         // A mount that is hidden below another one is listed too.
-        let Some(mount) = is_shown.then(|| statvfs(&*point).ok()).flatten() else { continue };
+        let Some(mount) = is_shown.then(|| statvfs(&*point).ok()).flatten() else {
+            continue;
+        };
         // A user namespace cannot clear the flags that the mount has inherited.
-        let inherited =
-            if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) { MountFlags::NOEXEC } else { MountFlags::empty() };
-        mount_remount(&*point, MountFlags::BIND | MountFlags::RDONLY | super::sandbox::PRIVATE | inherited, c"")?;
+        let inherited = if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+            MountFlags::NOEXEC
+        } else {
+            MountFlags::empty()
+        };
+        mount_remount(
+            &*point,
+            MountFlags::BIND | MountFlags::RDONLY | super::sandbox::PRIVATE | inherited,
+            c"",
+        )?;
     }
     Ok(())
 }

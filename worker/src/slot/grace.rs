@@ -30,18 +30,24 @@ pub(super) enum Grace {
 
 impl Grace {
     pub(super) fn expected() -> Self {
-        Self::Expected { until: now() + RESULT_HOLD }
+        Self::Expected {
+            until: now() + RESULT_HOLD,
+        }
     }
 
     /// Sends SIGTERM to these processes.
     pub(super) fn begin(processes: &ProcessTree) -> Self {
         // The container's process 1 is a child of the runtime, which is a child of this process.
         let is_deaf_init = |(pid, parent): &(&pid_t, &pid_t)| {
-            let takes_signal =
-                ["SigCgt:", "SigBlk:", "SigIgn:"].iter().any(|it| tree::has_signal(**pid, it, Signal::TERM));
+            let takes_signal = ["SigCgt:", "SigBlk:", "SigIgn:"]
+                .iter()
+                .any(|it| tree::has_signal(**pid, it, Signal::TERM));
             processes.get(parent) == Some(&tree::own_pid()) && tree::is_init(**pid) && !takes_signal
         };
-        let init = processes.iter().find(is_deaf_init).map(|(pid, parent)| (*pid, *parent));
+        let init = processes
+            .iter()
+            .find(is_deaf_init)
+            .map(|(pid, parent)| (*pid, *parent));
         tree::signal(&init.into_iter().collect(), Signal::STOP);
         tree::signal(processes, Signal::TERM);
         init.map_or(Self::Given, |(init, _)| Self::BelowInit { init })
@@ -49,7 +55,8 @@ impl Grace {
 
     /// True if the run need not wait any longer for its remaining `processes`.
     pub(super) fn is_over(&self, has_main_ended: bool, processes: &ProcessTree) -> bool {
-        let have_ended = |processes: &ProcessTree| !processes.keys().any(|pid| tree::is_alive(*pid));
+        let have_ended =
+            |processes: &ProcessTree| !processes.keys().any(|pid| tree::is_alive(*pid));
         match self {
             Self::Expected { until } => *until <= now() || have_ended(processes),
             Self::Given => has_main_ended && have_ended(processes),

@@ -79,7 +79,9 @@ impl Groups {
         for controller in [MEMORY, PIDS, CPU, CPU_ACCOUNTING] {
             let opened = match own_group(&own, &mounts, controller) {
                 Some(base) => groups.add(&base, node, controller),
-                None => Err(io::Error::other(format!("this machine has no usable {controller} controller"))),
+                None => Err(io::Error::other(format!(
+                    "this machine has no usable {controller} controller"
+                ))),
             };
             // Groups are pointless without the memory controller. The other limits are optional.
             if controller == MEMORY {
@@ -91,7 +93,10 @@ impl Groups {
             fs::create_dir_all(&shared).map_err(|error| with_path(error, &shared))?;
             if is_version_2(&shared) {
                 let enabled = fs::read_to_string(parent.path.join(CHILD_CONTROLLERS))?;
-                let wanted: Vec<String> = enabled.split_ascii_whitespace().map(|name| format!("+{name}")).collect();
+                let wanted: Vec<String> = enabled
+                    .split_ascii_whitespace()
+                    .map(|name| format!("+{name}"))
+                    .collect();
                 fs::write(shared.join(CHILD_CONTROLLERS), wanted.join(" "))
                     .map_err(|error| with_path(error, &shared))?;
             }
@@ -104,7 +109,10 @@ impl Groups {
 
     /// Returns an empty set of groups, for running programs without control groups.
     pub fn none() -> Groups {
-        Groups { parents: Vec::new(), shared: None }
+        Groups {
+            parents: Vec::new(),
+            shared: None,
+        }
     }
 
     fn add(&mut self, base: &Path, node: NodeId, controller: &'static str) -> io::Result<()> {
@@ -116,12 +124,20 @@ impl Groups {
             kill_and_remove(&path);
         }
         match fs::create_dir(&path) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(with_path(error, &path)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(with_path(error, &path));
+            }
             Ok(()) | Err(_) => (),
         }
         // From here on, dropping `self` removes it.
-        self.parents.push(ParentGroup { path, enabled: None });
-        self.parents.last_mut().expect("just added").enable(base, controller)
+        self.parents.push(ParentGroup {
+            path,
+            enabled: None,
+        });
+        self.parents
+            .last_mut()
+            .expect("just added")
+            .enable(base, controller)
     }
 
     pub fn limits_memory(&self) -> bool {
@@ -129,20 +145,33 @@ impl Groups {
     }
 
     pub fn limits_cpus(&self) -> bool {
-        self.parents.iter().any(|parent| CpuTime::open(&parent.path.join(SHARED_GROUP)).is_some())
+        self.parents
+            .iter()
+            .any(|parent| CpuTime::open(&parent.path.join(SHARED_GROUP)).is_some())
     }
 
     /// Limits the memory of all shared slots together. Fails if they use more than that.
     pub fn limit_shared(&mut self, bytes: u64) -> io::Result<()> {
-        let Some(memory) = &mut self.shared else { return Ok(()) };
+        let Some(memory) = &mut self.shared else {
+            return Ok(());
+        };
         // Version 2 would kill programs to get below the limit.
         if memory.limit.flatten().is_none_or(|before| bytes < before) {
-            let used = self.parents.iter().find_map(|parent| memory_used(&parent.path.join(SHARED_GROUP)));
+            let used = self
+                .parents
+                .iter()
+                .find_map(|parent| memory_used(&parent.path.join(SHARED_GROUP)));
             if let Some(used) = used.filter(|used| bytes < *used) {
-                return Err(io::Error::other(format!("chunks without a memory limit are using {used} bytes")));
+                return Err(io::Error::other(format!(
+                    "chunks without a memory limit are using {used} bytes"
+                )));
             }
         }
-        if memory.limit == Some(Some(bytes)) { Ok(()) } else { memory.limit(Some(bytes)) }
+        if memory.limit == Some(Some(bytes)) {
+            Ok(())
+        } else {
+            memory.limit(Some(bytes))
+        }
     }
 
     /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups. `is_shared` puts it
@@ -151,8 +180,17 @@ impl Groups {
         if self.parents.is_empty() {
             return Ok(None);
         }
-        let name = if is_shared { format!("{SHARED_GROUP}/{slot}") } else { slot.to_string() };
-        let group = Group(self.parents.iter().map(|parent| parent.path.join(&name)).collect());
+        let name = if is_shared {
+            format!("{SHARED_GROUP}/{slot}")
+        } else {
+            slot.to_string()
+        };
+        let group = Group(
+            self.parents
+                .iter()
+                .map(|parent| parent.path.join(&name))
+                .collect(),
+        );
         for directory in &group.0 {
             fs::create_dir_all(directory).map_err(|error| with_path(error, directory))?;
             if let Some(mut memory) = Memory::open(directory)? {
@@ -163,7 +201,8 @@ impl Groups {
             }
             let tasks = directory.join("pids.max");
             if tasks.exists() {
-                fs::write(&tasks, TASKS_MAX.to_string()).map_err(|error| with_path(error, &tasks))?;
+                fs::write(&tasks, TASKS_MAX.to_string())
+                    .map_err(|error| with_path(error, &tasks))?;
             }
             let swap = directory.join("memory.swap.max");
             if swap.exists() {
@@ -192,11 +231,14 @@ impl ParentGroup {
         }
         let wanted = format!("+{controller}");
         let of_base = base.join(CHILD_CONTROLLERS);
-        let is_enabled = fs::read_to_string(&of_base)?.split_ascii_whitespace().any(|name| name == controller);
+        let is_enabled = fs::read_to_string(&of_base)?
+            .split_ascii_whitespace()
+            .any(|name| name == controller);
         if !is_enabled {
             if self.enabled.is_none() {
                 let worker_group = self.path.join(WORKER_GROUP);
-                fs::create_dir_all(&worker_group).map_err(|error| with_path(error, &worker_group))?;
+                fs::create_dir_all(&worker_group)
+                    .map_err(|error| with_path(error, &worker_group))?;
                 enter(&worker_group)?;
                 self.enabled = Some(Vec::new());
             }
@@ -204,7 +246,9 @@ impl ParentGroup {
                 let path = of_base.display();
                 io::Error::new(
                     error.kind(),
-                    format!("{path}: {error} (the worker's group must not contain other processes)"),
+                    format!(
+                        "{path}: {error} (the worker's group must not contain other processes)"
+                    ),
                 )
             })?;
             self.enabled.as_mut().expect("set above").push(controller);
@@ -215,12 +259,16 @@ impl ParentGroup {
 
     /// Undoes `enable`, as far as the slots' groups allow.
     fn disable(&self) {
-        let Some(controllers) = &self.enabled else { return };
+        let Some(controllers) = &self.enabled else {
+            return;
+        };
         // Controllers cannot be disabled while the slots' groups use them.
         for slot in children(&self.path).filter(|path| !path.ends_with(WORKER_GROUP)) {
             kill_and_remove(&slot);
         }
-        let Some(base) = self.path.parent() else { return };
+        let Some(base) = self.path.parent() else {
+            return;
+        };
         for controller in controllers {
             for path in [&*self.path, base] {
                 let _ = fs::write(path.join(CHILD_CONTROLLERS), format!("-{controller}"));
@@ -233,7 +281,11 @@ impl ParentGroup {
 impl Group {
     /// Returns the group with these directories, which a slot process receives as arguments.
     pub fn at(directories: Vec<PathBuf>) -> Option<Group> {
-        if directories.is_empty() { None } else { Some(Group(directories)) }
+        if directories.is_empty() {
+            None
+        } else {
+            Some(Group(directories))
+        }
     }
 
     pub fn directories(&self) -> &[PathBuf] {
@@ -248,7 +300,9 @@ impl Group {
     /// Moves this process, the last member, out of the group and removes the group. `worker` has started it.
     pub(super) fn leave(&self, worker: Pid) {
         for directory in &self.0 {
-            let Some(parent) = worker_parent(directory) else { continue };
+            let Some(parent) = worker_parent(directory) else {
+                continue;
+            };
             if groups_outside(parent).any(|outside| enter(&outside).is_ok()) {
                 kill_and_remove(directory);
                 // A worker that was killed leaves its groups behind, so the last slot removes them.
@@ -262,9 +316,21 @@ impl Group {
 
     /// Opens the way out of the group, for a process that no longer sees the control groups.
     pub(super) fn exit(&self) -> GroupExit {
-        let open = |outside: PathBuf| fs::File::options().write(true).open(outside.join(MEMBERS)).ok();
-        let parents = self.0.iter().filter_map(|directory| worker_parent(directory));
-        GroupExit(parents.filter_map(|parent| groups_outside(parent).find_map(open)).collect())
+        let open = |outside: PathBuf| {
+            fs::File::options()
+                .write(true)
+                .open(outside.join(MEMBERS))
+                .ok()
+        };
+        let parents = self
+            .0
+            .iter()
+            .filter_map(|directory| worker_parent(directory));
+        GroupExit(
+            parents
+                .filter_map(|parent| groups_outside(parent).find_map(open))
+                .collect(),
+        )
     }
 
     /// Kills all members of the group.
@@ -280,11 +346,24 @@ impl Group {
     /// The CPU time that the group has used so far, in microseconds.
     pub fn cpu_time_used(&self) -> Option<u64> {
         let of_version_1 = |directory: &Path| {
-            Some(fs::read_to_string(directory.join("cpuacct.usage")).ok()?.trim().parse::<u64>().ok()? / 1000)
+            Some(
+                fs::read_to_string(directory.join("cpuacct.usage"))
+                    .ok()?
+                    .trim()
+                    .parse::<u64>()
+                    .ok()?
+                    / 1000,
+            )
         };
-        let of_version_2 =
-            |directory: &Path| statistic(&fs::read_to_string(directory.join("cpu.stat")).ok()?, "usage_usec");
-        self.0.iter().find_map(|directory| of_version_1(directory).or_else(|| of_version_2(directory)))
+        let of_version_2 = |directory: &Path| {
+            statistic(
+                &fs::read_to_string(directory.join("cpu.stat")).ok()?,
+                "usage_usec",
+            )
+        };
+        self.0
+            .iter()
+            .find_map(|directory| of_version_1(directory).or_else(|| of_version_2(directory)))
     }
 
     /// The memory that the group uses, without cached files, in bytes.
@@ -311,24 +390,33 @@ impl Group {
 /// The memory of the group at `directory` and of its child groups that cannot be reclaimed, in bytes.
 fn memory_used(directory: &Path) -> Option<u64> {
     let text = fs::read_to_string(directory.join("memory.stat")).ok()?;
-    let either = |version_1, version_2| statistic(&text, version_1).or_else(|| statistic(&text, version_2));
+    let either =
+        |version_1, version_2| statistic(&text, version_1).or_else(|| statistic(&text, version_2));
     Some(either("total_rss", "anon")? + either("total_shmem", "shmem").unwrap_or(0))
 }
 
 /// The number in the line `NAME NUMBER` of a kernel file.
 fn statistic(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// `zg-NODE`, given the directory of a slot's group.
 fn worker_parent(slot: &Path) -> Option<&Path> {
-    slot.ancestors().skip(1).find(|parent| !parent.ends_with(SHARED_GROUP))
+    slot.ancestors()
+        .skip(1)
+        .find(|parent| !parent.ends_with(SHARED_GROUP))
 }
 
 /// The groups that the worker itself may be in, given the parent of its slots' groups. If the worker has moved to its
 /// own subgroup, the groups above it accept no processes. If it has not, that subgroup does not exist.
 fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
-    [Some(parent.join(WORKER_GROUP)), parent.parent().map(Path::to_owned)].into_iter().flatten()
+    [
+        Some(parent.join(WORKER_GROUP)),
+        parent.parent().map(Path::to_owned),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// The open lists of members of the worker's own groups.
@@ -358,10 +446,21 @@ pub(super) struct CpuTime {
 impl CpuTime {
     /// Returns `None` if the directory has no CPU controller.
     fn open(directory: &Path) -> Option<CpuTime> {
-        let open = |name: &str| fs::File::options().write(true).open(directory.join(name)).ok();
+        let open = |name: &str| {
+            fs::File::options()
+                .write(true)
+                .open(directory.join(name))
+                .ok()
+        };
         let version_2 = open("cpu.max").map(|file| (file, format!(" {CPU_PERIOD_US}"), "max"));
-        let (file, period, unlimited) = version_2.or_else(|| Some((open("cpu.cfs_quota_us")?, String::new(), "-1")))?;
-        Some(CpuTime { file, period, unlimited, limit: None })
+        let (file, period, unlimited) =
+            version_2.or_else(|| Some((open("cpu.cfs_quota_us")?, String::new(), "-1")))?;
+        Some(CpuTime {
+            file,
+            period,
+            unlimited,
+            limit: None,
+        })
     }
 
     /// Sets the limit in thousandths of a CPU.
@@ -370,7 +469,9 @@ impl CpuTime {
             return Ok(());
         }
         let time = match milli {
-            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000).max(CPU_QUOTA_MIN_US).to_string(),
+            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000)
+                .max(CPU_QUOTA_MIN_US)
+                .to_string(),
             None => self.unlimited.to_owned(),
         };
         let written = write(&self.file, &format!("{time}{}", self.period));
@@ -397,21 +498,46 @@ pub(super) struct Memory {
 impl Memory {
     /// Returns `None` if the directory has no memory controller.
     fn open(directory: &Path) -> io::Result<Option<Memory>> {
-        let open = |name: &str| match fs::File::options().read(true).write(true).open(directory.join(name)) {
+        let open = |name: &str| match fs::File::options()
+            .read(true)
+            .write(true)
+            .open(directory.join(name))
+        {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(with_path(error, &directory.join(name))),
         };
         let (limits, unlimited, events, peak) = if let Some(limit) = open("memory.max")? {
-            (vec![limit], "max", "memory.events", open("memory.peak").unwrap_or_default())
+            (
+                vec![limit],
+                "max",
+                "memory.events",
+                open("memory.peak").unwrap_or_default(),
+            )
         } else if let Some(limit) = open("memory.limit_in_bytes")? {
-            let limits = [limit].into_iter().chain(open("memory.memsw.limit_in_bytes")?).collect();
-            (limits, "-1", "memory.oom_control", open("memory.max_usage_in_bytes")?)
+            let limits = [limit]
+                .into_iter()
+                .chain(open("memory.memsw.limit_in_bytes")?)
+                .collect();
+            (
+                limits,
+                "-1",
+                "memory.oom_control",
+                open("memory.max_usage_in_bytes")?,
+            )
         } else {
             return Ok(None);
         };
-        let events = fs::File::open(directory.join(events)).map_err(|error| with_path(error, directory))?;
-        let mut memory = Memory { limits, unlimited, peak, events, limit: None, kills: 0 };
+        let events =
+            fs::File::open(directory.join(events)).map_err(|error| with_path(error, directory))?;
+        let mut memory = Memory {
+            limits,
+            unlimited,
+            peak,
+            events,
+            limit: None,
+            kills: 0,
+        };
         memory.has_killed();
         Ok(Some(memory))
     }
@@ -428,8 +554,13 @@ impl Memory {
         let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
         // The limit of memory plus swap cannot be below that of memory alone. Raising needs one order and lowering
         // the other; the kernel rejects the wrong order without harm.
-        let raised = self.limits.iter().rev().try_for_each(|limit| write(limit, &text));
-        let written = raised.or_else(|_| self.limits.iter().try_for_each(|limit| write(limit, &text)));
+        let raised = self
+            .limits
+            .iter()
+            .rev()
+            .try_for_each(|limit| write(limit, &text));
+        let written =
+            raised.or_else(|_| self.limits.iter().try_for_each(|limit| write(limit, &text)));
         if written.is_err() {
             self.limit = None;
         }
@@ -439,14 +570,20 @@ impl Memory {
     /// Returns true if the kernel has killed a member for lack of memory since the last call.
     pub(super) fn has_killed(&mut self) -> bool {
         let known = self.kills;
-        let line = |text: &str| text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok());
+        let line = |text: &str| {
+            text.lines()
+                .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+        };
         self.kills = read(&self.events, line).unwrap_or(known);
         known < self.kills
     }
 
     /// Returns the peak memory usage since a limit was last set, in bytes.
     pub(super) fn peak(&self) -> u64 {
-        self.peak.as_ref().and_then(|peak| read(peak, |text| text.trim().parse().ok())).unwrap_or(0)
+        self.peak
+            .as_ref()
+            .and_then(|peak| read(peak, |text| text.trim().parse().ok()))
+            .unwrap_or(0)
     }
 }
 
@@ -462,14 +599,19 @@ impl OomScore {
     pub(super) fn open() -> Option<OomScore> {
         let path = "/proc/self/oom_score_adj";
         let own = fs::read_to_string(path).ok()?;
-        Some(OomScore { file: fs::File::options().write(true).open(path).ok()?, own })
+        Some(OomScore {
+            file: fs::File::options().write(true).open(path).ok()?,
+            own,
+        })
     }
 
     /// Calls `start` so that the new process is the first one killed when memory runs out. Children inherit the OOM
     /// score, so this process raises its own score and restores it afterwards. Lowering the score of the slot process
     /// instead would require a privilege.
     pub(super) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
-        let Some(oom_score) = this else { return start() };
+        let Some(oom_score) = this else {
+            return start();
+        };
         let _ = write(&oom_score.file, "1000");
         let started = start();
         let _ = write(&oom_score.file, &oom_score.own);
@@ -479,22 +621,30 @@ impl OomScore {
 
 /// The smallest memory limit of this process's group and of the groups above it, in bytes.
 pub fn own_memory_limit() -> Option<u64> {
-    let (own, mounts) =
-        (fs::read_to_string("/proc/self/cgroup").ok()?, fs::read_to_string("/proc/self/mountinfo").ok()?);
+    let (own, mounts) = (
+        fs::read_to_string("/proc/self/cgroup").ok()?,
+        fs::read_to_string("/proc/self/mountinfo").ok()?,
+    );
     let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
-    let files =
-        group.ancestors().flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
-    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+    let files = group
+        .ancestors()
+        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
+    files
+        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
+        .min()
 }
 
 /// Returns the directory of this process's group, if that has the controller.
 fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
-        Ok(controllers) => controllers.split_ascii_whitespace().any(|name| name == controller),
+        Ok(controllers) => controllers
+            .split_ascii_whitespace()
+            .any(|name| name == controller),
         // Version 1 has a hierarchy for each controller.
-        Err(_) => {
-            own.lines().filter_map(|line| line.split(':').nth(1)).any(|list| list.split(',').any(|it| it == controller))
-        }
+        Err(_) => own
+            .lines()
+            .filter_map(|line| line.split(':').nth(1))
+            .any(|list| list.split(',').any(|it| it == controller)),
     };
     group_in_hierarchy(own, mounts, controller).filter(has_it)
 }
@@ -520,12 +670,15 @@ fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<Pa
     mounts.lines().find_map(|line| {
         let (mount, tree) = line.split_once(" - ")?;
         let mut tree = tree.split(' ');
-        let is_it =
-            tree.next()? == kind && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
+        let is_it = tree.next()? == kind
+            && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
         let mut mount = mount.split(' ').skip(3);
         let (root, point) = (mount.next()?, mount.next()?);
         // A path that begins with `/..` is above the root of the mount, and not visible here.
-        let inside = Path::new(group).strip_prefix(root).ok().filter(|inside| !inside.starts_with(".."))?;
+        let inside = Path::new(group)
+            .strip_prefix(root)
+            .ok()
+            .filter(|inside| !inside.starts_with(".."))?;
         is_it.then(|| Path::new(point).join(inside))
     })
 }
@@ -572,7 +725,9 @@ fn kill_members(directory: &Path) -> bool {
     }
     let members = fs::read_to_string(directory.join(MEMBERS)).unwrap_or_default();
     // 0 stands for members outside of this process id namespace.
-    let pids = members.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?));
+    let pids = members
+        .lines()
+        .filter_map(|line| Pid::from_raw(line.parse().ok()?));
     for pid in pids.filter(|pid| *pid != getpid()) {
         // Process ids are assigned cyclically, so an id that was just read has not been reused yet.
         let _ = kill_process(pid, Signal::KILL);
@@ -584,7 +739,9 @@ fn kill_members(directory: &Path) -> bool {
 /// Returns the direct child groups.
 fn children(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
+    entries
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .map(|entry| entry.path())
 }
 
 /// Parses a short kernel file.
@@ -618,16 +775,32 @@ mod tests {
     fn a_group_is_found_by_its_controller() {
         let found = |own: &str, controller: &str| own_group(own, MOUNTS, controller);
         let own = "4:memory:/docker/abc/service\n3:cpu,cpuacct:/user:1000\n0::/init.scope\n";
-        assert_eq!(found(own, "memory").as_deref(), Some(Path::new("/sys/fs/cgroup/memory/service")));
-        assert_eq!(found(own, "cpuacct").as_deref(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct/user:1000")));
-        assert_eq!(found("4:memory:/docker/abc\n", "memory").as_deref(), Some(Path::new("/sys/fs/cgroup/memory/")));
+        assert_eq!(
+            found(own, "memory").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/memory/service"))
+        );
+        assert_eq!(
+            found(own, "cpuacct").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/cpu,cpuacct/user:1000"))
+        );
+        assert_eq!(
+            found("4:memory:/docker/abc\n", "memory").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/memory/"))
+        );
         // Groups outside of the mount, or above this namespace, are not accessible.
-        for outside in
-            ["4:memory:/docker/other\n", "4:memory:/docker/abc/../other\n", "4:memory:/../x\n", "4:pids:/x\n", ""]
-        {
+        for outside in [
+            "4:memory:/docker/other\n",
+            "4:memory:/docker/abc/../other\n",
+            "4:memory:/../x\n",
+            "4:pids:/x\n",
+            "",
+        ] {
             assert_eq!(found(outside, "memory"), None, "{outside}");
         }
         let unified = mounted(MOUNTS, "cgroup2", "", "/system.slice/zg.service");
-        assert_eq!(unified.as_deref(), Some(Path::new("/sys/fs/cgroup/unified/system.slice/zg.service")));
+        assert_eq!(
+            unified.as_deref(),
+            Some(Path::new("/sys/fs/cgroup/unified/system.slice/zg.service"))
+        );
     }
 }

@@ -30,9 +30,17 @@ pub(super) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errn
 }
 
 /// Opens the file of `--stdout` or `--stderr`.
-pub(super) fn open_output(sandbox: &Sandbox, path: &CStr, start: &StartProgram) -> Result<OwnedFd, Errno> {
-    let own_umask = rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
-    let opened = sandbox.open_for_job(as_path(path), OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND);
+pub(super) fn open_output(
+    sandbox: &Sandbox,
+    path: &CStr,
+    start: &StartProgram,
+) -> Result<OwnedFd, Errno> {
+    let own_umask =
+        rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
+    let opened = sandbox.open_for_job(
+        as_path(path),
+        OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND,
+    );
     rustix::process::umask(own_umask);
     let file = opened?;
     let found = rustix::fs::fstat(&file)?;
@@ -47,7 +55,11 @@ pub(super) fn open_output(sandbox: &Sandbox, path: &CStr, start: &StartProgram) 
     }
     // This process copies the output of a container, and must not wait for a reader.
     let is_null = kind.is_char_device() && found.st_rdev == rustix::fs::makedev(1, 3);
-    if is_null || is_plain(&file)? { Ok(file) } else { Err(Errno::NOTSUP) }
+    if is_null || is_plain(&file)? {
+        Ok(file)
+    } else {
+        Err(Errno::NOTSUP)
+    }
 }
 
 /// True if this process may write to a file on behalf of the user who opened it.

@@ -62,10 +62,17 @@ pub enum SlotEvent {
 impl SlotEvent {
     /// Returns true if the event ends one or more runs, or the packing of their files.
     pub fn is_end(&self) -> bool {
-        let SlotEvent::Reported(report) = self else { return true };
+        let SlotEvent::Reported(report) = self else {
+            return true;
+        };
         match report {
-            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Joined { .. } | SlotReport::Signaled => false,
-            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => true,
+            SlotReport::Ready
+            | SlotReport::Started { .. }
+            | SlotReport::Joined { .. }
+            | SlotReport::Signaled => false,
+            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
+                true
+            }
         }
     }
 }
@@ -102,7 +109,13 @@ enum LinkState {
 impl SlotLink {
     /// Starts a slot process from a worker's executable, usually [`WORKER_EXECUTABLE`].
     pub fn spawn(executable: &Path, settings: SlotSettings) -> io::Result<SlotLink> {
-        let group = Group::at(settings.group.iter().map(|path| OsStr::from_bytes(path.to_bytes()).into()).collect());
+        let group = Group::at(
+            settings
+                .group
+                .iter()
+                .map(|path| OsStr::from_bytes(path.to_bytes()).into())
+                .collect(),
+        );
         let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
         // Both ends close on exec. The child receives its end as standard input, and no other open file.
         let (socket, other) = UnixStream::pair()?;
@@ -127,7 +140,8 @@ impl SlotLink {
             memory,
             is_ready: false,
         };
-        link.send(&SlotCommand::Open(settings)).map_err(io::Error::other)?;
+        link.send(&SlotCommand::Open(settings))
+            .map_err(io::Error::other)?;
         Ok(link)
     }
 
@@ -161,10 +175,19 @@ impl SlotLink {
     /// most RUNS_MAX runs may be unfinished.
     pub fn start(&mut self, start: StartProgram) -> Result<(), TooLong> {
         let run = start.run;
-        assert!(self.state != LinkState::Reaped, "run {run} given to a slot after its death was reported");
-        assert!(self.unfinished.len() < RUNS_MAX, "run {run} exceeds the limit of its slot");
+        assert!(
+            self.state != LinkState::Reaped,
+            "run {run} given to a slot after its death was reported"
+        );
+        assert!(
+            self.unfinished.len() < RUNS_MAX,
+            "run {run} exceeds the limit of its slot"
+        );
         self.send(&SlotCommand::Start(start))?;
-        assert!(self.unfinished.insert(run), "run {run} was given to its slot twice");
+        assert!(
+            self.unfinished.insert(run),
+            "run {run} was given to its slot twice"
+        );
         Ok(())
     }
 
@@ -181,7 +204,8 @@ impl SlotLink {
 
     /// Makes the packer finish with the files that it has read so far.
     pub fn stop_pack(&mut self, number: u64) {
-        self.send(&SlotCommand::StopPack { number }).expect("a command without strings is never too long");
+        self.send(&SlotCommand::StopPack { number })
+            .expect("a command without strings is never too long");
     }
 
     /// Kills a session command.
@@ -196,7 +220,14 @@ impl SlotLink {
 
     /// Sends a signal to the program of a run, or to the processes that it has started.
     pub fn signal(&mut self, run: u64, number: u8, target: wire::SignalTarget) {
-        self.send_if_unfinished(run, &SlotCommand::Signal { run, number, target });
+        self.send_if_unfinished(
+            run,
+            &SlotCommand::Signal {
+                run,
+                number,
+                target,
+            },
+        );
     }
 
     /// Sends SIGKILL to all processes of a run. Its report follows when none is left.
@@ -269,7 +300,10 @@ impl SlotLink {
                 self.try_recv()
             }
             LinkState::Dying
-                if self.socket.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) =>
+                if self
+                    .socket
+                    .read(&mut [0])
+                    .is_err_and(|error| error.kind() == ErrorKind::WouldBlock) =>
             {
                 None
             }
@@ -278,7 +312,12 @@ impl SlotLink {
                 let status = self.child.wait().expect("only this link reaps the child");
                 let unfinished = std::mem::take(&mut self.unfinished).into_iter().collect();
                 let is_out_of_memory = self.memory.as_mut().is_some_and(Memory::has_killed);
-                Some(SlotEvent::Died { unfinished, status, died_before_ready: !self.is_ready, is_out_of_memory })
+                Some(SlotEvent::Died {
+                    unfinished,
+                    status,
+                    died_before_ready: !self.is_ready,
+                    is_out_of_memory,
+                })
             }
         }
     }
@@ -299,7 +338,11 @@ impl SlotLink {
             if self.state == LinkState::Reaped || left.is_some_and(|left| left.is_zero()) {
                 return Ok(None);
             }
-            let events = if self.wants_write() { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
+            let events = if self.wants_write() {
+                PollFlags::IN | PollFlags::OUT
+            } else {
+                PollFlags::IN
+            };
             wait_for(&self.socket, events, left)?;
         }
     }
@@ -309,7 +352,8 @@ impl SlotLink {
         if !self.unfinished.contains(&run) {
             return;
         }
-        self.send(command).expect("a command without strings is never too long");
+        self.send(command)
+            .expect("a command without strings is never too long");
     }
 
     fn send(&mut self, command: &SlotCommand) -> Result<(), TooLong> {
@@ -348,9 +392,10 @@ impl SlotLink {
         self.incoming.extend_from_slice(bytes);
         let mut taken = 0;
         loop {
-            match first_frame(&self.incoming[taken..])
-                .and_then(|body| body.map(|body| Ok((frame_size(body), SlotReport::decode(body)?))).transpose())
-            {
+            match first_frame(&self.incoming[taken..]).and_then(|body| {
+                body.map(|body| Ok((frame_size(body), SlotReport::decode(body)?)))
+                    .transpose()
+            }) {
                 Ok(None) => break,
                 Ok(Some((size, report))) => {
                     taken += size;
@@ -367,7 +412,11 @@ impl SlotLink {
     }
 
     fn wait_while_dying(&mut self) -> io::Result<()> {
-        if self.is_dying() { self.recv().map(drop) } else { Ok(()) }
+        if self.is_dying() {
+            self.recv().map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     fn child_pid(&self) -> Pid {
@@ -379,10 +428,12 @@ impl SlotLink {
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let (pid, level, group) = (self.child_pid(), self.level, self.group.clone());
-        std::thread::Builder::new().name("slot-killer".into()).spawn(move || {
-            kill_rest(pid, level, group.as_ref());
-            drop(other);
-        })?;
+        std::thread::Builder::new()
+            .name("slot-killer".into())
+            .spawn(move || {
+                kill_rest(pid, level, group.as_ref());
+                drop(other);
+            })?;
         Ok(socket)
     }
 }
@@ -390,7 +441,12 @@ impl SlotLink {
 /// Kills a slot process and any processes that it has left behind, and waits for it to end. It is not reaped, so its id
 /// cannot be reused by a process or session meanwhile.
 fn kill_rest(pid: Pid, level: SandboxLevel, group: Option<&Group>) {
-    let wait = |options| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | options);
+    let wait = |options| {
+        waitid(
+            WaitId::Pid(pid),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | options,
+        )
+    };
     if level != SandboxLevel::None {
         // The kernel kills everything in the sandbox before the slot process can end.
         let deadline = now() + LEAVE_TIME_MAX;
@@ -437,7 +493,8 @@ impl Drop for SlotLink {
 
 /// Waits until one of `events` occurs on the socket, the timeout expires, or a signal arrives.
 fn wait_for(socket: &UnixStream, events: PollFlags, timeout: Option<Duration>) -> io::Result<()> {
-    let timeout = timeout.map(|timeout| Timespec::try_from(timeout).expect("all timeouts are short"));
+    let timeout =
+        timeout.map(|timeout| Timespec::try_from(timeout).expect("all timeouts are short"));
     match poll(&mut [PollFd::new(socket, events)], timeout.as_ref()) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(errno) => Err(errno.into()),

@@ -40,7 +40,8 @@ pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
-    ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string,
+    ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram,
+    c_string,
 };
 pub(crate) use sandbox::{SLOT, USER_FILES};
 pub use setup::check_kernel;

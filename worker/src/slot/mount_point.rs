@@ -11,13 +11,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, openat2, readlinkat,
-    symlinkat, unlinkat,
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat,
+    openat2, readlinkat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
-    fsconfig_create, fsconfig_set_string, fsmount, fsopen, mount_remount, move_mount, open_tree, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags,
+    UnmountFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen, mount_remount, move_mount,
+    open_tree, unmount,
 };
 
 use super::credentials::{AsUser, Credentials};
@@ -44,7 +45,12 @@ enum Entrance {
 
 impl MountPoints {
     /// Returns the directory at `path` below `start`, and makes it if necessary.
-    pub(super) fn make(&mut self, start: &Path, path: &Path, user: Option<&Credentials>) -> io::Result<OwnedFd> {
+    pub(super) fn make(
+        &mut self,
+        start: &Path,
+        path: &Path,
+        user: Option<&Credentials>,
+    ) -> io::Result<OwnedFd> {
         if self.covers.is_empty() {
             self.covers.push(openat(CWD, "/", PLACE, Mode::empty())?);
         }
@@ -65,10 +71,12 @@ impl MountPoints {
     /// Forgets the file systems that were unmounted together with a directory above them.
     pub(super) fn forget_unmounted(&mut self) {
         // The path of an unmounted file system is that of its own root.
-        let is_mounted =
-            |cover: &OwnedFd| std::fs::read_link(descriptor_path(cover)).is_ok_and(|path| path != Path::new("/"));
+        let is_mounted = |cover: &OwnedFd| {
+            std::fs::read_link(descriptor_path(cover)).is_ok_and(|path| path != Path::new("/"))
+        };
         let mut is_root = true;
-        self.covers.retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
+        self.covers
+            .retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
     }
 
     /// Makes `name` a directory. With `keeps_target`, it shows what a link with this name has led to.
@@ -81,11 +89,25 @@ impl MountPoints {
     ) -> io::Result<OwnedFd> {
         let target = {
             let _acting = AsUser::of(user)?;
-            let (flags, entered) = (OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Path::new(name).join("."));
-            openat2(parent, entered, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).ok().filter(|_| keeps_target)
+            let (flags, entered) = (
+                OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Path::new(name).join("."),
+            );
+            openat2(
+                parent,
+                entered,
+                flags,
+                Mode::empty(),
+                ResolveFlags::NO_MAGICLINKS,
+            )
+            .ok()
+            .filter(|_| keeps_target)
         };
         let device = fstat(parent)?.st_dev;
-        let own = self.covers.iter().find(|cover| fstat(cover).is_ok_and(|found| found.st_dev == device));
+        let own = self
+            .covers
+            .iter()
+            .find(|cover| fstat(cover).is_ok_and(|found| found.st_dev == device));
         let parent = match own {
             Some(cover) => {
                 set_writable(cover, true)?;
@@ -102,7 +124,9 @@ impl MountPoints {
             None => self.cover_keeping_entries(parent, name, user)?,
         };
         let directory = openat(&parent, name, PLACE, Mode::empty())?;
-        target.map_or(Ok(directory.try_clone()?), |target| bind(&target, &directory))
+        target.map_or(Ok(directory.try_clone()?), |target| {
+            bind(&target, &directory)
+        })
     }
 
     /// Covers a directory with one that has the same entries, except that `name` is an empty directory.
@@ -112,14 +136,26 @@ impl MountPoints {
         name: &OsStr,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
-        let open = || openat(directory, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        let open = || {
+            openat(
+                directory,
+                ".",
+                OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Mode::empty(),
+            )
+        };
         let readable = {
             let _acting = AsUser::of(user)?;
             open()
         };
         // A user who cannot list the directory still reaches its entries by their names.
         let mode = if readable.is_ok() { "755" } else { "711" };
-        let entries = readable.or_else(|_| open()).and_then(Dir::new).into_iter().flatten().flatten();
+        let entries = readable
+            .or_else(|_| open())
+            .and_then(Dir::new)
+            .into_iter()
+            .flatten()
+            .flatten();
         self.cover(directory, mode, |cover| {
             for entry in entries.take(ENTRIES_MAX) {
                 let other = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -158,19 +194,41 @@ fn enter(parent: &OwnedFd, name: &OsStr, user: Option<&Credentials>) -> io::Resu
         return Ok(Entrance::Other);
     };
     // In a user namespace, `access` is the call that ignores the capabilities of this process.
-    let is_open = rustix::fs::accessat(&directory, ".", rustix::fs::Access::EXEC_OK, AtFlags::empty()).is_ok();
-    Ok(if is_open { Entrance::Open(directory) } else { Entrance::Closed(directory) })
+    let is_open = rustix::fs::accessat(
+        &directory,
+        ".",
+        rustix::fs::Access::EXEC_OK,
+        AtFlags::empty(),
+    )
+    .is_ok();
+    Ok(if is_open {
+        Entrance::Open(directory)
+    } else {
+        Entrance::Closed(directory)
+    })
 }
 
-fn show_entry(directory: &OwnedFd, name: &OsStr, cover: &OwnedFd, user: Option<&Credentials>) -> io::Result<()> {
+fn show_entry(
+    directory: &OwnedFd,
+    name: &OsStr,
+    cover: &OwnedFd,
+    user: Option<&Credentials>,
+) -> io::Result<()> {
     let entry = {
         let _acting = AsUser::of(user)?;
         openat(directory, name, PLACE, Mode::empty())?
     };
     match FileType::from_raw_mode(fstat(&entry)?.st_mode) {
-        FileType::Symlink => return Ok(symlinkat(readlinkat(&entry, "", Vec::new())?, cover, name)?),
+        FileType::Symlink => {
+            return Ok(symlinkat(readlinkat(&entry, "", Vec::new())?, cover, name)?);
+        }
         FileType::Directory => make_directory(cover, name)?,
-        _ => drop(openat(cover, name, OFlags::CREATE | OFlags::CLOEXEC, Mode::empty())?),
+        _ => drop(openat(
+            cover,
+            name,
+            OFlags::CREATE | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?),
     }
     bind(&entry, &openat(cover, name, PLACE, Mode::empty())?).map(drop)
 }
@@ -182,7 +240,11 @@ fn make_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 }
 
 /// Returns the directory at `path` below the private `/tmp`, and makes it as the job's user.
-pub(super) fn make_in_tmp(tmp: &OwnedFd, path: &Path, user: Option<&Credentials>) -> io::Result<OwnedFd> {
+pub(super) fn make_in_tmp(
+    tmp: &OwnedFd,
+    path: &Path,
+    user: Option<&Credentials>,
+) -> io::Result<OwnedFd> {
     let _acting = AsUser::of(user)?;
     let mut at = tmp.try_clone()?;
     for name in path {
@@ -199,7 +261,9 @@ pub(super) fn make_in_tmp(tmp: &OwnedFd, path: &Path, user: Option<&Credentials>
 
 /// Mounts `source`, with the mounts below it, on `point`. Returns the root of the new mount.
 pub(super) fn bind(source: &OwnedFd, point: &OwnedFd) -> io::Result<OwnedFd> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_RECURSIVE;
     let mount = open_tree(source, "", flags | OpenTreeFlags::AT_EMPTY_PATH)?;
     attach(&mount, point)?;
     Ok(mount)
@@ -217,6 +281,14 @@ fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
 
 /// Changes the mount with this root directory.
 pub(super) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()> {
-    let access = if is_writable { MountFlags::empty() } else { MountFlags::RDONLY };
-    Ok(mount_remount(descriptor_path(mount), MountFlags::BIND | PRIVATE | access, c"")?)
+    let access = if is_writable {
+        MountFlags::empty()
+    } else {
+        MountFlags::RDONLY
+    };
+    Ok(mount_remount(
+        descriptor_path(mount),
+        MountFlags::BIND | PRIVATE | access,
+        c"",
+    )?)
 }

@@ -19,7 +19,9 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use libc::pid_t;
-use rustix::process::{DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal};
+use rustix::process::{
+    DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal,
+};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
 
 use super::c_text::CText;
@@ -114,12 +116,20 @@ pub(super) struct PackFiles {
 
 /// Starts the packer and returns its process id. It exits with 0 if the pack is complete with its manifest. With
 /// `exit`, it leaves the slot's control group, so that it does not use the memory of a running program.
-pub(super) fn start(order: &PackOrder, files: PackFiles, exit: Option<&GroupExit>) -> io::Result<pid_t> {
+pub(super) fn start(
+    order: &PackOrder,
+    files: PackFiles,
+    exit: Option<&GroupExit>,
+) -> io::Result<pid_t> {
     // SAFETY: the only other thread of a slot process copies streams. The child takes none of its locks, and the C
     // library keeps the allocator usable after a fork.
     let pid = unsafe { libc::fork() };
     if pid != 0 {
-        return if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(pid) };
+        return if pid < 0 {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(pid)
+        };
     }
     let packed = catch_unwind(AssertUnwindSafe(|| {
         if let Some(exit) = exit {
@@ -135,14 +145,31 @@ pub(super) fn start(order: &PackOrder, files: PackFiles, exit: Option<&GroupExit
 /// Gives up everything that the run's program did not have.
 fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
     let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
-    needed.extend(files.container.iter().chain(&files.inputs).map(AsRawFd::as_raw_fd));
+    needed.extend(
+        files
+            .container
+            .iter()
+            .chain(&files.inputs)
+            .map(AsRawFd::as_raw_fd),
+    );
     close_all_but(needed)?;
     if let Some(user) = user {
         user.assume_for_good()?;
     }
     // Only operators' programs run as root. They can write any file, so their packer has to be able to read it.
-    let kept = if geteuid().is_root() { CapabilitySet::DAC_OVERRIDE } else { CapabilitySet::empty() };
-    set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() })?;
+    let kept = if geteuid().is_root() {
+        CapabilitySet::DAC_OVERRIDE
+    } else {
+        CapabilitySet::empty()
+    };
+    set_capabilities(
+        None,
+        CapabilitySets {
+            effective: kept,
+            permitted: kept,
+            inheritable: CapabilitySet::empty(),
+        },
+    )?;
     set_no_new_privs(true)?;
     // A change of the user resets both of these, so they come last.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
@@ -172,5 +199,9 @@ fn check_time() -> io::Result<()> {
         libc::sigpending(pending.as_mut_ptr());
         libc::sigismember(pending.as_ptr(), STOP.as_raw()) == 1
     };
-    if is_stopped { Err(io::Error::other("there was no time left to read it")) } else { Ok(()) }
+    if is_stopped {
+        Err(io::Error::other("there was no time left to read it"))
+    } else {
+        Ok(())
+    }
 }

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use libc::{pid_t, sigset_t};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{
-    Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit, kill_process,
-    kill_process_group, waitpid,
+    Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit,
+    kill_process, kill_process_group, waitpid,
 };
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
@@ -34,7 +34,8 @@ use super::host_file::{self, ErrorFile};
 use super::pack::{self, PackOrder, PackScope};
 use super::process_tree::{self as tree, ProcessTree};
 use super::protocol::{
-    ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
+    ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram,
+    first_frame, frame_size,
 };
 use super::sandbox::{Entered, Sandbox};
 use super::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
@@ -113,7 +114,11 @@ pub fn run() -> ! {
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
-    let directories = settings.group.iter().map(|path| OsStr::from_bytes(path.to_bytes()).into()).collect();
+    let directories = settings
+        .group
+        .iter()
+        .map(|path| OsStr::from_bytes(path.to_bytes()).into())
+        .collect();
     *group = Group::at(directories);
     group.as_ref().map_or(Ok(()), Group::enter)?;
     // Open the controller's files now: the sandbox hides them.
@@ -228,9 +233,15 @@ impl SlotProcess {
     ) -> io::Result<SlotProcess> {
         Ok(SlotProcess {
             link,
-            launcher: Launcher { has_terminal: false },
+            launcher: Launcher {
+                has_terminal: false,
+            },
             joiner: Launcher { has_terminal: true },
-            null: rustix::fs::open(c"/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?,
+            null: rustix::fs::open(
+                c"/dev/null",
+                OFlags::RDONLY | OFlags::CLOEXEC,
+                Mode::empty(),
+            )?,
             memory,
             cpu_time,
             exit,
@@ -266,16 +277,27 @@ impl SlotProcess {
             // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
-            let checks_memory = self.running.as_ref().is_some_and(|running| running.memory_max.is_some());
-            let is_ending = self.running.as_ref().is_some_and(|running| running.grace.is_some())
-                || self.packer.as_ref().is_some_and(|packer| packer.kill_at.is_some());
+            let checks_memory = self
+                .running
+                .as_ref()
+                .is_some_and(|running| running.memory_max.is_some());
+            let is_ending = self
+                .running
+                .as_ref()
+                .is_some_and(|running| running.grace.is_some())
+                || self
+                    .packer
+                    .as_ref()
+                    .is_some_and(|packer| packer.kill_at.is_some());
             let timeouts = [
                 (is_new, OUTPUT_DELAY),
                 (has_delayed, STARTED_DELAY),
                 (is_ending, grace::CHECK_INTERVAL),
                 (checks_memory, MEMORY_CHECK_INTERVAL),
             ];
-            let timeout = timeouts.into_iter().find_map(|(applies, timeout)| applies.then_some(timeout));
+            let timeout = timeouts
+                .into_iter()
+                .find_map(|(applies, timeout)| applies.then_some(timeout));
             let [is_readable, is_signaled] = self.wait(true, timeout)?;
             if is_signaled && self.terminations.take() {
                 self.report(&SlotReport::Signaled);
@@ -284,13 +306,22 @@ impl SlotProcess {
                 return Ok(());
             }
             self.reap();
-            if is_new && self.running.as_ref().is_some_and(|running| running.end.is_none() || running.grace.is_some()) {
+            if is_new
+                && self
+                    .running
+                    .as_ref()
+                    .is_some_and(|running| running.end.is_none() || running.grace.is_some())
+            {
                 self.streams.watch()?;
             }
             if checks_memory && self.has_run_out_of_memory() || self.streams.take_alarm() {
                 self.kill_all();
             }
-            if self.packer.as_ref().is_some_and(|packer| packer.kill_at.is_some_and(|at| at <= now())) {
+            if self
+                .packer
+                .as_ref()
+                .is_some_and(|packer| packer.kill_at.is_some_and(|at| at <= now()))
+            {
                 self.kill_packer();
             }
             self.start_next();
@@ -303,20 +334,38 @@ impl SlotProcess {
     /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout expires. Returns whether
     /// the link is readable, and whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
-        let pollfd = |fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        let mut files =
-            [self.link.as_raw_fd(), self.terminations.as_raw_fd(), self.streams.alarm().as_raw_fd()].map(pollfd);
-        let count = if for_link { files.len() as libc::nfds_t } else { 0 };
+        let pollfd = |fd| libc::pollfd {
+            fd,
+            events: libc::POLLIN,
+            revents: 0,
+        };
+        let mut files = [
+            self.link.as_raw_fd(),
+            self.terminations.as_raw_fd(),
+            self.streams.alarm().as_raw_fd(),
+        ]
+        .map(pollfd);
+        let count = if for_link {
+            files.len() as libc::nfds_t
+        } else {
+            0
+        };
         let timeout = timeout.map(|timeout| libc::timespec {
             tv_sec: timeout.as_secs() as libc::time_t,
             tv_nsec: libc::c_long::from(timeout.subsec_nanos()),
         });
-        let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
+        let timeout = timeout
+            .as_ref()
+            .map_or(std::ptr::null(), std::ptr::from_ref);
         // SAFETY: all pointers stay valid until the call returns.
         let ready = unsafe { libc::ppoll(files.as_mut_ptr(), count, timeout, &self.waiting_mask) };
         if ready < 0 {
             let error = io::Error::last_os_error();
-            return if error.kind() == ErrorKind::Interrupted { Ok([false; 2]) } else { Err(error) };
+            return if error.kind() == ErrorKind::Interrupted {
+                Ok([false; 2])
+            } else {
+                Err(error)
+            };
         }
         Ok([files[0].revents != 0, files[1].revents != 0])
     }
@@ -342,7 +391,11 @@ impl SlotProcess {
             rest = &rest[frame_size(body)..];
         }
         // Copied, so that a huge command does not occupy memory forever.
-        self.incoming = if rest.len() == incoming.len() { incoming } else { rest.to_vec() };
+        self.incoming = if rest.len() == incoming.len() {
+            incoming
+        } else {
+            rest.to_vec()
+        };
         Ok(())
     }
 
@@ -369,22 +422,37 @@ impl SlotProcess {
                 }
                 self.drop_waiting(run, Signal::KILL);
             }
-            SlotCommand::Signal { run, number, target } => {
-                let main = self.running.as_ref().filter(|_| self.is_running(run)).map(|running| running.main);
+            SlotCommand::Signal {
+                run,
+                number,
+                target,
+            } => {
+                let main = self
+                    .running
+                    .as_ref()
+                    .filter(|_| self.is_running(run))
+                    .map(|running| running.main);
                 if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
                     tree::signal(&tree::targets(main, target), signal);
                 }
             }
             SlotCommand::Pack(order) => self.pack(&order),
             SlotCommand::StopPack { number } => {
-                if let Some(packer) = self.packer.as_mut().filter(|packer| packer.number == number) {
+                if let Some(packer) = self
+                    .packer
+                    .as_mut()
+                    .filter(|packer| packer.number == number)
+                {
                     packer.kill_at.get_or_insert(now() + PACKER_STOP_TIME_MAX);
                     signal_child(packer.pid, pack::STOP);
                 }
             }
             SlotCommand::Join { session, start } => self.join(session, &start),
             SlotCommand::Leave { session, .. } => {
-                let leaders = self.joined.iter().filter(|(_, (_, joined))| *joined == session);
+                let leaders = self
+                    .joined
+                    .iter()
+                    .filter(|(_, (_, joined))| *joined == session);
                 for leader in leaders.filter_map(|(pid, _)| Pid::from_raw(*pid)) {
                     // It may have ended, and not been reaped yet.
                     let _ = kill_process_group(leader, Signal::KILL);
@@ -405,25 +473,44 @@ impl SlotProcess {
             if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
                 memory.limit(None)?;
             }
-            pack::start(order, self.sandbox.open_for_packer(order)?, self.exit.as_ref().filter(|_| is_live))
+            pack::start(
+                order,
+                self.sandbox.open_for_packer(order)?,
+                self.exit.as_ref().filter(|_| is_live),
+            )
         };
         match start() {
-            Ok(pid) => self.packer = Some(RunningPacker { number: order.number, pid, is_live, kill_at: None }),
+            Ok(pid) => {
+                self.packer = Some(RunningPacker {
+                    number: order.number,
+                    pid,
+                    is_live,
+                    kill_at: None,
+                })
+            }
             Err(error) => {
                 if !is_live {
                     eprintln!("zg-worker slot: cannot start the packer: {error}");
                 }
-                self.report(&SlotReport::Packed { number: order.number, is_interrupted: true });
+                self.report(&SlotReport::Packed {
+                    number: order.number,
+                    is_interrupted: true,
+                });
             }
         }
     }
 
     /// Kills the packer without waiting for it: it may be stuck on a file system that does not answer.
     fn kill_packer(&mut self) {
-        let Some(packer) = self.packer.take() else { return };
+        let Some(packer) = self.packer.take() else {
+            return;
+        };
         signal_child(packer.pid, Signal::KILL);
         self.strays.insert(packer.pid, tree::own_pid());
-        self.report(&SlotReport::Packed { number: packer.number, is_interrupted: false });
+        self.report(&SlotReport::Packed {
+            number: packer.number,
+            is_interrupted: false,
+        });
     }
 
     /// The processes of the current run and of its sessions.
@@ -445,13 +532,25 @@ impl SlotProcess {
             Some(Err(error)) => Some(error.exit_code),
             None => Some(EXIT_CODE_NOT_STARTABLE),
         };
-        self.report(&SlotReport::Joined { run, session, exit_code });
+        self.report(&SlotReport::Joined {
+            run,
+            session,
+            exit_code,
+        });
     }
 
     fn launch_beside(&self, start: &StartProgram) -> Result<pid_t, StartError> {
         let (launcher, outputs, flags) = match start.stdout.is_empty() {
-            true => (&self.joiner, [&start.stdin; 2], [OFlags::RDWR, OFlags::RDWR]),
-            false => (&self.launcher, [&start.stdout, &start.stderr], [OFlags::RDONLY, OFlags::WRONLY]),
+            true => (
+                &self.joiner,
+                [&start.stdin; 2],
+                [OFlags::RDWR, OFlags::RDWR],
+            ),
+            false => (
+                &self.launcher,
+                [&start.stdout, &start.stderr],
+                [OFlags::RDONLY, OFlags::WRONLY],
+            ),
         };
         let files = [
             open("cannot read", &self.sandbox, &start.stdin, flags[0])?,
@@ -477,20 +576,31 @@ impl SlotProcess {
 
     /// Returns true if this run's main process is running. A command may arrive after it has ended.
     fn is_running(&self, run: u64) -> bool {
-        self.running.as_ref().is_some_and(|running| running.run == run && running.end.is_none())
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.run == run && running.end.is_none())
     }
 
     /// True until the end of this run is reported.
     fn has_run(&self, run: u64) -> bool {
-        self.running.as_ref().is_some_and(|running| running.run == run)
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.run == run)
     }
 
     /// Drops a waiting run and reports it as killed by this signal.
     fn drop_waiting(&mut self, run: u64, signal: Signal) {
-        let Some(position) = self.waiting.iter().position(|start| start.run == run) else { return };
+        let Some(position) = self.waiting.iter().position(|start| start.run == run) else {
+            return;
+        };
         self.waiting.remove(position);
         let end = RunEnd::Signal(signal.as_raw() as u8);
-        self.report(&SlotReport::Exited { run, end, usage: Usage::default(), memory_peak_bytes: None });
+        self.report(&SlotReport::Exited {
+            run,
+            end,
+            usage: Usage::default(),
+            memory_peak_bytes: None,
+        });
     }
 
     /// Finishes a run that is over, and starts the next one.
@@ -500,7 +610,9 @@ impl SlotProcess {
                 Some(running) if !self.is_over(running) => return,
                 Some(_) => self.finish(),
                 None => {
-                    let Some(start) = self.waiting.pop_front() else { return };
+                    let Some(start) = self.waiting.pop_front() else {
+                        return;
+                    };
                     self.start(&start);
                 }
             }
@@ -508,7 +620,9 @@ impl SlotProcess {
     }
 
     fn is_over(&self, running: &RunningProgram) -> bool {
-        let Some(grace) = &running.grace else { return running.end.is_some() };
+        let Some(grace) = &running.grace else {
+            return running.end.is_some();
+        };
         let mut processes = self.processes_of_run();
         // A shell of `zg job shell` ignores SIGTERM.
         processes.retain(|pid, _| !self.joined.contains_key(pid));
@@ -522,13 +636,21 @@ impl SlotProcess {
             self.is_spoiled = true;
             // The worker retries the run in a new slot process.
             let message = "a program has changed the limits of its slot".to_owned();
-            let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: libc::EAGAIN, message };
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno: libc::EAGAIN,
+                message,
+            };
             return self.report(&SlotReport::Failed { run, error });
         }
         if let Err(why) = self.sweep() {
             // The leftover container may write to the same files.
             let message = format!("cannot clean up after the previous run: {why}");
-            let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: ENGINE_AWAY, message };
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno: ENGINE_AWAY,
+                message,
+            };
             return self.report(&SlotReport::Failed { run, error });
         }
         if let Some(memory) = &mut self.memory
@@ -541,7 +663,11 @@ impl SlotProcess {
                 None => format!("cannot remove the memory limit: {error}"),
             };
             let errno = error.raw_os_error().unwrap_or_default();
-            let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno, message };
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno,
+                message,
+            };
             return self.report(&SlotReport::Failed { run, error });
         }
         match self.launch(start) {
@@ -557,7 +683,10 @@ impl SlotProcess {
                     end: None,
                     grace: None,
                 });
-                self.report(&SlotReport::Started { run, pid: main.unsigned_abs() });
+                self.report(&SlotReport::Started {
+                    run,
+                    pid: main.unsigned_abs(),
+                });
             }
             Err(error) => {
                 std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
@@ -573,19 +702,33 @@ impl SlotProcess {
             errno: error.raw_os_error().unwrap_or_default(),
             message: format!("cannot prepare the slot: {error}"),
         };
-        self.sandbox.prepare(start).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => StartError { message: error.to_string(), ..in_slot(error) },
-            _ => in_slot(error),
-        })?;
+        self.sandbox
+            .prepare(start)
+            .map_err(|error| match error.kind() {
+                ErrorKind::PermissionDenied => StartError {
+                    message: error.to_string(),
+                    ..in_slot(error)
+                },
+                _ => in_slot(error),
+            })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
         let mut stdin = match &start.stdin_files {
             Some(files) => self
                 .sandbox
                 .open_input(files, &start.stdin, OFlags::RDONLY)
-                .map_err(|errno| not_startable("cannot read standard input from", &start.stdin, errno))?,
-            None if start.stdin.to_bytes() == b"/dev/null" => self.null.try_clone().map_err(in_slot)?,
-            None => open("cannot read standard input from", &self.sandbox, &start.stdin, OFlags::RDONLY)?,
+                .map_err(|errno| {
+                    not_startable("cannot read standard input from", &start.stdin, errno)
+                })?,
+            None if start.stdin.to_bytes() == b"/dev/null" => {
+                self.null.try_clone().map_err(in_slot)?
+            }
+            None => open(
+                "cannot read standard input from",
+                &self.sandbox,
+                &start.stdin,
+                OFlags::RDONLY,
+            )?,
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
@@ -596,12 +739,18 @@ impl SlotProcess {
         let mut output = |what: &str, spool: &CStr, file: Option<&CStr>| {
             // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
             let Some(file) = file else {
-                return self.streams.pipe_to(self.sandbox.host_path(spool)).map_err(in_slot);
+                return self
+                    .streams
+                    .pipe_to(self.sandbox.host_path(spool))
+                    .map_err(in_slot);
             };
-            let opened = host_file::open_output(&self.sandbox, file, start)
-                .map_err(|errno| not_startable(&format!("cannot write standard {what} to"), file, errno))?;
+            let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
+                not_startable(&format!("cannot write standard {what} to"), file, errno)
+            })?;
             if start.is_runtime {
-                self.streams.pipe_to_open(opened.into(), start.user.clone()).map_err(in_slot)
+                self.streams
+                    .pipe_to_open(opened.into(), start.user.clone())
+                    .map_err(in_slot)
             } else {
                 Ok(opened)
             }
@@ -634,7 +783,14 @@ impl SlotProcess {
         self.cpus.clone_from(&start.cpus);
         let mut set = CpuSet::new();
         start.cpus.iter().for_each(|cpu| set.set(*cpu as usize));
-        Ok(sched_setaffinity(None, if start.cpus.is_empty() { &self.all_cpus } else { &set })?)
+        Ok(sched_setaffinity(
+            None,
+            if start.cpus.is_empty() {
+                &self.all_cpus
+            } else {
+                &set
+            },
+        )?)
     }
 
     fn finish(&mut self) {
@@ -655,7 +811,14 @@ impl SlotProcess {
         let overflow = self.streams.end();
         // Discard a late alarm: the run has already ended.
         self.streams.take_alarm();
-        let Some(RunningProgram { run, usage, memory_max, end: Some(end), .. }) = self.running.take() else {
+        let Some(RunningProgram {
+            run,
+            usage,
+            memory_max,
+            end: Some(end),
+            ..
+        }) = self.running.take()
+        else {
             unreachable!("kill_all sets the end of the current run");
         };
         let end = match overflow {
@@ -663,8 +826,14 @@ impl SlotProcess {
             Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
             None => end,
         };
-        let memory_peak_bytes = Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
-        self.report(&SlotReport::Exited { run, end, usage, memory_peak_bytes });
+        let memory_peak_bytes =
+            Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
+        self.report(&SlotReport::Exited {
+            run,
+            end,
+            usage,
+            memory_peak_bytes,
+        });
         // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
         let _ = self.flush();
         if let Err(error) = self.sandbox.clean_memory() {
@@ -675,10 +844,14 @@ impl SlotProcess {
     /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a control group, if
     /// the run exceeds its limit.
     fn has_run_out_of_memory(&mut self) -> bool {
-        let Some(running) = &mut self.running else { return false };
+        let Some(running) = &mut self.running else {
+            return false;
+        };
         running.is_out_of_memory |= match &mut self.memory {
             Some(memory) => memory.has_killed(),
-            None => running.memory_max.is_some_and(|limit| limit < tree::memory_bytes(limit)),
+            None => running
+                .memory_max
+                .is_some_and(|limit| limit < tree::memory_bytes(limit)),
         };
         running.is_out_of_memory
     }
@@ -701,7 +874,9 @@ impl SlotProcess {
             }
         }
         self.kill_packer();
-        let Some(running) = &mut self.running else { return };
+        let Some(running) = &mut self.running else {
+            return;
+        };
         running.grace = None;
         if running.end.is_none() {
             running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
@@ -737,7 +912,8 @@ impl SlotProcess {
                 }
                 Ok(Some(_)) | Err(_) => return Err("the cleanup command failed".into()),
             }
-            self.wait(false, Some(KILL_CHECK_INTERVAL)).map_err(|error| error.to_string())?;
+            self.wait(false, Some(KILL_CHECK_INTERVAL))
+                .map_err(|error| error.to_string())?;
         }
     }
 
@@ -768,18 +944,30 @@ impl SlotProcess {
         if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
             // It is not part of the run. If it exits with an error, its pack shows that, but a save is dropped.
             let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
-            return self.report(&SlotReport::Packed { number: packer.number, is_interrupted });
+            return self.report(&SlotReport::Packed {
+                number: packer.number,
+                is_interrupted,
+            });
         }
         if let Some((run, session)) = self.joined.remove(&pid) {
             let exit_code = match libc::WIFSIGNALED(status) {
                 true => 128 + libc::WTERMSIG(status) as u8,
                 false => libc::WEXITSTATUS(status) as u8,
             };
-            self.report(&SlotReport::Joined { run, session, exit_code: Some(exit_code) });
+            self.report(&SlotReport::Joined {
+                run,
+                session,
+                exit_code: Some(exit_code),
+            });
         }
-        let Some(running) = &mut self.running else { return };
+        let Some(running) = &mut self.running else {
+            return;
+        };
         running.usage.cpu_us += timeval_us(usage.ru_utime) + timeval_us(usage.ru_stime);
-        running.usage.max_rss_kib = running.usage.max_rss_kib.max(usage.ru_maxrss.unsigned_abs());
+        running.usage.max_rss_kib = running
+            .usage
+            .max_rss_kib
+            .max(usage.ru_maxrss.unsigned_abs());
         if pid == running.main {
             running.set_end(if libc::WIFSIGNALED(status) {
                 RunEnd::Signal(libc::WTERMSIG(status) as u8)
@@ -812,7 +1000,14 @@ impl SlotProcess {
         self.is_urgent = false;
         match sent {
             Ok(()) => Ok(true),
-            Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => Ok(false),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
+                ) =>
+            {
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     }
@@ -821,12 +1016,16 @@ impl SlotProcess {
 /// Opens a file that the worker has provided for a standard stream.
 fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
     let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
-    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty()).map_err(|errno| not_startable(what, path, errno))
+    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty())
+        .map_err(|errno| not_startable(what, path, errno))
 }
 
 fn signal_child(pid: pid_t, signal: Signal) {
     // The id of a child is not reused before it is reaped.
-    let _ = kill_process(Pid::from_raw(pid).expect("a process id is positive"), signal);
+    let _ = kill_process(
+        Pid::from_raw(pid).expect("a process id is positive"),
+        signal,
+    );
 }
 
 fn timeval_us(time: libc::timeval) -> u64 {

@@ -56,10 +56,17 @@ pub(super) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
     let mut held = 0;
     for pid in descendants(root).into_keys() {
         // Processes that have ended hold nothing.
-        for descriptor in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
-            let Ok(file) = fs::metadata(descriptor.path()) else { continue };
+        for descriptor in fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let Ok(file) = fs::metadata(descriptor.path()) else {
+                continue;
+            };
             let is_nameless = file.is_file() && file.nlink() == 0;
-            let is_meant = is_nameless && (file.dev() == device || is_in_overlay(&descriptor.path()));
+            let is_meant =
+                is_nameless && (file.dev() == device || is_in_overlay(&descriptor.path()));
             if is_meant && seen.insert((file.dev(), file.ino())) {
                 held += file.blocks() * 512;
             }
@@ -73,16 +80,29 @@ pub(super) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
 pub(super) fn memory_bytes(limit: u64) -> u64 {
     let processes: Vec<pid_t> = descendants(own_pid()).into_keys().collect();
     // A process that has ended uses none.
-    let sum =
-        |file: &str, field: &str| processes.iter().map(|pid| kib_field(*pid, file, field).unwrap_or(0) * 1024).sum();
+    let sum = |file: &str, field: &str| {
+        processes
+            .iter()
+            .map(|pid| kib_field(*pid, file, field).unwrap_or(0) * 1024)
+            .sum()
+    };
     let estimate = sum("status", "VmRSS:");
-    if estimate <= limit { estimate } else { sum("smaps_rollup", "Pss:") }
+    if estimate <= limit {
+        estimate
+    } else {
+        sum("smaps_rollup", "Pss:")
+    }
 }
 
 /// Reads a line such as `VmRSS:  1234 kB` from a file in `/proc/<pid>`.
 fn kib_field(pid: pid_t, file: &str, field: &str) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(field))?.trim().trim_end_matches(" kB").parse().ok()
+    text.lines()
+        .find_map(|line| line.strip_prefix(field))?
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .ok()
 }
 
 fn is_in_overlay(path: &Path) -> bool {
@@ -103,8 +123,13 @@ pub(super) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
     if target == wire::SignalTarget::All {
         return program;
     }
-    let is_srun = |pid: &pid_t| status_field(*pid, "Name:").is_some_and(|name| name.trim() == "srun");
-    program.into_keys().filter(is_srun).flat_map(descendants).collect()
+    let is_srun =
+        |pid: &pid_t| status_field(*pid, "Name:").is_some_and(|name| name.trim() == "srun");
+    program
+        .into_keys()
+        .filter(is_srun)
+        .flat_map(descendants)
+        .collect()
 }
 
 /// Sends a signal once to all processes in the tree.
@@ -168,7 +193,9 @@ pub fn origin_of(of: u32) -> Ancestry {
     let mut at = of as pid_t;
     for generation in 0..GENERATIONS_MAX {
         match stat_of(at) {
-            Some(stat) if generation == 0 && matches!(stat.state, b'Z' | b'X') => return Ancestry::Ended,
+            Some(stat) if generation == 0 && matches!(stat.state, b'Z' | b'X') => {
+                return Ancestry::Ended;
+            }
             Some(stat) if stat.parent == own_pid() => return Ancestry::Child(at as u32),
             Some(stat) if stat.parent > 1 => at = stat.parent,
             None if generation == 0 && of != 0 => return Ancestry::Ended,
@@ -182,7 +209,9 @@ pub fn origin_of(of: u32) -> Ancestry {
 pub fn is_ending(of: u32) -> bool {
     let pid = of as pid_t;
     // The kernel marks every thread of a process that a signal will end as killed.
-    let is_killed = ["SigPnd:", "ShdPnd:"].iter().any(|field| has_signal(pid, field, Signal::KILL));
+    let is_killed = ["SigPnd:", "ShdPnd:"]
+        .iter()
+        .any(|field| has_signal(pid, field, Signal::KILL));
     of != 0 && (is_killed || !is_alive(pid))
 }
 
@@ -204,17 +233,25 @@ pub(super) fn is_init(pid: pid_t) -> bool {
 
 fn status_field(pid: pid_t, field: &str) -> Option<String> {
     let text = fs::read(format!("/proc/{pid}/status")).ok()?;
-    String::from_utf8_lossy(&text).lines().find_map(|line| line.strip_prefix(field)).map(str::to_owned)
+    String::from_utf8_lossy(&text)
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .map(str::to_owned)
 }
 
 /// Returns the children of all threads of a process, or `None` if this kernel does not list them.
 fn children_of(parent: pid_t) -> Option<Vec<pid_t>> {
     let mut children = Vec::new();
     // A process that has ended has no children.
-    let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else { return Some(children) };
+    let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else {
+        return Some(children);
+    };
     for thread in threads.flatten() {
         match fs::read_to_string(thread.path().join("children")) {
-            Ok(list) => children.extend(list.split_ascii_whitespace().filter_map(|pid| pid.parse::<pid_t>().ok())),
+            Ok(list) => children.extend(
+                list.split_ascii_whitespace()
+                    .filter_map(|pid| pid.parse::<pid_t>().ok()),
+            ),
             // The thread has ended.
             Err(_) if !thread.path().exists() => (),
             Err(_) => return None,
@@ -239,8 +276,12 @@ fn descendants_by_scan(root: pid_t) -> ProcessTree {
 }
 
 fn all_processes() -> Vec<(pid_t, ProcessStat)> {
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<pid_t>().ok());
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    let pids = entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<pid_t>().ok());
     pids.filter_map(|pid| Some((pid, stat_of(pid)?))).collect()
 }
 
@@ -251,11 +292,17 @@ fn stat_of(pid: pid_t) -> Option<ProcessStat> {
 fn parse_stat(line: &[u8]) -> Option<ProcessStat> {
     // The second field is the program's name in parentheses, which may itself contain parentheses and spaces.
     let name_end = line.iter().rposition(|byte| *byte == b')')?;
-    let mut fields = std::str::from_utf8(&line[name_end + 1..]).ok()?.split_ascii_whitespace();
+    let mut fields = std::str::from_utf8(&line[name_end + 1..])
+        .ok()?
+        .split_ascii_whitespace();
     let state = *fields.next()?.as_bytes().first()?;
     let parent = fields.next()?.parse().ok()?;
     let session = fields.nth(1)?.parse().ok()?;
-    Some(ProcessStat { state, parent, session })
+    Some(ProcessStat {
+        state,
+        parent,
+        session,
+    })
 }
 
 /// Sends a signal to a process if it is still the one that was found under `parent`.
@@ -266,7 +313,9 @@ fn signal_one(pid: pid_t, parent: pid_t, signal: Signal) {
         let _ = kill_process(id, signal);
         return;
     }
-    let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else { return };
+    let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else {
+        return;
+    };
     // The id may have been reused by another process since it was found. The handle refers to its current owner, which
     // is the right process if it still has the same parent, or became our child because that parent died.
     if stat_of(pid).is_some_and(|stat| stat.parent == parent || stat.parent == own_pid()) {
@@ -283,18 +332,30 @@ mod tests {
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
         let mut child = Command::new("sh")
-            .args(["-c", "(setsid sh -c 'echo $$; exec sleep 1000' & wait); exit"])
+            .args([
+                "-c",
+                "(setsid sh -c 'echo $$; exec sleep 1000' & wait); exit",
+            ])
             .stdout(Stdio::piped())
             .spawn()
             .expect("started");
         let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it prints a line");
+        BufReader::new(child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("it prints a line");
         let deep: u32 = line.trim().parse().expect("a number");
         assert_eq!(origin_of(deep), Ancestry::Child(child.id()));
         assert_eq!(origin_of(child.id()), Ancestry::Child(child.id()));
         assert_eq!(origin_of(1), Ancestry::Other);
         assert_eq!(origin_of(0), Ancestry::Other);
-        signal(&[(deep as pid_t, stat_of(deep as pid_t).expect("it runs").parent)].into(), Signal::KILL);
+        signal(
+            &[(
+                deep as pid_t,
+                stat_of(deep as pid_t).expect("it runs").parent,
+            )]
+            .into(),
+            Signal::KILL,
+        );
         child.kill().expect("it runs");
         // Until it is reaped, it remains as a zombie.
         while origin_of(child.id()) != Ancestry::Ended {
@@ -323,7 +384,9 @@ mod tests {
             .spawn()
             .expect("started");
         let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it prints a line");
+        BufReader::new(child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("it prints a line");
         assert_eq!(line, "ready\n");
         assert_eq!(deleted_open_bytes(own_pid(), 0), 1 << 20);
         drop(child.stdin.take());
@@ -333,7 +396,14 @@ mod tests {
     #[test]
     fn a_program_name_may_contain_parentheses() {
         let stat = parse_stat(b"42 (a) R 1 (b)) S 17 42 16 0 -1 4194560 120");
-        assert_eq!(stat, Some(ProcessStat { state: b'S', parent: 17, session: 16 }));
+        assert_eq!(
+            stat,
+            Some(ProcessStat {
+                state: b'S',
+                parent: 17,
+                session: 16
+            })
+        );
         assert_eq!(parse_stat(b""), None);
         assert_eq!(parse_stat(b"42 (sh) S 17"), None);
     }

@@ -270,7 +270,9 @@ pub struct Malformed;
 /// Returns the body of the first complete frame in `buffer`, or `None` if it is incomplete. The frame occupies
 /// [`frame_size`] bytes.
 pub(super) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
-    let Some(length) = buffer.first_chunk::<LENGTH_SIZE>() else { return Ok(None) };
+    let Some(length) = buffer.first_chunk::<LENGTH_SIZE>() else {
+        return Ok(None);
+    };
     let length = u32::from_le_bytes(*length) as usize;
     if length > FRAME_SIZE_MAX {
         return Err(Malformed);
@@ -314,7 +316,9 @@ impl SlotReport {
     pub fn append_to(&self, buffer: &mut Vec<u8>) {
         let mut report = self.clone();
         if let Self::Failed { error, .. } = &mut report {
-            error.message.truncate(error.message.floor_char_boundary(MESSAGE_SIZE_MAX));
+            error
+                .message
+                .truncate(error.message.floor_char_boundary(MESSAGE_SIZE_MAX));
         }
         append_frame(buffer, &report.to_record());
     }
@@ -340,7 +344,11 @@ mod tests {
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),
-            shown: vec![ShownDirectory { files: None, source: string(b"/zg/work"), at: string(b"/home/ann") }],
+            shown: vec![ShownDirectory {
+                files: None,
+                source: string(b"/zg/work"),
+                at: string(b"/home/ann"),
+            }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],
             variables: vec![string(b"PATH=/bin")],
             directory: string(b"/"),
@@ -356,7 +364,12 @@ mod tests {
             program_directory: Some(string(b"/w/bin")),
             previous: Some(string(b"/w/previous/7")),
             host_tmp: true,
-            user: Some(Credentials { user: 1001, group: 100, groups: vec![100, 27], is_of_cluster: true }),
+            user: Some(Credentials {
+                user: 1001,
+                group: 100,
+                groups: vec![100, 27],
+                is_of_cluster: true,
+            }),
             is_runtime: true,
             changes: 5,
             container: Some(string(b"/tmp/container")),
@@ -380,9 +393,15 @@ mod tests {
         let commands = [
             SlotCommand::Open(settings),
             SlotCommand::Start(a_start()),
-            SlotCommand::Terminate { run: 8, notice: "stopped".into() },
+            SlotCommand::Terminate {
+                run: 8,
+                notice: "stopped".into(),
+            },
             SlotCommand::Kill { run: u64::MAX },
-            SlotCommand::Join { session: 9, start: a_start() },
+            SlotCommand::Join {
+                session: 9,
+                start: a_start(),
+            },
             SlotCommand::Leave { run: 8, session: 9 },
             SlotCommand::Pack(PackOrder {
                 inputs: Some(string(b"/w/files")),
@@ -400,7 +419,11 @@ mod tests {
                 free_bytes_min: 7,
             }),
             SlotCommand::StopPack { number: 3 },
-            SlotCommand::Signal { run: 8, number: 10, target: wire::SignalTarget::Steps },
+            SlotCommand::Signal {
+                run: 8,
+                number: 10,
+                target: wire::SignalTarget::Steps,
+            },
         ];
         for command in commands {
             let mut buffer = Vec::new();
@@ -416,13 +439,46 @@ mod tests {
 
     #[test]
     fn reports_survive_encoding() {
-        let usage = Usage { duration_us: 5, cpu_us: 3, max_rss_kib: 4 };
-        let exited = |end| SlotReport::Exited { run: 2, end, usage, memory_peak_bytes: Some(6) };
-        let error = StartError { exit_code: 127, errno: 2, message: "no such program: ü".to_owned() };
-        let ends = [RunEnd::Code(255), RunEnd::Signal(9), RunEnd::OutOfMemory, RunEnd::OutputTooLarge].map(exited);
-        let others = [SlotReport::Ready, SlotReport::Started { run: 1, pid: 99 }, SlotReport::Failed { run: 6, error }];
-        let joined = [None, Some(2)].map(|exit_code| SlotReport::Joined { run: 6, session: 9, exit_code });
-        let rest = [SlotReport::Signaled, SlotReport::Packed { number: 4, is_interrupted: true }];
+        let usage = Usage {
+            duration_us: 5,
+            cpu_us: 3,
+            max_rss_kib: 4,
+        };
+        let exited = |end| SlotReport::Exited {
+            run: 2,
+            end,
+            usage,
+            memory_peak_bytes: Some(6),
+        };
+        let error = StartError {
+            exit_code: 127,
+            errno: 2,
+            message: "no such program: ü".to_owned(),
+        };
+        let ends = [
+            RunEnd::Code(255),
+            RunEnd::Signal(9),
+            RunEnd::OutOfMemory,
+            RunEnd::OutputTooLarge,
+        ]
+        .map(exited);
+        let others = [
+            SlotReport::Ready,
+            SlotReport::Started { run: 1, pid: 99 },
+            SlotReport::Failed { run: 6, error },
+        ];
+        let joined = [None, Some(2)].map(|exit_code| SlotReport::Joined {
+            run: 6,
+            session: 9,
+            exit_code,
+        });
+        let rest = [
+            SlotReport::Signaled,
+            SlotReport::Packed {
+                number: 4,
+                is_interrupted: true,
+            },
+        ];
         let reports = others.into_iter().chain(ends).chain(joined).chain(rest);
         for report in reports {
             let mut buffer = Vec::new();
@@ -435,10 +491,16 @@ mod tests {
     #[test]
     fn a_long_message_is_truncated_between_characters() {
         let mut buffer = Vec::new();
-        let error = StartError { exit_code: 126, errno: 7, message: "€".repeat(MESSAGE_SIZE_MAX) };
+        let error = StartError {
+            exit_code: 126,
+            errno: 7,
+            message: "€".repeat(MESSAGE_SIZE_MAX),
+        };
         SlotReport::Failed { run: 1, error }.append_to(&mut buffer);
         let body = first_frame(&buffer).expect("well formed").expect("whole");
-        let Ok(SlotReport::Failed { error, .. }) = SlotReport::decode(body) else { panic!("a failure was sent") };
+        let Ok(SlotReport::Failed { error, .. }) = SlotReport::decode(body) else {
+            panic!("a failure was sent")
+        };
         assert_eq!(error.message, "€".repeat(MESSAGE_SIZE_MAX / "€".len()));
     }
 

@@ -38,12 +38,16 @@ use rustix::fs::fstatvfs;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, UnmountFlags, fsconfig_create,
-    fsmount, fsopen, mount, mount_bind_recursive, mount_change, mount_remount, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, UnmountFlags,
+    fsconfig_create, fsmount, fsopen, mount, mount_bind_recursive, mount_change, mount_remount,
+    unmount,
 };
-use rustix::process::{Pid, Signal, chdir, getgid, getuid, pivot_root, set_parent_process_death_signal};
+use rustix::process::{
+    Pid, Signal, chdir, getgid, getuid, pivot_root, set_parent_process_death_signal,
+};
 use rustix::thread::{
-    CapabilitySet, UnshareFlags, remove_capability_from_bounding_set, set_no_new_privs, unshare_unsafe,
+    CapabilitySet, UnshareFlags, remove_capability_from_bounding_set, set_no_new_privs,
+    unshare_unsafe,
 };
 use wire::SandboxLevel;
 use wire::job::as_path;
@@ -97,7 +101,10 @@ const SHM_INFO: i32 = 14;
 pub(super) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// `enter` forks, and returns one of these in each process.
-#[expect(clippy::large_enum_variant, reason = "there is one value, which is used at once")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one value, which is used at once"
+)]
 pub(super) enum Entered {
     /// The original process. Its child is process 1 of the sandbox: once it has ended, no process is left there.
     Outside(Pid),
@@ -147,7 +154,13 @@ struct SandboxMounts {
 impl Sandbox {
     /// Creates a sandbox and forks a child into it. This process must have only one thread.
     pub(super) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
-        let SlotSettings { level, directory, hidden, is_foreign, .. } = settings;
+        let SlotSettings {
+            level,
+            directory,
+            hidden,
+            is_foreign,
+            ..
+        } = settings;
         let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
         let mut sandbox = Self {
             level: *level,
@@ -180,7 +193,12 @@ impl Sandbox {
             return Ok(Entered::Outside(child));
         }
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden, &sandbox.memory_directories, *is_foreign)?);
+        sandbox.host = Some(make_root(
+            &sandbox.slot,
+            &sandbox.hidden,
+            &sandbox.memory_directories,
+            *is_foreign,
+        )?);
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;
@@ -198,7 +216,8 @@ impl Sandbox {
         match &self.host {
             Some(host) => {
                 let prefix = format!("/proc/self/fd/{}", host.as_raw_fd());
-                CString::new([prefix.as_bytes(), path.to_bytes()].concat()).expect("both contain no NUL")
+                CString::new([prefix.as_bytes(), path.to_bytes()].concat())
+                    .expect("both contain no NUL")
             }
             None => path.to_owned(),
         }
@@ -208,39 +227,83 @@ impl Sandbox {
     /// for a pipe or a lease, and follows no link to the open files of a process.
     pub(super) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::CLOEXEC;
-        let flags = if flags.contains(OFlags::PATH) { flags } else { flags | OFlags::NONBLOCK | OFlags::NOCTTY };
-        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) { 0o666 } else { 0 });
+        let flags = if flags.contains(OFlags::PATH) {
+            flags
+        } else {
+            flags | OFlags::NONBLOCK | OFlags::NOCTTY
+        };
+        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) {
+            0o666
+        } else {
+            0
+        });
         let opened = match &self.host {
             Some(host) => open_in_root(host, path, flags, mode)?,
             None => openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)?,
         };
-        if self.hides(&opened) { Err(Errno::ACCESS) } else { Ok(opened) }
+        if self.hides(&opened) {
+            Err(Errno::ACCESS)
+        } else {
+            Ok(opened)
+        }
     }
 
     /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is followed.
-    pub(super) fn open_input(&self, files: &CStr, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
-        let files = rustix::fs::open(&*self.host_path(files), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        openat2(files, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH)
+    pub(super) fn open_input(
+        &self,
+        files: &CStr,
+        path: &CStr,
+        flags: OFlags,
+    ) -> Result<OwnedFd, Errno> {
+        let files = rustix::fs::open(
+            &*self.host_path(files),
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        openat2(
+            files,
+            path,
+            flags | OFlags::CLOEXEC,
+            Mode::empty(),
+            ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH,
+        )
     }
 
     /// Opens the files that the packer starts with.
     pub(super) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let pack = rustix::fs::open(&*self.host_path(&order.pack), flags, Mode::RUSR | Mode::WUSR)?.into();
+        let pack = rustix::fs::open(
+            &*self.host_path(&order.pack),
+            flags,
+            Mode::RUSR | Mode::WUSR,
+        )?
+        .into();
         let container = match order.directory {
-            WorkingDirectory::Container(_) => open_path(&self.on_host(&self.slot.join("container/upper"))).ok(),
+            WorkingDirectory::Container(_) => {
+                open_path(&self.on_host(&self.slot.join("container/upper"))).ok()
+            }
             WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
         };
         let slot = open_path(&self.on_host(&self.slot.join("zg")))?;
-        let inputs =
-            order.inputs.as_ref().and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
-        Ok(PackFiles { pack, slot, container, inputs, is_in_sandbox: self.host.is_some() })
+        let inputs = order
+            .inputs
+            .as_ref()
+            .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
+        Ok(PackFiles {
+            pack,
+            slot,
+            container,
+            inputs,
+            is_in_sandbox: self.host.is_some(),
+        })
     }
 
     /// Makes the next process id a random one. Every sandbox counts for itself, and programs use their ids to name
     /// temporary files in shared directories, or as seeds.
     fn shuffle_pids(&self) {
-        let Some((last, count)) = &self.pids else { return };
+        let Some((last, count)) = &self.pids else {
+            return;
+        };
         let mut random = [0; 4];
         if rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).is_ok() {
             let pid = PID_MIN + u32::from_ne_bytes(random) % (count - PID_MIN);
@@ -251,13 +314,23 @@ impl Sandbox {
     /// Covers the user database with a copy that has this user. The kernel removes such a mount whenever the machine's
     /// file is replaced, so each run checks for it.
     fn add_user(&mut self, user: &Credentials) -> io::Result<()> {
-        let identify = || USER_FILES.map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())));
+        let identify = || {
+            USER_FILES
+                .map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())))
+        };
         if self.user_files == Some(identify()) {
             return Ok(());
         }
         let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
-        for (path, content) in USER_FILES.iter().zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME)) {
-            let copy = self.on_host(&self.slot.join(Path::new(path).file_name().expect("it has a name")));
+        for (path, content) in USER_FILES
+            .iter()
+            .zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME))
+        {
+            let copy = self.on_host(
+                &self
+                    .slot
+                    .join(Path::new(path).file_name().expect("it has a name")),
+            );
             let _ = unmount(*path, UnmountFlags::DETACH);
             fs::write(&copy, content)?;
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
@@ -285,19 +358,29 @@ impl Sandbox {
             host_tmp: start.host_tmp,
             shown: start.shown.clone(),
             denied_devices: start.denied_devices.clone(),
-            changes: if start.inputs.is_none() { 0 } else { start.changes },
+            changes: if start.inputs.is_none() {
+                0
+            } else {
+                start.changes
+            },
         };
         // The machine may have lost a mount point, and with it the mount.
         if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
-            self.view = SandboxMounts { changes: u64::MAX, ..SandboxMounts::default() };
+            self.view = SandboxMounts {
+                changes: u64::MAX,
+                ..SandboxMounts::default()
+            };
             self.show(&view, start.user.as_ref())?;
             self.view = view;
         }
-        let is_of_machine =
-            !directory.starts_with(SLOT) && !start.shown.iter().any(|shown| shown.at == start.directory);
-        if !start.host_tmp && is_of_machine && self.show_below_tmp(directory, start.user.as_ref())? {
+        let is_of_machine = !directory.starts_with(SLOT)
+            && !start.shown.iter().any(|shown| shown.at == start.directory);
+        if !start.host_tmp
+            && is_of_machine
+            && self.show_below_tmp(directory, start.user.as_ref())?
+        {
             // The worker deletes the mount point after each run, so the next one starts afresh.
             self.view.changes = u64::MAX;
         }
@@ -311,14 +394,25 @@ impl Sandbox {
         if let Some(inputs) = &view.inputs {
             self.mount_overlay(inputs)?;
             self.bind(&with_suffix(inputs, b"/work"), "/zg/in".into())?;
-            if !statvfs("/zg/in")?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            if !statvfs("/zg/in")?
+                .f_flag
+                .contains(StatVfsMountFlags::RDONLY)
+            {
                 // Without FUSE, these are plain copies that all chunks of the job share.
-                mount_remount("/zg/in", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
+                mount_remount(
+                    "/zg/in",
+                    MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
+                    c"",
+                )?;
             }
         }
         if let Some(previous) = &view.previous {
             self.bind(previous, "/zg/prev".into())?;
-            mount_remount("/zg/prev", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
+            mount_remount(
+                "/zg/prev",
+                MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
+                c"",
+            )?;
         }
         if let Some(program) = &view.program {
             self.bind(program, "/zg/bin".into())?;
@@ -330,7 +424,9 @@ impl Sandbox {
         for shown in &view.shown {
             let at = shown.at.to_string_lossy();
             let shown = self.show_directory(shown, view.host_tmp, &mut tmps, user);
-            shown.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {at}: {error}")))?;
+            shown.map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot mount {at}: {error}"))
+            })?;
         }
         Ok(())
     }
@@ -347,9 +443,17 @@ impl Sandbox {
         self.mounted.push(mount.try_clone()?);
         // A user namespace cannot clear the flags that the mount has inherited.
         let is_noexec = fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::NOEXEC);
-        let inherited = if is_noexec { MountFlags::NOEXEC } else { MountFlags::empty() };
-        mount_remount(descriptor_path(&mount), MountFlags::BIND | PRIVATE | inherited, c"")
-            .map_err(|error| failed("hide", path.display(), error))
+        let inherited = if is_noexec {
+            MountFlags::NOEXEC
+        } else {
+            MountFlags::empty()
+        };
+        mount_remount(
+            descriptor_path(&mount),
+            MountFlags::BIND | PRIVATE | inherited,
+            c"",
+        )
+        .map_err(|error| failed("hide", path.display(), error))
     }
 
     /// False if a device file has been created, or created anew, since it was to be denied.
@@ -370,13 +474,21 @@ impl Sandbox {
         user: Option<&Credentials>,
     ) -> io::Result<()> {
         let source = match &shown.files {
-            Some(files) => self.open_input(files, &shown.source, OFlags::PATH | OFlags::DIRECTORY)?,
+            Some(files) => {
+                self.open_input(files, &shown.source, OFlags::PATH | OFlags::DIRECTORY)?
+            }
             None => open_path(as_path(shown.source.to_bytes()))?,
         };
         let at = as_path(shown.at.to_bytes());
         let root = Path::new("/");
-        let point = match TMP_DIRECTORIES.into_iter().find_map(|tmp| Some((tmp, at.strip_prefix(tmp).ok()?))) {
-            None => self.points.make(root, at.strip_prefix(root).map_err(io::Error::other)?, user)?,
+        let point = match TMP_DIRECTORIES
+            .into_iter()
+            .find_map(|tmp| Some((tmp, at.strip_prefix(tmp).ok()?)))
+        {
+            None => {
+                self.points
+                    .make(root, at.strip_prefix(root).map_err(io::Error::other)?, user)?
+            }
             Some((tmp, below)) => {
                 if !tmps.contains_key(tmp) {
                     // Through the link, a program would find another path than its own with `getcwd`.
@@ -385,11 +497,22 @@ impl Sandbox {
                     self.mounted.push(mount.try_clone()?);
                     tmps.insert(tmp, mount);
                 }
-                let first = below.iter().next().map(|name| Path::new(tmp).join(name)).unwrap_or_default();
+                let first = below
+                    .iter()
+                    .next()
+                    .map(|name| Path::new(tmp).join(name))
+                    .unwrap_or_default();
                 match host_tmp {
                     false => mount_point::make_in_tmp(&tmps[tmp], below, user)?,
-                    true if is_directory(&first) => self.points.make(Path::new(tmp), below, user)?,
-                    true => return Err(io::Error::other(format!("with --host-tmp, {} must exist", first.display()))),
+                    true if is_directory(&first) => {
+                        self.points.make(Path::new(tmp), below, user)?
+                    }
+                    true => {
+                        return Err(io::Error::other(format!(
+                            "with --host-tmp, {} must exist",
+                            first.display()
+                        )));
+                    }
                 }
             }
         };
@@ -406,9 +529,16 @@ impl Sandbox {
         if self.view.shown.is_empty() {
             return true;
         }
-        let paths: Vec<PathBuf> =
-            self.mounted.iter().filter_map(|it| fs::read_link(descriptor_path(it)).ok()).collect();
-        self.view.shown.iter().all(|shown| paths.iter().any(|path| path == as_path(shown.at.to_bytes())))
+        let paths: Vec<PathBuf> = self
+            .mounted
+            .iter()
+            .filter_map(|it| fs::read_link(descriptor_path(it)).ok())
+            .collect();
+        self.view.shown.iter().all(|shown| {
+            paths
+                .iter()
+                .any(|path| path == as_path(shown.at.to_bytes()))
+        })
     }
 
     /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether it did. If the
@@ -423,18 +553,33 @@ impl Sandbox {
             }
             Err(_) => return Ok(false),
         };
-        let Some(real) = path_on_machine(&found) else { return Ok(false) };
+        let Some(real) = path_on_machine(&found) else {
+            return Ok(false);
+        };
         // A link elsewhere may lead to a directory below `/tmp`.
-        let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else { return Ok(false) };
+        let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else {
+            return Ok(false);
+        };
         let at = Path::new("/zg/tmp").join(below);
         fs::create_dir_all(&at)?;
-        let point = openat2(CWD, &at, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
+        let point = openat2(
+            CWD,
+            &at,
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+            ResolveFlags::NO_SYMLINKS,
+        )?;
         drop(acting);
         let mounted = mount_point::bind(&found, &point);
-        self.mounted
-            .push(mounted.map_err(|error| io::Error::other(format!("cannot mount {}: {error}", directory.display())))?);
+        self.mounted.push(mounted.map_err(|error| {
+            io::Error::other(format!("cannot mount {}: {error}", directory.display()))
+        })?);
         // Cover the hidden paths inside the directory. These mounts are removed together with the directory's mount.
-        for path in self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()) {
+        for path in self
+            .hidden
+            .iter()
+            .filter_map(|path| path.strip_prefix(&real).ok())
+        {
             cover(&at.join(path))?;
         }
         Ok(true)
@@ -442,7 +587,8 @@ impl Sandbox {
 
     /// True if this open file of the machine is one that programs must not see.
     fn hides(&self, file: &OwnedFd) -> bool {
-        path_on_machine(file).is_some_and(|path| self.hidden.iter().any(|hidden| path.starts_with(hidden)))
+        path_on_machine(file)
+            .is_some_and(|path| self.hidden.iter().any(|hidden| path.starts_with(hidden)))
     }
 
     /// Removes all mounts of the current view.
@@ -460,7 +606,8 @@ impl Sandbox {
 
     fn bind(&mut self, from: &CStr, to: PathBuf) -> io::Result<()> {
         let host = self.host_path(from);
-        mount_bind_recursive(&*host, &to).map_err(|error| failed("mount", from.to_string_lossy(), error))?;
+        mount_bind_recursive(&*host, &to)
+            .map_err(|error| failed("mount", from.to_string_lossy(), error))?;
         self.mounted.push(open_path(&to)?);
         Ok(())
     }
@@ -468,12 +615,18 @@ impl Sandbox {
     /// Mounts the slot's directory at `/zg` again, as the writable layer above `inputs`.
     fn mount_overlay(&mut self, inputs: &CStr) -> io::Result<()> {
         self.clear_overlay_mark()?;
-        let (upper, work) = (self.on_host(&self.slot.join("zg")), self.on_host(&self.slot.join("overlay")));
+        let (upper, work) = (
+            self.on_host(&self.slot.join("zg")),
+            self.on_host(&self.slot.join("overlay")),
+        );
         let lower = self.host_path(inputs);
         // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not survive a crash. Without
         // redirects and metadata-only copies, all changes are ordinary files in the slot's directory.
-        let attributes =
-            if self.level == SandboxLevel::User { &b",userxattr"[..] } else { b",redirect_dir=off,metacopy=off" };
+        let attributes = if self.level == SandboxLevel::User {
+            &b",userxattr"[..]
+        } else {
+            b",redirect_dir=off,metacopy=off"
+        };
         let options: [&[u8]; 8] = [
             b"lowerdir=",
             lower.to_bytes(),
@@ -496,7 +649,13 @@ impl Sandbox {
     fn clear_overlay_mark(&self) -> io::Result<()> {
         let mark = self.on_host(&self.slot.join("overlay/work/incompat/volatile"));
         let removed = fs::remove_file(mark.join("dirty")).and_then(|()| fs::remove_dir(&mark));
-        removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        removed.or_else(|error| {
+            if error.kind() == ErrorKind::NotFound {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 
     /// Checks that the slot's file system can store the changes of an overlay. Without this check, jobs with inputs
@@ -518,7 +677,11 @@ impl Sandbox {
             return Ok(());
         }
         if !self.memory_state.as_ref().is_some_and(Snapshot::is_current) {
-            for directory in self.memory_directories.iter().filter(|directory| has_entries(directory)) {
+            for directory in self
+                .memory_directories
+                .iter()
+                .filter(|directory| has_entries(directory))
+            {
                 unmount(directory, UnmountFlags::DETACH)?;
                 mount_in_memory(directory)?;
             }
@@ -535,9 +698,18 @@ impl Sandbox {
 
 fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
     let (user, group) = (getuid().as_raw(), getgid().as_raw());
-    let of_user = if level == SandboxLevel::User { UnshareFlags::NEWUSER } else { UnshareFlags::empty() };
-    let of_foreign = if is_foreign { UnshareFlags::NEWNET } else { UnshareFlags::empty() };
-    let flags = UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
+    let of_user = if level == SandboxLevel::User {
+        UnshareFlags::NEWUSER
+    } else {
+        UnshareFlags::empty()
+    };
+    let of_foreign = if is_foreign {
+        UnshareFlags::NEWNET
+    } else {
+        UnshareFlags::empty()
+    };
+    let flags =
+        UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
     // SAFETY: only unsharing the descriptor table would be unsafe.
     unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
     if level == SandboxLevel::User {
@@ -546,17 +718,30 @@ fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
         fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
     }
-    if is_foreign { foreign::start_loopback() } else { Ok(()) }
+    if is_foreign {
+        foreign::start_loopback()
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates the new root directory and enters it. Returns the machine's root directory.
-fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf], is_foreign: bool) -> io::Result<OwnedFd> {
+fn make_root(
+    slot: &Path,
+    hidden: &[PathBuf],
+    memory_directories: &[PathBuf],
+    is_foreign: bool,
+) -> io::Result<OwnedFd> {
     // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
-    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+    mount_change(
+        "/",
+        MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM,
+    )?;
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
     let root = Path::new(NEW_ROOT);
-    mount("zg", root, "tmpfs", PRIVATE, c"mode=755").map_err(|error| failed("mount", NEW_ROOT, error))?;
+    mount("zg", root, "tmpfs", PRIVATE, c"mode=755")
+        .map_err(|error| failed("mount", NEW_ROOT, error))?;
     if is_foreign {
         foreign::show_system(root, memory_directories)?
     } else {
@@ -564,8 +749,14 @@ fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf], is
     }
     symlink("zg/tmp", root.join("tmp"))?;
     fs::create_dir(root.join("proc"))?;
-    mount("proc", root.join("proc"), "proc", PRIVATE | MountFlags::NOEXEC, None)
-        .map_err(|error| failed("mount", "/proc", error))?;
+    mount(
+        "proc",
+        root.join("proc"),
+        "proc",
+        PRIVATE | MountFlags::NOEXEC,
+        None,
+    )
+    .map_err(|error| failed("mount", "/proc", error))?;
     for directory in memory_directories {
         mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
     }
@@ -574,12 +765,22 @@ fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf], is
     if root.join("dev/pts").is_dir() {
         // Use private terminals: those of the machine would expose other users' input.
         let options = c"newinstance,ptmxmode=0666,mode=0620";
-        mount("devpts", root.join("dev/pts"), "devpts", PRIVATE | MountFlags::NOEXEC, options)
-            .map_err(|error| failed("mount", "/dev/pts", error))?;
+        mount(
+            "devpts",
+            root.join("dev/pts"),
+            "devpts",
+            PRIVATE | MountFlags::NOEXEC,
+            options,
+        )
+        .map_err(|error| failed("mount", "/dev/pts", error))?;
     }
     // Hide block devices: a program that runs as root could read the cluster's files from the raw disk.
     for directory in ["dev", "dev/mapper"] {
-        for device in fs::read_dir(root.join(directory)).into_iter().flatten().flatten() {
+        for device in fs::read_dir(root.join(directory))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             if device.file_type().is_ok_and(|kind| kind.is_block_device()) {
                 cover(&device.path())?;
             }
@@ -588,9 +789,17 @@ fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf], is
     // Make control groups read-only, or a program that runs as root could raise its own limits. Version 2 has one mount
     // point and version 1 has one per controller. Remounting any other path fails harmlessly.
     let groups = root.join("sys/fs/cgroup");
-    let controllers = fs::read_dir(&groups).into_iter().flatten().flatten().map(|entry| entry.path());
+    let controllers = fs::read_dir(&groups)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     for at in controllers.chain([groups.clone()]) {
-        let _ = mount_remount(&at, MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE, c"");
+        let _ = mount_remount(
+            &at,
+            MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE,
+            c"",
+        );
     }
     fs::create_dir(root.join("zg"))?;
     let own = format!("{}/zg", descriptor_path(&slot));
@@ -632,14 +841,32 @@ pub(super) fn descriptor_path(file: &OwnedFd) -> String {
 
 /// Opens a path as if `root` were the root directory.
 fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
-    let open = || openat2(root, path, flags, mode, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS);
+    let open = || {
+        openat2(
+            root,
+            path,
+            flags,
+            mode,
+            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
+        )
+    };
     // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same moment.
-    std::iter::repeat_with(open).take(100).find(|opened| !matches!(opened, Err(Errno::AGAIN))).unwrap_or_else(open)
+    std::iter::repeat_with(open)
+        .take(100)
+        .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
+        .unwrap_or_else(open)
 }
 
 fn open_pids() -> Option<(fs::File, u32)> {
-    let count: u32 = fs::read_to_string("/proc/sys/kernel/pid_max").ok()?.trim().parse().ok()?;
-    let last = fs::File::options().write(true).open("/proc/sys/kernel/ns_last_pid").ok()?;
+    let count: u32 = fs::read_to_string("/proc/sys/kernel/pid_max")
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    let last = fs::File::options()
+        .write(true)
+        .open("/proc/sys/kernel/ns_last_pid")
+        .ok()?;
     (count > PID_MIN).then_some((last, count))
 }
 
@@ -648,8 +875,12 @@ fn is_directory(path: &Path) -> bool {
 }
 
 fn open_path(path: &Path) -> io::Result<OwnedFd> {
-    rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-        .map_err(|error| failed("open", path.display(), error))
+    rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .map_err(|error| failed("open", path.display(), error))
 }
 
 /// Makes the entries of a directory of the machine appear in the new root directory.
@@ -672,7 +903,10 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
         }
         if let Err(error) = mount_bind_recursive(&from, &to) {
             // For example, a file server does not respond. Programs that do not need it can still run.
-            eprintln!("zg-worker slot: cannot show {} in the sandbox: {error}", from.display());
+            eprintln!(
+                "zg-worker slot: cannot show {} in the sandbox: {error}",
+                from.display()
+            );
         }
     }
     Ok(())
@@ -681,9 +915,14 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
 /// Hides a file, or the contents of a directory. Does nothing if the path does not exist.
 fn cover(path: &Path) -> io::Result<()> {
     let covered = match fs::metadata(path) {
-        Ok(file) if file.is_dir() => {
-            mount("zg", path, "tmpfs", PRIVATE | MountFlags::RDONLY, c"size=4k,mode=755").map_err(io::Error::from)
-        }
+        Ok(file) if file.is_dir() => mount(
+            "zg",
+            path,
+            "tmpfs",
+            PRIVATE | MountFlags::RDONLY,
+            c"size=4k,mode=755",
+        )
+        .map_err(io::Error::from),
         Ok(_) => mount_bind_recursive("/dev/null", path).map_err(io::Error::from),
         Err(_) => return Ok(()),
     };
@@ -691,7 +930,8 @@ fn cover(path: &Path) -> io::Result<()> {
 }
 
 fn mount_in_memory(at: &Path) -> io::Result<()> {
-    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777").map_err(|error| failed("mount", at.display(), error))
+    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777")
+        .map_err(|error| failed("mount", at.display(), error))
 }
 
 /// The POSIX message queue directory of this IPC namespace, as a detached mount.
@@ -707,8 +947,15 @@ impl QueueDirectory {
     fn open() -> rustix::io::Result<Self> {
         let queues = fsopen("mqueue", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&queues)?;
-        let directory = fsmount(&queues, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
-        Ok(Self { empty_size: fstat(&directory)?.st_size, directory })
+        let directory = fsmount(
+            &queues,
+            FsMountFlags::FSMOUNT_CLOEXEC,
+            MountAttrFlags::empty(),
+        )?;
+        Ok(Self {
+            empty_size: fstat(&directory)?.st_size,
+            directory,
+        })
     }
 
     fn has_queues(&self) -> bool {
@@ -735,8 +982,13 @@ fn has_ipc_objects() -> bool {
 
 /// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
 fn below_tmp(path: &Path) -> Option<&Path> {
-    let below = TMP_DIRECTORIES.iter().find_map(|tmp| path.strip_prefix(tmp).ok())?;
-    below.components().all(|component| matches!(component, Component::Normal(_))).then_some(below)
+    let below = TMP_DIRECTORIES
+        .iter()
+        .find_map(|tmp| path.strip_prefix(tmp).ok())?;
+    below
+        .components()
+        .all(|component| matches!(component, Component::Normal(_)))
+        .then_some(below)
 }
 
 fn c_path(path: &Path) -> CString {
@@ -744,7 +996,10 @@ fn c_path(path: &Path) -> CString {
 }
 
 fn failed(what: &str, path: impl Display, error: Errno) -> io::Error {
-    io::Error::new(io::Error::from(error).kind(), format!("cannot {what} {path}: {}", io::Error::from(error)))
+    io::Error::new(
+        io::Error::from(error).kind(),
+        format!("cannot {what} {path}: {}", io::Error::from(error)),
+    )
 }
 
 fn with_suffix(path: &CStr, suffix: &[u8]) -> CString {

@@ -9,7 +9,8 @@ use libc::sigset_t;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{
-    Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid, waitpid,
+    Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid,
+    waitpid,
 };
 use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
 
@@ -24,8 +25,15 @@ pub(super) const READ_SIZE: usize = 4 * 1024;
 /// Fails if the kernel lacks the newest system call that slot processes need.
 pub fn check_kernel() -> Result<(), String> {
     // SAFETY: no descriptor has this number, so nothing is closed.
-    let closed = check(unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) } as i32);
-    let opened = openat2(CWD, c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty());
+    let closed =
+        check(unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) } as i32);
+    let opened = openat2(
+        CWD,
+        c"/",
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::empty(),
+    );
     closed.and(opened.map(drop).map_err(io::Error::from)).map_err(|error| {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         format!("a worker needs close_range and openat2 of Linux 5.9 or later, but on {release} they fail: {error}")
@@ -47,7 +55,13 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
     let _ = nice(NICENESS);
     // Keys in the worker's session keyring would pass from one account to the next. Without keyrings, this fails.
     // SAFETY: a null name is valid, and means a new keyring.
-    unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<libc::c_char>()) };
+    unsafe {
+        libc::syscall(
+            libc::SYS_keyctl,
+            libc::KEYCTL_JOIN_SESSION_KEYRING,
+            std::ptr::null::<libc::c_char>(),
+        )
+    };
     // A working directory would keep its file system from being unmounted.
     chdir(c"/")?;
     let link = fcntl_dupfd_cloexec(stdin(), 3)?;
@@ -81,7 +95,11 @@ impl Terminations {
     pub(super) fn open() -> io::Result<Self> {
         // SAFETY: the set outlives the call, and nothing else owns the new descriptor.
         unsafe {
-            let file = libc::signalfd(-1, &signals(&[libc::SIGTERM]), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
+            let file = libc::signalfd(
+                -1,
+                &signals(&[libc::SIGTERM]),
+                libc::SFD_CLOEXEC | libc::SFD_NONBLOCK,
+            );
             Ok(Self(OwnedFd::from_raw_fd(check(file)?)))
         }
     }
@@ -91,7 +109,11 @@ impl Terminations {
         // SAFETY: the structure consists of integers, and the call writes at most its size.
         unsafe {
             let mut signal: libc::signalfd_siginfo = std::mem::zeroed();
-            let length = libc::read(self.0.as_raw_fd(), (&raw mut signal).cast(), size_of_val(&signal));
+            let length = libc::read(
+                self.0.as_raw_fd(),
+                (&raw mut signal).cast(),
+                size_of_val(&signal),
+            );
             // A process can forge the sender of a queued signal, but not the code of `kill`.
             length > 0 && signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER
         }
@@ -121,7 +143,9 @@ pub(super) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSetting
     let mut incoming = Vec::new();
     loop {
         if let Some(body) = first_frame(&incoming).map_err(io::Error::other)? {
-            let SlotCommand::Open(settings) = SlotCommand::decode(body).map_err(io::Error::other)? else {
+            let SlotCommand::Open(settings) =
+                SlotCommand::decode(body).map_err(io::Error::other)?
+            else {
                 return Err(io::Error::other(Malformed));
             };
             let size = frame_size(body);
@@ -144,14 +168,22 @@ fn isolate_from_signals() -> io::Result<()> {
     // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a zeroed `sigaction` is
     // valid. The calls for signals that cannot be changed fail harmlessly.
     unsafe {
-        check(libc::sigprocmask(libc::SIG_SETMASK, &all, std::ptr::null_mut()))?;
+        check(libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &all,
+            std::ptr::null_mut(),
+        ))?;
         for signal in 1..=libc::SIGRTMAX() {
             libc::signal(signal, libc::SIG_DFL);
         }
         // With the default action, SIGCHLD would not interrupt a wait.
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = wake as extern "C" fn(i32) as libc::sighandler_t;
-        check(libc::sigaction(libc::SIGCHLD, &action, std::ptr::null_mut()))?;
+        check(libc::sigaction(
+            libc::SIGCHLD,
+            &action,
+            std::ptr::null_mut(),
+        ))?;
     }
     Ok(())
 }
@@ -169,5 +201,9 @@ pub(super) fn all_signals_but(spared: Option<i32>) -> sigset_t {
 }
 
 fn check(returned: i32) -> io::Result<i32> {
-    if returned < 0 { Err(io::Error::last_os_error()) } else { Ok(returned) }
+    if returned < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(returned)
+    }
 }

@@ -37,8 +37,16 @@ const EXIT_CODE_NOT_FOUND: u8 = 127;
 pub(super) const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
 pub(super) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
-    let message = format!("{what} {}: {}", path.to_string_lossy(), io::Error::from(errno));
-    StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: errno.raw_os_error(), message }
+    let message = format!(
+        "{what} {}: {}",
+        path.to_string_lossy(),
+        io::Error::from(errno)
+    );
+    StartError {
+        exit_code: EXIT_CODE_NOT_STARTABLE,
+        errno: errno.raw_os_error(),
+        message,
+    }
 }
 
 /// Starts programs in a new process group or session, and with no blocked signals. All signals already have their
@@ -50,7 +58,11 @@ pub(super) struct Launcher {
 
 impl Launcher {
     /// Starts the program with these standard streams, and returns its process id.
-    pub(super) fn launch(&self, start: &StartProgram, files: &[OwnedFd; 3]) -> Result<pid_t, StartError> {
+    pub(super) fn launch(
+        &self,
+        start: &StartProgram,
+        files: &[OwnedFd; 3],
+    ) -> Result<pid_t, StartError> {
         let program = find_program(start)?;
         let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
         let variables = pointers(start.variables.iter().map(CString::as_c_str));
@@ -64,15 +76,18 @@ impl Launcher {
                 inputs: start.inputs.as_deref(),
             };
             return launch.start().map_err(|(step, errno)| match step {
-                LaunchStep::Isolate => not_startable("cannot create a mount namespace for", &start.program, errno),
+                LaunchStep::Isolate => {
+                    not_startable("cannot create a mount namespace for", &start.program, errno)
+                }
                 LaunchStep::Mount => not_startable("cannot mount an overlay in", container, errno),
                 LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
             });
         }
-        let directory = open_plain(CWD, &start.directory, OFlags::DIRECTORY).map_err(|errno| match errno {
-            Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
-            errno => explain(start, errno),
-        })?;
+        let directory =
+            open_plain(CWD, &start.directory, OFlags::DIRECTORY).map_err(|errno| match errno {
+                Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
+                errno => explain(start, errno),
+            })?;
         // The worker's own executable is started through such a link, and is safe to expose.
         let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
@@ -80,8 +95,17 @@ impl Launcher {
         }
         let spawn = |program, arguments: &[*const c_char]| {
             let (has_terminal, directory, umask) = (self.has_terminal, &directory, start.umask);
-            NewProcess { program, arguments, variables: &variables, files, directory, has_terminal, umask, errno: None }
-                .spawn()
+            NewProcess {
+                program,
+                arguments,
+                variables: &variables,
+                files,
+                directory,
+                has_terminal,
+                umask,
+                errno: None,
+            }
+            .spawn()
         };
         let started = match spawn(&program, &arguments) {
             Err(Errno::NOEXEC) => {
@@ -103,10 +127,24 @@ impl Launcher {
         let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
         let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
         let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
-        let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() { &own } else { &arguments[0] };
-        let (arguments, variables, files, directory) = (&arguments_list[..], &[ptr::null()][..], &files, &directory);
-        NewProcess { program, arguments, variables, files, directory, has_terminal: false, umask: None, errno: None }
-            .spawn()
+        let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
+            &own
+        } else {
+            &arguments[0]
+        };
+        let (arguments, variables, files, directory) =
+            (&arguments_list[..], &[ptr::null()][..], &files, &directory);
+        NewProcess {
+            program,
+            arguments,
+            variables,
+            files,
+            directory,
+            has_terminal: false,
+            umask: None,
+            errno: None,
+        }
+        .spawn()
     }
 }
 
@@ -134,27 +172,45 @@ impl NewProcess<'_> {
             EXIT_CODE_NOT_STARTABLE.into()
         }
         // `u128` gives the stack its alignment. It grows downwards from its end.
-        let mut stack = [const { MaybeUninit::<u128>::uninit() }; CHILD_STACK_SIZE / size_of::<u128>()];
+        let mut stack =
+            [const { MaybeUninit::<u128>::uninit() }; CHILD_STACK_SIZE / size_of::<u128>()];
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
         // SAFETY: this thread is suspended until the child has executed the program or ended. The child makes only
         // system calls, on its own stack, and no signal has a handler that could run in it.
-        let pid = unsafe { libc::clone(in_child, stack.as_mut_ptr_range().end.cast(), flags, (&raw mut self).cast()) };
+        let pid = unsafe {
+            libc::clone(
+                in_child,
+                stack.as_mut_ptr_range().end.cast(),
+                flags,
+                (&raw mut self).cast(),
+            )
+        };
         let child = Pid::from_raw(pid.max(0)).ok_or_else(last_errno)?;
-        let Some(errno) = self.errno else { return Ok(pid) };
+        let Some(errno) = self.errno else {
+            return Ok(pid);
+        };
         let _ = waitpid(Some(child), WaitOptions::empty());
         Err(errno)
     }
 
     /// Runs in the new process. Returns only if it fails.
     fn become_program(&self) -> Result<Infallible, Errno> {
-        if self.has_terminal { setsid().map(drop) } else { setpgid(None, None) }?;
+        if self.has_terminal {
+            setsid().map(drop)
+        } else {
+            setpgid(None, None)
+        }?;
         let [input, output, error] = self.files;
         dup2_stdin(input)?;
         dup2_stdout(output)?;
         dup2_stderr(error)?;
         if self.has_terminal {
             // A terminal controls the new session as soon as its leader opens it.
-            dup2_stdin(rustix::fs::open(c"/proc/self/fd/1", OFlags::RDWR, Mode::empty())?)?;
+            dup2_stdin(rustix::fs::open(
+                c"/proc/self/fd/1",
+                OFlags::RDWR,
+                Mode::empty(),
+            )?)?;
         }
         fchdir(self.directory)?;
         if let Some(umask) = self.umask {
@@ -169,7 +225,11 @@ impl NewProcess<'_> {
                 let mut mask = std::mem::zeroed();
                 libc::sigemptyset(&mut mask);
                 libc::sigprocmask(libc::SIG_SETMASK, &mask, ptr::null_mut());
-                libc::execve(self.program.as_ptr(), self.arguments.as_ptr(), self.variables.as_ptr());
+                libc::execve(
+                    self.program.as_ptr(),
+                    self.arguments.as_ptr(),
+                    self.variables.as_ptr(),
+                );
             }
         }
         Err(last_errno())
@@ -189,16 +249,21 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
     if name.contains(&b'/') {
         return Ok(Cow::Borrowed(&start.program));
     }
-    let search = start.variables.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
+    let search = start
+        .variables
+        .iter()
+        .find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
     let mut errno = Errno::NOENT;
     for directory in search.unwrap_or(PATH_DEFAULT).split(|byte| *byte == b':') {
         // Relative and empty elements are relative to the run's working directory, as in a shell.
-        let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes())).join(OsStr::from_bytes(directory));
+        let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()))
+            .join(OsStr::from_bytes(directory));
         let path = directory.join(OsStr::from_bytes(name));
         if name.is_empty() || !path.is_file() {
             continue;
         }
-        let path = CString::new(path.into_os_string().into_encoded_bytes()).expect("made of strings without NUL");
+        let path = CString::new(path.into_os_string().into_encoded_bytes())
+            .expect("made of strings without NUL");
         if access(path.as_c_str(), Access::EXEC_OK).is_ok() {
             return Ok(Cow::Owned(path));
         }
@@ -224,9 +289,13 @@ fn explain(start: &StartProgram, errno: Errno) -> StartError {
         error.exit_code = EXIT_CODE_NOT_FOUND;
         // The kernel reports a missing interpreter as if the script did not exist.
         if start.program.as_bytes().contains(&b'/')
-            && let Some(interpreter) = interpreter(&directory.join(OsStr::from_bytes(start.program.as_bytes())))
+            && let Some(interpreter) =
+                interpreter(&directory.join(OsStr::from_bytes(start.program.as_bytes())))
         {
-            error.message = format!("cannot run {}: {interpreter}", start.program.to_string_lossy());
+            error.message = format!(
+                "cannot run {}: {interpreter}",
+                start.program.to_string_lossy()
+            );
         }
     }
     error
@@ -235,15 +304,25 @@ fn explain(start: &StartProgram, errno: Errno) -> StartError {
 /// Explains why the interpreter in the first line of an existing script cannot be found.
 fn interpreter(script: &Path) -> Option<String> {
     let mut start = [0; 256];
-    let length = std::fs::File::open(script).and_then(|mut file| file.read(&mut start)).ok()?;
-    let line = start[..length].split(|byte| *byte == b'\n').next()?.strip_prefix(b"#!")?;
+    let length = std::fs::File::open(script)
+        .and_then(|mut file| file.read(&mut start))
+        .ok()?;
+    let line = start[..length]
+        .split(|byte| *byte == b'\n')
+        .next()?
+        .strip_prefix(b"#!")?;
     if line.ends_with(b"\r") {
         return Some(
             "its lines end in CR LF, so its interpreter is not found. Convert it with: sed -i 's/\\r$//' FILE".into(),
         );
     }
-    let name = String::from_utf8_lossy(line).split_whitespace().next()?.to_owned();
-    Some(format!("its interpreter {name} does not exist on this worker"))
+    let name = String::from_utf8_lossy(line)
+        .split_whitespace()
+        .next()?
+        .to_owned();
+    Some(format!(
+        "its interpreter {name} does not exist on this worker"
+    ))
 }
 
 fn pointers<'a>(strings: impl Iterator<Item = &'a CStr>) -> Vec<*const c_char> {

@@ -92,18 +92,27 @@ impl Streams {
 
     /// Starts the thread, which runs as long as the process.
     fn start_thread(&self) -> io::Result<()> {
-        let (watched, epoll, alarm) = (self.watched.clone(), self.epoll.clone(), self.alarm.clone());
-        let thread = std::thread::Builder::new().name("streams".into()).stack_size(STACK_SIZE);
+        let (watched, epoll, alarm) =
+            (self.watched.clone(), self.epoll.clone(), self.alarm.clone());
+        let thread = std::thread::Builder::new()
+            .name("streams".into())
+            .stack_size(STACK_SIZE);
         thread.spawn(move || {
             let mut buffer = Vec::with_capacity(READ_SIZE);
             let mut ready = Vec::with_capacity(PIPES);
             loop {
                 ready.clear();
-                if let Err(errno) = retry_on_intr(|| epoll::wait(&*epoll, spare_capacity(&mut ready), None)) {
+                if let Err(errno) =
+                    retry_on_intr(|| epoll::wait(&*epoll, spare_capacity(&mut ready), None))
+                {
                     return eprintln!("zg-worker slot: cannot wait for output: {errno}");
                 }
                 // The lock is released after each round, so that `end` can take the streams back.
-                while lock(&watched).as_mut().is_some_and(|streams| streams.store_more(&mut buffer, &alarm)) {}
+                while lock(&watched)
+                    .as_mut()
+                    .is_some_and(|streams| streams.store_more(&mut buffer, &alarm))
+                {
+                }
             }
         })?;
         Ok(())
@@ -111,7 +120,8 @@ impl Streams {
 
     /// Begins a run that may write `size_max` bytes in total. Empties the files of earlier runs.
     pub(super) fn begin(&mut self, size_max: u64) -> io::Result<()> {
-        let truncate = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let truncate =
+            OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         for path in self.used.drain(..) {
             match rustix::fs::open(&*path, truncate, Mode::empty()) {
                 // The worker may have moved it away.
@@ -119,7 +129,11 @@ impl Streams {
                 Err(errno) => return Err(errno.into()),
             }
         }
-        self.current = Some(RunStreams { pipes: Vec::with_capacity(PIPES), room: size_max, overflow: None });
+        self.current = Some(RunStreams {
+            pipes: Vec::with_capacity(PIPES),
+            room: size_max,
+            overflow: None,
+        });
         Ok(())
     }
 
@@ -129,7 +143,11 @@ impl Streams {
     }
 
     /// Like `pipe_to`, for a file that is open already. Its bytes do not count towards the limit.
-    pub(super) fn pipe_to_open(&mut self, file: File, user: Option<Credentials>) -> io::Result<OwnedFd> {
+    pub(super) fn pipe_to_open(
+        &mut self,
+        file: File,
+        user: Option<Credentials>,
+    ) -> io::Result<OwnedFd> {
         self.add_pipe(None, Some(file), user)
     }
 
@@ -142,7 +160,12 @@ impl Streams {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         ioctl_fionbio(&reader, true)?;
         let streams = self.current.as_mut().expect("a run has begun");
-        streams.pipes.push(Pipe { reader, path, file, user });
+        streams.pipes.push(Pipe {
+            reader,
+            path,
+            file,
+            user,
+        });
         Ok(writer)
     }
 
@@ -156,13 +179,20 @@ impl Streams {
             }
             self.has_thread = true;
         }
-        let Some(streams) = self.current.take() else { return Ok(()) };
+        let Some(streams) = self.current.take() else {
+            return Ok(());
+        };
         // Take the lock first: bytes that are already in a pipe wake the thread only once, and it must then find the
         // streams.
         let mut watched = lock(&self.watched);
         for pipe in &streams.pipes {
             let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
-            epoll::add(&*self.epoll, &pipe.reader, epoll::EventData::new_u64(0), flags)?;
+            epoll::add(
+                &*self.epoll,
+                &pipe.reader,
+                epoll::EventData::new_u64(0),
+                flags,
+            )?;
         }
         *watched = Some(streams);
         Ok(())
@@ -196,7 +226,11 @@ impl Streams {
 impl RunStreams {
     /// Stores the content of the pipes. Returns true if more may follow.
     fn store(&mut self, buffer: &mut Vec<u8>) -> bool {
-        let Self { pipes, room, overflow } = self;
+        let Self {
+            pipes,
+            room,
+            overflow,
+        } = self;
         let mut has_more = false;
         for pipe in pipes {
             let mut reads = 0;
@@ -228,22 +262,38 @@ impl RunStreams {
 impl Pipe {
     /// Appends as many bytes as there is room for.
     fn append(&mut self, bytes: &[u8], room: &mut u64) -> Result<(), Overflow> {
-        let room = if self.path.is_some() { room } else { &mut { u64::MAX } };
-        let kept = bytes.len().min(usize::try_from(*room).unwrap_or(usize::MAX));
+        let room = if self.path.is_some() {
+            room
+        } else {
+            &mut { u64::MAX }
+        };
+        let kept = bytes
+            .len()
+            .min(usize::try_from(*room).unwrap_or(usize::MAX));
         let _acting = AsUser::of(self.user.as_ref()).map_err(|_| Overflow::Disk)?;
-        self.open().and_then(|mut file| file.write_all(&bytes[..kept])).map_err(|error| {
-            eprintln!("zg-worker slot: cannot store the output of a run: {error}");
-            Overflow::Disk
-        })?;
+        self.open()
+            .and_then(|mut file| file.write_all(&bytes[..kept]))
+            .map_err(|error| {
+                eprintln!("zg-worker slot: cannot store the output of a run: {error}");
+                Overflow::Disk
+            })?;
         *room -= kept as u64;
-        if kept < bytes.len() { Err(Overflow::Limit) } else { Ok(()) }
+        if kept < bytes.len() {
+            Err(Overflow::Limit)
+        } else {
+            Ok(())
+        }
     }
 
     fn open(&mut self) -> io::Result<&File> {
         if let Some(path) = self.path.as_ref().filter(|_| self.file.is_none()) {
             // Without a sandbox, a program may have put a FIFO there, which must not block.
-            let flags =
-                OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let flags = OFlags::WRONLY
+                | OFlags::CREATE
+                | OFlags::TRUNC
+                | OFlags::NOFOLLOW
+                | OFlags::NONBLOCK
+                | OFlags::CLOEXEC;
             self.file = Some(rustix::fs::open(&**path, flags, Mode::RUSR | Mode::WUSR)?.into());
         }
         Ok(self.file.as_ref().expect("just opened"))
@@ -289,13 +339,21 @@ mod tests {
         let path = dir.path().join("stdout");
         let mut streams = Streams::new().expect("created");
         streams.begin(1 << 20).expect("begun");
-        let pipe = streams.pipe_to(CString::new(path.as_os_str().as_encoded_bytes()).expect("no NUL")).expect("a pipe");
+        let pipe = streams
+            .pipe_to(CString::new(path.as_os_str().as_encoded_bytes()).expect("no NUL"))
+            .expect("a pipe");
         write(&pipe, &[1; 60_000]);
         streams.watch().expect("watched");
         // More than a pipe holds: this blocks until the thread reads.
         (0..20).for_each(|_| write(&pipe, &[1; 60_000]));
-        rustix::event::poll(&mut [rustix::event::PollFd::new(&streams.alarm(), rustix::event::PollFlags::IN)], None)
-            .expect("the limit is exceeded");
+        rustix::event::poll(
+            &mut [rustix::event::PollFd::new(
+                &streams.alarm(),
+                rustix::event::PollFlags::IN,
+            )],
+            None,
+        )
+        .expect("the limit is exceeded");
         assert_eq!(streams.end(), Some(Overflow::Limit));
         assert_eq!(std::fs::metadata(&path).expect("it exists").len(), 1 << 20);
     }

@@ -35,12 +35,19 @@ pub(super) struct BareFiles(VecDeque<BareFile>);
 
 impl BareFiles {
     pub(super) fn add(&mut self, from: PeerId, file: FileId, bytes: Vec<u8>) {
-        while !self.0.is_empty() && (self.0.len() == FILES_MAX || self.bytes() + bytes.len() > BYTES_MAX) {
+        while !self.0.is_empty()
+            && (self.0.len() == FILES_MAX || self.bytes() + bytes.len() > BYTES_MAX)
+        {
             self.0.pop_front();
         }
         let mut hasher = OutlineHasher::default();
         hasher.update(&bytes);
-        self.0.push_back(BareFile { from, file, bytes, outline: hasher.finish() });
+        self.0.push_back(BareFile {
+            from,
+            file,
+            bytes,
+            outline: hasher.finish(),
+        });
     }
 
     pub(super) fn has(&self, from: PeerId, file: FileId) -> bool {
@@ -54,17 +61,35 @@ impl BareFiles {
     /// The response that a storage node with this content would send, and its payload.
     pub(super) fn answer(&self, from: PeerId, request: &FileRequest) -> Option<(Vec<u8>, Vec<u8>)> {
         let BareFile { bytes, outline, .. } = self.find(from, request.file_uuid)?;
-        let FileRequest { file_uuid: file, offset, length, part, request, .. } = *request;
+        let FileRequest {
+            file_uuid: file,
+            offset,
+            length,
+            part,
+            request,
+            ..
+        } = *request;
         let is_outline = part == FilePart::Outline as u32;
-        let range = if is_outline { AskRange::Outline { offset, length } } else { AskRange::Part { offset, length } };
-        let ask = Ask { file, request, range, allows_damage: false };
+        let range = if is_outline {
+            AskRange::Outline { offset, length }
+        } else {
+            AskRange::Part { offset, length }
+        };
+        let ask = Ask {
+            file,
+            request,
+            range,
+            allows_damage: false,
+        };
         // If the content is too short for the range, the length in the response shows that it is wrong.
         let payload = ask.read_memory(bytes, outline).unwrap_or_default();
         Some((ask.response(NodeId::NIL, bytes.len() as u64), payload))
     }
 
     fn find(&self, from: PeerId, file: FileId) -> Option<&BareFile> {
-        self.0.iter().find(|known| known.from == from && known.file == file)
+        self.0
+            .iter()
+            .find(|known| known.from == from && known.file == file)
     }
 
     fn bytes(&self) -> usize {

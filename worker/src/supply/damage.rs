@@ -24,12 +24,21 @@ pub(super) struct DamageReports(VecDeque<DamageReport>);
 
 impl DamageReports {
     pub(super) fn add(&mut self, file: FileId, holder: String, what: &'static str, now: Instant) {
-        self.0.retain(|report| report.file != file && now.since(report.at) < REPORT_AGE_MAX);
+        self.0
+            .retain(|report| report.file != file && now.since(report.at) < REPORT_AGE_MAX);
         if self.0.len() == REPORTS_MAX {
             self.0.pop_front();
         }
-        let error = FetchError::Wrong { address: FileAddress { file, piece: None }, what, holders: vec![holder] };
-        self.0.push_back(DamageReport { file, at: now, error });
+        let error = FetchError::Wrong {
+            address: FileAddress { file, piece: None },
+            what,
+            holders: vec![holder],
+        };
+        self.0.push_back(DamageReport {
+            file,
+            at: now,
+            error,
+        });
     }
 
     pub(super) fn files(&self) -> Vec<FileId> {
@@ -38,8 +47,15 @@ impl DamageReports {
 
     /// Replaces the error about a missing file by that about its wrong data.
     pub(super) fn explain(&self, error: FetchError, now: Instant) -> FetchError {
-        let FetchError::FileUnknown(address) = error else { return error };
-        let is_cause = |report: &&DamageReport| report.file == address.file && now.since(report.at) < REPORT_AGE_MAX;
-        self.0.iter().find(is_cause).map_or(error, |report| report.error.clone())
+        let FetchError::FileUnknown(address) = error else {
+            return error;
+        };
+        let is_cause = |report: &&DamageReport| {
+            report.file == address.file && now.since(report.at) < REPORT_AGE_MAX
+        };
+        self.0
+            .iter()
+            .find(is_cause)
+            .map_or(error, |report| report.error.clone())
     }
 }

@@ -18,18 +18,27 @@ pub struct InputError {
 impl InputError {
     /// An error that is the engine's trouble.
     pub fn temporary(why: impl Display) -> Self {
-        Self { why: why.to_string(), kind: Disturbance::Temporary }
+        Self {
+            why: why.to_string(),
+            kind: Disturbance::Temporary,
+        }
     }
 
     /// Puts the name of the input in front of the reason.
     pub fn about(self, what: impl Display) -> Self {
-        Self { why: format!("{what}: {}", self.why), ..self }
+        Self {
+            why: format!("{what}: {}", self.why),
+            ..self
+        }
     }
 }
 
 impl From<String> for InputError {
     fn from(why: String) -> Self {
-        Self { why, kind: Disturbance::InputMissing }
+        Self {
+            why,
+            kind: Disturbance::InputMissing,
+        }
     }
 }
 
@@ -42,7 +51,9 @@ impl From<&str> for InputError {
 impl From<io::Error> for InputError {
     fn from(error: io::Error) -> Self {
         match error.raw_os_error() {
-            Some(libc::ENOSPC | libc::EMFILE | libc::ENFILE | libc::ENOMEM) => Self::temporary(error),
+            Some(libc::ENOSPC | libc::EMFILE | libc::ENFILE | libc::ENOMEM) => {
+                Self::temporary(error)
+            }
             _ => error.to_string().into(),
         }
     }
@@ -50,7 +61,11 @@ impl From<io::Error> for InputError {
 
 impl From<StoreError> for InputError {
     fn from(error: StoreError) -> Self {
-        if matches!(error, StoreError::DiskFull) { Self::temporary(error) } else { error.to_string().into() }
+        if matches!(error, StoreError::DiskFull) {
+            Self::temporary(error)
+        } else {
+            error.to_string().into()
+        }
     }
 }
 

@@ -93,7 +93,12 @@ impl Filler {
     }
 
     fn perform(&self, order: FillerOrder) -> FinishedTask {
-        let FillerOrder { work, task, cached, bytes } = order;
+        let FillerOrder {
+            work,
+            task,
+            cached,
+            bytes,
+        } = order;
         let (mut stored, mut dropped) = (None, Vec::new());
         let cached = match (task, cached) {
             (SupplyTask::Open(wanted), _) => return self.open(work, wanted),
@@ -104,10 +109,15 @@ impl Filler {
             SupplyTask::Fill { block, .. } => {
                 let written = self.with_room(&cached, || cached.fill(block, &bytes));
                 if written.is_ok() {
-                    self.bytes_fetched.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                    self.bytes_fetched
+                        .fetch_add(bytes.len() as u64, Ordering::Relaxed);
                     dropped = self.cache.on_filled(&cached, block);
                     let offset = block * wire::limit::BLOCK_SIZE as u64;
-                    let block = Arc::new(Block { file: cached.file, offset, bytes });
+                    let block = Arc::new(Block {
+                        file: cached.file,
+                        offset,
+                        bytes,
+                    });
                     self.recent.add(block.clone());
                     stored = Some(block);
                 }
@@ -126,29 +136,53 @@ impl Filler {
             Ok(false) | Err(StoreError::Mismatch(_)) => Outcome::Wrong,
             Err(error) => Outcome::Failed(error.to_string()),
         };
-        FinishedTask { work, file: cached.file, outcome, opened: None, block: stored, dropped }
+        FinishedTask {
+            work,
+            file: cached.file,
+            outcome,
+            opened: None,
+            block: stored,
+            dropped,
+        }
     }
 
     fn open(&self, work: SupplyTaskId, wanted: Wanted) -> FinishedTask {
         let length = wanted.length.expect("a file is opened with a known length");
         let opened = self.cache.store().cached(wanted.file, wanted.hash, length);
-        if let Some(error) = opened.as_ref().ok().and_then(|cached| cached.borrow().err()) {
+        if let Some(error) = opened
+            .as_ref()
+            .ok()
+            .and_then(|cached| cached.borrow().err())
+        {
             tracing::debug!(file = %wanted.file, %error, "cannot read the file of a local storage node in place");
         }
         let outcome = match &opened {
             Err(error) => Outcome::Failed(error.to_string()),
             Ok(cached) if cached.is_sealed() => Outcome::Sealed,
             Ok(cached) => Outcome::Opened {
-                blocks: (0..content::blocks(length)).map(|block| cached.state(block)).collect(),
+                blocks: (0..content::blocks(length))
+                    .map(|block| cached.state(block))
+                    .collect(),
                 has_outline: cached.outline().is_some(),
             },
         };
-        FinishedTask { work, file: wanted.file, outcome, opened: opened.ok(), block: None, dropped: Vec::new() }
+        FinishedTask {
+            work,
+            file: wanted.file,
+            outcome,
+            opened: opened.ok(),
+            block: None,
+            dropped: Vec::new(),
+        }
     }
 
     /// Calls `write`. If the disk is full, evicts unneeded files and retries once. The retry happens even if this call
     /// evicted nothing, because the other filler may have freed space.
-    fn with_room<T>(&self, cached: &Cached, write: impl Fn() -> Result<T, StoreError>) -> Result<bool, StoreError> {
+    fn with_room<T>(
+        &self,
+        cached: &Cached,
+        write: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<bool, StoreError> {
         let mut written = write();
         if let Err(StoreError::DiskFull) = written {
             self.cache.make_room(cached.file);

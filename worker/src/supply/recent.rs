@@ -37,7 +37,11 @@ pub(super) struct Recent(Mutex<VecDeque<Arc<Block>>>);
 impl Recent {
     pub(super) fn add(&self, block: Arc<Block>) {
         let mut blocks = lock(&self.0);
-        let oldest = if blocks.len() == BLOCKS_MAX { blocks.pop_front() } else { None };
+        let oldest = if blocks.len() == BLOCKS_MAX {
+            blocks.pop_front()
+        } else {
+            None
+        };
         blocks.push_back(block);
         drop(blocks);
         // Freeing a MiB takes a while, so it happens after unlocking.
@@ -47,7 +51,10 @@ impl Recent {
     /// Returns the block that contains this byte of the file.
     pub(super) fn find(&self, file: FileId, offset: u64) -> Option<Arc<Block>> {
         let start = offset - offset % BLOCK_SIZE as u64;
-        lock(&self.0).iter().rfind(|block| block.file == file && block.offset == start).cloned()
+        lock(&self.0)
+            .iter()
+            .rfind(|block| block.file == file && block.offset == start)
+            .cloned()
     }
 
     /// Removes a block.
@@ -72,12 +79,19 @@ mod tests {
         let recent = Recent::default();
         for number in 0..=BLOCKS_MAX as u64 {
             let bytes = Frame::from(vec![number as u8; 100]);
-            recent.add(Arc::new(Block { file: one, offset: number * MIB, bytes }));
+            recent.add(Arc::new(Block {
+                file: one,
+                offset: number * MIB,
+                bytes,
+            }));
         }
         assert!(recent.find(one, 99).is_none() && recent.find(other, MIB).is_none());
         let first = recent.find(one, MIB + 99).expect("it is recent");
         assert_eq!(first.covers(MIB + 98, 2), Some(&[1, 1][..]));
-        assert_eq!((first.covers(MIB + 98, 3), first.covers(MIB - 1, 2)), (None, None));
+        assert_eq!(
+            (first.covers(MIB + 98, 3), first.covers(MIB - 1, 2)),
+            (None, None)
+        );
         recent.remove(&first);
         assert!(recent.find(one, MIB).is_none() && recent.find(one, 2 * MIB).is_some());
     }

@@ -4,17 +4,22 @@ use std::collections::BTreeMap;
 
 use wire::credit::{Credit, CreditReport};
 use wire::job::{JobAdditions, JobBody, JobSpec};
-use wire::record::{ChunkItem, NodeList, NodeRecord, Receipt, StoredFile, holding, records, records_bytes, records_of};
+use wire::record::{
+    ChunkItem, NodeList, NodeRecord, Receipt, StoredFile, holding, records, records_bytes,
+    records_of,
+};
 use wire::result::Bundle;
 use wire::run::{ResultBody, decode_batch};
 use wire::running::decode_running;
 use wire::{
-    Answer, ArraySpec, BootNonce, ClientKey, Duration, ErrorCode, FileClass, FileId, FixedPart, Hash, Instant,
-    InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, Record,
-    ResultConfirmed, Retract, Role, StatusState, WallTime, WorkerRequest,
+    Answer, ArraySpec, BootNonce, ClientKey, Duration, ErrorCode, FileClass, FileId, FixedPart,
+    Hash, Instant, InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message,
+    NodeId, NodeWelcome, PeerId, Record, ResultConfirmed, Retract, Role, StatusState, WallTime,
+    WorkerRequest,
 };
 use worker::core::{
-    Action, CoreConfig, DiskUsage, Event, LeftRun, Parcel, RunEnd, ServerAddress, StartTrouble, Usage, Worker,
+    Action, CoreConfig, DiskUsage, Event, LeftRun, Parcel, RunEnd, ServerAddress, StartTrouble,
+    Usage, Worker,
 };
 
 pub const ME: NodeId = NodeId([0xee; 16]);
@@ -43,15 +48,25 @@ pub fn a_worker() -> Builder {
     let mut settings = CoreConfig::new(ME, BootNonce(BOOT), 2);
     settings.masters = vec![(MASTER, address("master")), (MASTER2, address("master2"))];
     settings.load_balancers = vec![server("lb1"), server("lb2")];
-    Builder { settings, welcome_index: Some(5), chunk_count: 1_000_000 }
+    Builder {
+        settings,
+        welcome_index: Some(5),
+        chunk_count: 1_000_000,
+    }
 }
 
 pub fn address(endpoint: &str) -> MasterAddress {
-    MasterAddress { endpoint: endpoint.into(), key: ClientKey([endpoint.len() as u8; 32]) }
+    MasterAddress {
+        endpoint: endpoint.into(),
+        key: ClientKey([endpoint.len() as u8; 32]),
+    }
 }
 
 fn server(endpoint: &str) -> ServerAddress {
-    ServerAddress { endpoint: endpoint.into(), key: None }
+    ServerAddress {
+        endpoint: endpoint.into(),
+        key: None,
+    }
 }
 
 impl Builder {
@@ -106,7 +121,10 @@ impl Builder {
         };
         scenario.tick();
         for (server, peer) in self.settings.load_balancers.iter().zip([LB1, LB2]) {
-            scenario.step(Event::Connected { peer, endpoint: &server.endpoint });
+            scenario.step(Event::Connected {
+                peer,
+                endpoint: &server.endpoint,
+            });
         }
         if let Some(index) = self.welcome_index {
             scenario.welcome(index, &[]);
@@ -143,38 +161,66 @@ impl Scenario {
             _ => None,
         };
         for (master, request) in actions.iter().filter_map(asked).collect::<Vec<_>>() {
-            let answer = Answer { request, ..Answer::DEFAULT }.frame(THEM, &[]);
-            self.worker.step(Event::Received { from: master, frame: &answer }, self.now, &mut actions);
+            let answer = Answer {
+                request,
+                ..Answer::DEFAULT
+            }
+            .frame(THEM, &[]);
+            self.worker.step(
+                Event::Received {
+                    from: master,
+                    frame: &answer,
+                },
+                self.now,
+                &mut actions,
+            );
         }
         actions.retain(|action| asked(action).is_none());
         self.frames.clear();
         for action in &actions {
             match action {
                 Action::Send { to, frame } => self.frames.push((*to, frame.clone())),
-                Action::Start { slot, run, job, chunk, .. } => {
+                Action::Start {
+                    slot,
+                    run,
+                    job,
+                    chunk,
+                    ..
+                } => {
                     self.runs.insert((*job, *chunk), (*slot, *run));
                 }
                 _ => {}
             }
         }
-        let shown = actions.iter().filter(|action| !matches!(action, Action::Remember { .. }));
+        let shown = actions
+            .iter()
+            .filter(|action| !matches!(action, Action::Remember { .. }));
         shown.map(|action| self.words(action)).collect()
     }
 
     pub fn tick(&mut self) -> Vec<String> {
-        self.step(Event::Tick { at: WallTime(20_000_000 + self.now.0) })
+        self.step(Event::Tick {
+            at: WallTime(20_000_000 + self.now.0),
+        })
     }
 
     /// Like `tick`, but omits heartbeats and credit.
     pub fn tick_quietly(&mut self) -> Vec<String> {
-        self.tick().into_iter().filter(|word| !word.contains("idle")).collect()
+        self.tick()
+            .into_iter()
+            .filter(|word| !word.contains("idle"))
+            .collect()
     }
 
     /// Advances the time, with a tick at each deadline.
     pub fn wait(&mut self, duration: Duration) -> Vec<String> {
         let until = self.now + duration;
         let mut done = Vec::new();
-        while let Some(deadline) = self.worker.next_deadline().filter(|deadline| *deadline <= until) {
+        while let Some(deadline) = self
+            .worker
+            .next_deadline()
+            .filter(|deadline| *deadline <= until)
+        {
             self.now = self.now.max(deadline);
             done.extend(self.tick());
         }
@@ -190,7 +236,10 @@ impl Scenario {
     }
 
     pub fn receives(&mut self, from: PeerId, frame: Vec<u8>) -> Vec<String> {
-        self.step(Event::Received { from, frame: &frame })
+        self.step(Event::Received {
+            from,
+            frame: &frame,
+        })
     }
 
     pub fn credit(&self) -> Credit {
@@ -199,8 +248,15 @@ impl Scenario {
 
     pub fn body(&self) -> Vec<u8> {
         let inputs = vec![FileId([9; 16]); self.spec.inputs.files.len()];
-        let spec = JobSpec { array: ArraySpec::plain(self.chunk_count), ..self.spec.clone() };
-        [JobBody::encode(b"", &inputs, &spec), self.additions.to_record()].concat()
+        let spec = JobSpec {
+            array: ArraySpec::plain(self.chunk_count),
+            ..self.spec.clone()
+        };
+        [
+            JobBody::encode(b"", &inputs, &spec),
+            self.additions.to_record(),
+        ]
+        .concat()
     }
 
     pub fn request(&self, job: JobId, first: u32, count: u32) -> WorkerRequest {
@@ -232,7 +288,12 @@ impl Scenario {
         count: u32,
         attempt: u32,
     ) -> Vec<String> {
-        let request = WorkerRequest { epoch, sequence, attempt, ..self.request(job, first, count) };
+        let request = WorkerRequest {
+            epoch,
+            sequence,
+            attempt,
+            ..self.request(job, first, count)
+        };
         let body = self.body();
         self.receives(from, request.frame(THEM, &body))
     }
@@ -250,13 +311,31 @@ impl Scenario {
         self.receives(LB1, retract.frame(THEM, &[]))
     }
 
-    pub fn kill(&mut self, request: u64, job: JobId, first: u32, count: u32, index: u64) -> Vec<String> {
-        let kill = Kill { request, job_uuid: job, first, count, epoch: 1, index, ..Kill::DEFAULT };
+    pub fn kill(
+        &mut self,
+        request: u64,
+        job: JobId,
+        first: u32,
+        count: u32,
+        index: u64,
+    ) -> Vec<String> {
+        let kill = Kill {
+            request,
+            job_uuid: job,
+            first,
+            count,
+            epoch: 1,
+            index,
+            ..Kill::DEFAULT
+        };
         self.receives(LB1, kill.frame(THEM, &[]))
     }
 
     pub fn ask_inventory(&mut self, from: PeerId, epoch: u64) -> Vec<String> {
-        let request = InventoryRequest { epoch, ..InventoryRequest::DEFAULT };
+        let request = InventoryRequest {
+            epoch,
+            ..InventoryRequest::DEFAULT
+        };
         self.receives(from, request.frame(THEM, &[]))
     }
 
@@ -277,8 +356,23 @@ impl Scenario {
         nodes: &[NodeRecord],
     ) -> Vec<String> {
         let request = FIRST_HELLO + request - 1;
-        let welcome = NodeWelcome { request, index, term, nodes_version: 1, ..NodeWelcome::DEFAULT };
-        self.receives(master, welcome.frame(THEM, &NodeList { nodes: nodes.to_vec() }.to_record()))
+        let welcome = NodeWelcome {
+            request,
+            index,
+            term,
+            nodes_version: 1,
+            ..NodeWelcome::DEFAULT
+        };
+        self.receives(
+            master,
+            welcome.frame(
+                THEM,
+                &NodeList {
+                    nodes: nodes.to_vec(),
+                }
+                .to_record(),
+            ),
+        )
     }
 
     pub fn leads(&mut self, master: PeerId, term: u64) -> Vec<String> {
@@ -286,42 +380,88 @@ impl Scenario {
     }
 
     /// Delivers a leader heartbeat that announces this version of the node list.
-    pub fn leads_with_list(&mut self, master: PeerId, term: u64, nodes_version: u64) -> Vec<String> {
-        let heartbeat = LeaderHeartbeat { term, is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
+    pub fn leads_with_list(
+        &mut self,
+        master: PeerId,
+        term: u64,
+        nodes_version: u64,
+    ) -> Vec<String> {
+        let heartbeat = LeaderHeartbeat {
+            term,
+            is_leader: true,
+            nodes_version,
+            ..LeaderHeartbeat::DEFAULT
+        };
         self.receives(master, heartbeat.frame(THEM, &[]))
     }
 
     pub fn confirm(&mut self, batch: u64, index: u64) -> Vec<String> {
-        let confirmed = ResultConfirmed { batch, index, ..ResultConfirmed::DEFAULT };
+        let confirmed = ResultConfirmed {
+            batch,
+            index,
+            ..ResultConfirmed::DEFAULT
+        };
         self.receives(MASTER, confirmed.frame(THEM, &[]))
     }
 
     pub fn master_refuses(&mut self, batch: u64, code: ErrorCode) -> Vec<String> {
-        self.receives(MASTER, wire::error_frame(THEM, code, Some(Kind::WorkerStatus), batch, JobId::NIL, ""))
+        self.receives(
+            MASTER,
+            wire::error_frame(THEM, code, Some(Kind::WorkerStatus), batch, JobId::NIL, ""),
+        )
     }
 
     /// Advances the time by 100 ms and ends the chunk's program.
     pub fn exits(&mut self, job: JobId, chunk: u32, end: RunEnd) -> Vec<String> {
         self.now = self.now + Duration::from_millis(100);
         let (_, run) = self.runs[&(job, chunk)];
-        let usage = Usage { duration_us: 1_000, cpu_us: 800, max_rss_kib: 1_500 };
-        self.step(Event::Exited { run, end, usage, at: WallTime(10_000_000) })
+        let usage = Usage {
+            duration_us: 1_000,
+            cpu_us: 800,
+            max_rss_kib: 1_500,
+        };
+        self.step(Event::Exited {
+            run,
+            end,
+            usage,
+            at: WallTime(10_000_000),
+        })
     }
 
     pub fn start_fails(&mut self, job: JobId, chunk: u32, trouble: StartTrouble) -> Vec<String> {
         let (_, run) = self.runs[&(job, chunk)];
-        self.step(Event::StartFailed { run, trouble, at: WallTime(10_000_000) })
+        self.step(Event::StartFailed {
+            run,
+            trouble,
+            at: WallTime(10_000_000),
+        })
     }
 
     /// Describes a disk on which 100 bytes must stay free. `held` has the bytes of chunks 0, 1, … of the job.
     pub fn disk(&self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> DiskUsage {
-        let run_bytes = (0..).zip(held).map(|(chunk, bytes)| (self.runs[&(job, chunk)].1, *bytes)).collect();
-        DiskUsage { free_bytes, free_bytes_min: 100, outbox_bytes, run_bytes }
+        let run_bytes = (0..)
+            .zip(held)
+            .map(|(chunk, bytes)| (self.runs[&(job, chunk)].1, *bytes))
+            .collect();
+        DiskUsage {
+            free_bytes,
+            free_bytes_min: 100,
+            outbox_bytes,
+            run_bytes,
+        }
     }
 
     /// Reports the usage that `disk` describes.
-    pub fn measures(&mut self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> Vec<String> {
-        self.step(Event::DiskMeasured { usage: &self.disk(free_bytes, outbox_bytes, job, held) })
+    pub fn measures(
+        &mut self,
+        free_bytes: u64,
+        outbox_bytes: u64,
+        job: JobId,
+        held: &[u64],
+    ) -> Vec<String> {
+        self.step(Event::DiskMeasured {
+            usage: &self.disk(free_bytes, outbox_bytes, job, held),
+        })
     }
 
     pub fn collected(&mut self, job: JobId, chunk: u32, is_kept: bool) -> Vec<String> {
@@ -341,9 +481,16 @@ impl Scenario {
         let file = a_file();
         let parcels: Vec<Parcel> = chunks
             .iter()
-            .map(|chunk| Parcel { run: self.runs[&(job, *chunk)].1, bundle: Some(a_bundle(*chunk)), is_refused: false })
+            .map(|chunk| Parcel {
+                run: self.runs[&(job, *chunk)].1,
+                bundle: Some(a_bundle(*chunk)),
+                is_refused: false,
+            })
             .collect();
-        self.step(Event::Uploaded { file: Some(&file), parcels: &parcels })
+        self.step(Event::Uploaded {
+            file: Some(&file),
+            parcels: &parcels,
+        })
     }
 
     fn words(&self, action: &Action) -> String {
@@ -354,40 +501,82 @@ impl Scenario {
             Action::Disconnect { peer } => format!("disconnect {}", who(*peer)),
             Action::Remember { .. } => unreachable!("not shown"),
             Action::Answered { request, answer } => {
-                let answer = answer.as_ref().map(|answer| format!("{} bytes", answer.len()));
+                let answer = answer
+                    .as_ref()
+                    .map(|answer| format!("{} bytes", answer.len()));
                 format!("answer {request}: {}", answer.unwrap_or_else(String::clone))
             }
             Action::UseStorage { nodes } => format!("{} storage nodes", nodes.len()),
             Action::AddJob { details } => format!("add {}", name(details.id)),
             Action::Stage { job } => format!("stage {}", name(*job)),
             Action::RemoveJob { job } => format!("remove {}", name(*job)),
-            Action::Start { slot, job, chunk, attempt, .. } => {
+            Action::Start {
+                slot,
+                job,
+                chunk,
+                attempt,
+                ..
+            } => {
                 format!("start {}.{chunk} attempt {attempt} in {slot}", name(*job))
             }
             Action::StartAgain { slot, .. } => format!("start again in {slot}"),
             Action::Clean { slot, .. } => format!("clean {slot}"),
-            Action::Evict { slot, is_engine_to_blame: false, .. } => format!("evict {slot}"),
-            Action::Evict { slot, is_engine_to_blame: true, .. } => format!("evict {slot} for the outbox"),
-            Action::Save { run, save, has_files, .. } => {
-                format!("save {} as {save}{}", self.chunk_of(*run), if *has_files { " with files" } else { "" })
+            Action::Evict {
+                slot,
+                is_engine_to_blame: false,
+                ..
+            } => format!("evict {slot}"),
+            Action::Evict {
+                slot,
+                is_engine_to_blame: true,
+                ..
+            } => format!("evict {slot} for the outbox"),
+            Action::Save {
+                run,
+                save,
+                has_files,
+                ..
+            } => {
+                format!(
+                    "save {} as {save}{}",
+                    self.chunk_of(*run),
+                    if *has_files { " with files" } else { "" }
+                )
             }
             Action::Signal { slot, number, .. } => format!("signal {number} to {slot}"),
             Action::Terminate { slot, .. } => format!("terminate {slot}"),
-            Action::StopCollecting { slot, run } => format!("stop collecting r{run} in slot {slot}"),
+            Action::StopCollecting { slot, run } => {
+                format!("stop collecting r{run} in slot {slot}")
+            }
             Action::Kill { slot, .. } => format!("kill {slot}"),
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),
             Action::Upload { run, .. } => format!("upload {}", self.chunk_of(*run)),
             Action::Release { run } => format!("release {}", self.chunk_of(*run)),
-            Action::Converse { run, step, .. } => format!("converse {:?} in {}", step.start, self.chunk_of(*run)),
-            Action::SendOutput { slot, run, stream, offset, length, .. } => {
-                format!("send {stream:?} of {} in {slot} at {offset}+{length}", self.chunk_of(*run))
+            Action::Converse { run, step, .. } => {
+                format!("converse {:?} in {}", step.start, self.chunk_of(*run))
+            }
+            Action::SendOutput {
+                slot,
+                run,
+                stream,
+                offset,
+                length,
+                ..
+            } => {
+                format!(
+                    "send {stream:?} of {} in {slot} at {offset}+{length}",
+                    self.chunk_of(*run)
+                )
             }
         }
     }
 
     fn chunk_of(&self, run: u64) -> String {
         let found = self.runs.iter().find(|(_, (_, number))| *number == run);
-        found.map_or_else(|| format!("run {run}"), |((job, chunk), _)| format!("{}.{chunk}", name(*job)))
+        found.map_or_else(
+            || format!("run {run}"),
+            |((job, chunk), _)| format!("{}.{chunk}", name(*job)),
+        )
     }
 }
 
@@ -397,12 +586,20 @@ pub fn a_file() -> StoredFile {
         hash: Hash([6; 32]),
         length: 100,
         class: FileClass::Result,
-        receipts: vec![Receipt { node: THEM, mac: [8; 32] }],
+        receipts: vec![Receipt {
+            node: THEM,
+            mac: [8; 32],
+        }],
     }
 }
 
 pub fn a_bundle(chunk: u32) -> Bundle {
-    Bundle { file: FileId([5; 16]), offset: u64::from(chunk) * 10, stdout_length: 10, ..Bundle::default() }
+    Bundle {
+        file: FileId([5; 16]),
+        offset: u64::from(chunk) * 10,
+        stdout_length: 10,
+        ..Bundle::default()
+    }
 }
 
 pub fn a_node(role: Role, endpoint: &str) -> NodeRecord {
@@ -434,10 +631,18 @@ fn name(job: JobId) -> String {
 fn message_text(frame: &[u8]) -> String {
     match Message::decode(frame).expect("a worker's own message") {
         Message::WorkerStatus(status, body) if status.num_runs > 0 => {
-            let ResultBody { files, runs, .. } = decode_batch(&status, body).expect("a worker's own results");
+            let ResultBody { files, runs, .. } =
+                decode_batch(&status, body).expect("a worker's own results");
             let runs: Vec<String> = runs
                 .iter()
-                .map(|run| format!("{}+{} {}", run.first, run.range().count, run.results[0].result.cause))
+                .map(|run| {
+                    format!(
+                        "{}+{} {}",
+                        run.first,
+                        run.range().count,
+                        run.results[0].result.cause
+                    )
+                })
                 .collect();
             format!(
                 "batch {} {} attempt {}: {} with {} files",
@@ -452,16 +657,25 @@ fn message_text(frame: &[u8]) -> String {
             let state = StatusState::from_number(status.state).expect("a state");
             match state {
                 StatusState::Idle => {
-                    let (report, rest) = CreditReport::split(body, status.credit_length).expect("a valid credit");
-                    let free = report.map(|report| report.read(report.clock).expect("a valid credit").room.free);
-                    let free = free.map(|free| format!(" free {}", free.cpus_milli / 1_000)).unwrap_or_default();
+                    let (report, rest) =
+                        CreditReport::split(body, status.credit_length).expect("a valid credit");
+                    let free = report
+                        .map(|report| report.read(report.clock).expect("a valid credit").room.free);
+                    let free = free
+                        .map(|free| format!(" free {}", free.cpus_milli / 1_000))
+                        .unwrap_or_default();
                     format!("idle{free}{}", runs(rest, status.num_items))
                 }
                 StatusState::Accepted if status.boot != BootNonce::NONE => format!(
                     "accepted {}+{} epoch {} seen {}",
                     status.first, status.count, status.epoch, status.seen_sequence
                 ),
-                other => format!("{} {} ({} bytes)", name(status.job_uuid), other, frame.len()),
+                other => format!(
+                    "{} {} ({} bytes)",
+                    name(status.job_uuid),
+                    other,
+                    frame.len()
+                ),
             }
         }
         Message::Error(error, detail) => format!(
@@ -489,7 +703,9 @@ fn message_text(frame: &[u8]) -> String {
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
         Message::ChunkSignaled(m, _) => format!("signaled {}: {}", m.request, m.was_running),
         Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
-        Message::OutputRead(read, _) => format!("output {} of attempt {}", read.request, read.attempt),
+        Message::OutputRead(read, _) => {
+            format!("output {} of attempt {}", read.request, read.attempt)
+        }
         other => format!("{other:?}"),
     }
 }
@@ -497,24 +713,41 @@ fn message_text(frame: &[u8]) -> String {
 /// The running chunks, and for how many milliseconds each has run.
 fn runs(body: &[u8], num_items: u32) -> String {
     let items = records_of::<ChunkItem>(body, num_items).expect("whole items");
-    let ages = decode_running(body, num_items).expect("whole items").map(|run| format!(" {}", run.age.as_millis()));
+    let ages = decode_running(body, num_items)
+        .expect("whole items")
+        .map(|run| format!(" {}", run.age.as_millis()));
     let ages: String = ages.collect();
-    let ages = if ages.is_empty() { ages } else { format!(" for{ages} ms") };
+    let ages = if ages.is_empty() {
+        ages
+    } else {
+        format!(" for{ages} ms")
+    };
     format!("{}{ages}", holds(records_bytes(items)))
 }
 
 /// Describes the queued (q), running (r) and ended chunks, such as `, q 3+2 r 1+1@2`. `@` marks attempts above 1.
 fn holds(items: &[u8]) -> String {
-    let words = records::<ChunkItem>(items).expect("whole items").iter().map(|item| {
-        let state = match item.state {
-            holding::QUEUED => "q",
-            holding::RUNNING => "r",
-            holding::ENDED_WELL => "well",
-            _ => "badly",
-        };
-        let attempt = if { item.attempt } == 1 { String::new() } else { format!("@{}", { item.attempt }) };
-        format!(" {state} {}+{}{attempt}", { item.first }, { item.count })
-    });
+    let words = records::<ChunkItem>(items)
+        .expect("whole items")
+        .iter()
+        .map(|item| {
+            let state = match item.state {
+                holding::QUEUED => "q",
+                holding::RUNNING => "r",
+                holding::ENDED_WELL => "well",
+                _ => "badly",
+            };
+            let attempt = if { item.attempt } == 1 {
+                String::new()
+            } else {
+                format!("@{}", { item.attempt })
+            };
+            format!(" {state} {}+{}{attempt}", { item.first }, { item.count })
+        });
     let words: String = words.collect();
-    if words.is_empty() { words } else { format!(",{words}") }
+    if words.is_empty() {
+        words
+    } else {
+        format!(",{words}")
+    }
 }

@@ -18,8 +18,8 @@ use wire::record::{NodeList, NodeRecord, Receipt, StoredFile};
 use wire::result::{Bundle, OutputIndex};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
-    BootNonce, FileId, FixedPart, InventoryRequest, JobId, Message, NodeId, NodeWelcome, PeerId, PutAck, PutDone,
-    PutGrant, Record, ResultConfirmed, Role, WorkerRequest, Writer,
+    BootNonce, FileId, FixedPart, InventoryRequest, JobId, Message, NodeId, NodeWelcome, PeerId,
+    PutAck, PutDone, PutGrant, Record, ResultConfirmed, Role, WorkerRequest, Writer,
 };
 
 /// Longer than any step of a test takes on a slow machine.
@@ -43,7 +43,10 @@ impl Peer {
     fn new(site: &std::path::Path, role: Role) -> Peer {
         let node = NodeId::random();
         let certificate = Certificate::new().with("role", role).with("node", node);
-        let bind = Bind { address: "tcp://127.0.0.1:*".into(), class: PeerClass::Control };
+        let bind = Bind {
+            address: "tcp://127.0.0.1:*".into(),
+            class: PeerClass::Control,
+        };
         let endpoint = Endpoint::open(EndpointConfig {
             binds: vec![bind],
             certificates_dir: Some(site.join("certificates")),
@@ -51,7 +54,12 @@ impl Peer {
         })
         .expect("a socket");
         let address = endpoint.bound().remove(0);
-        Peer { node, certificate, endpoint, address }
+        Peer {
+            node,
+            certificate,
+            endpoint,
+            address,
+        }
     }
 
     fn server(&self) -> String {
@@ -62,18 +70,26 @@ impl Peer {
     /// Waits for at most 5 ms, and returns the received messages.
     pub fn receive(&mut self) -> Vec<Came> {
         let clock = Clock::new();
-        self.endpoint.wait(Some(clock.now() + Duration::from_millis(5)));
+        self.endpoint
+            .wait(Some(clock.now() + Duration::from_millis(5)));
         let mut came = Vec::new();
-        self.endpoint.drain(256, &mut |from, _, frames: Vec<Frame>| {
-            came.push(Came { from, frames: frames.iter().map(|frame| frame.to_vec()).collect() });
-        });
+        self.endpoint
+            .drain(256, &mut |from, _, frames: Vec<Frame>| {
+                came.push(Came {
+                    from,
+                    frames: frames.iter().map(|frame| frame.to_vec()).collect(),
+                });
+            });
         came
     }
 
     /// A worker that has exited may have left requests behind. Their answers are dropped.
     pub fn send(&mut self, to: PeerId, frame: Vec<u8>) {
         let sent = self.endpoint.send(to, frame);
-        assert!(matches!(sent, Ok(()) | Err(node::SendError::Unreachable)), "{sent:?}");
+        assert!(
+            matches!(sent, Ok(()) | Err(node::SendError::Unreachable)),
+            "{sent:?}"
+        );
     }
 }
 
@@ -111,11 +127,15 @@ impl Site {
             std::fs::create_dir(dir.path().join(name)).expect("created");
         }
         let node = NodeId::random();
-        let own = Certificate::new().with("role", Role::Worker).with("node", node);
-        own.save_secret(dir.path().join("worker.key_secret")).expect("saved");
-        own.save_public(dir.path().join("certificates/worker.key")).expect("saved");
-        let [load_balancer, master, storage] =
-            [Role::LoadBalancer, Role::Master, Role::Storage].map(|role| Peer::new(dir.path(), role));
+        let own = Certificate::new()
+            .with("role", Role::Worker)
+            .with("node", node);
+        own.save_secret(dir.path().join("worker.key_secret"))
+            .expect("saved");
+        own.save_public(dir.path().join("certificates/worker.key"))
+            .expect("saved");
+        let [load_balancer, master, storage] = [Role::LoadBalancer, Role::Master, Role::Storage]
+            .map(|role| Peer::new(dir.path(), role));
         std::fs::write(dir.path().join("node"), node.to_string()).expect("written");
         let store = Store::open(&dir.path().join("store"), storage.node).expect("a store");
         Site {
@@ -147,7 +167,11 @@ impl Site {
     fn start(&self, more: &str) -> Running {
         let node = self.node();
         // The sandbox is off by default, because most tests share files with the programs that they run.
-        let sandbox = if more.contains("sandbox") { "" } else { "sandbox = false" };
+        let sandbox = if more.contains("sandbox") {
+            ""
+        } else {
+            "sandbox = false"
+        };
         let settings = format!(
             "dir = 'data'\nname = 'w'\nnode = '{node}'\ncertificate = 'worker.key_secret'\nslots = 2\n\
              grace_max_ms = 300\n{sandbox}\n{more}\n"
@@ -162,7 +186,9 @@ impl Site {
             .spawn()
             .expect("started");
         let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it prints that it is ready");
+        BufReader::new(child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("it prints that it is ready");
         assert!(line.starts_with("ready:"), "{line:?}");
         Running { child }
     }
@@ -182,7 +208,9 @@ impl Site {
         let running = self.start(&format!("{more}\nmasters = {}", self.master.server()));
         (self.worker, self.sequence) = (None, 0);
         let boot = self.boot;
-        self.until("a new boot's inventory", |site| site.worker.is_some() && site.boot != boot);
+        self.until("a new boot's inventory", |site| {
+            site.worker.is_some() && site.boot != boot
+        });
         running
     }
 
@@ -212,7 +240,11 @@ impl Site {
     fn on_load_balancer(&mut self, came: &Came) {
         match Message::decode(&came.frames[0]).expect("a worker speaks well") {
             Message::WorkerStatus(status, _) if status.epoch == 0 => {
-                let request = InventoryRequest { epoch: 1, boot: BootNonce(1), ..InventoryRequest::DEFAULT };
+                let request = InventoryRequest {
+                    epoch: 1,
+                    boot: BootNonce(1),
+                    ..InventoryRequest::DEFAULT
+                };
                 let frame = request.frame(self.load_balancer.node, &[]);
                 self.load_balancer.send(came.from, frame);
             }
@@ -228,19 +260,30 @@ impl Site {
     fn on_master(&mut self, came: &Came) {
         match Message::decode(&came.frames[0]).expect("a worker speaks well") {
             Message::NodeHello(hello, _) => {
-                let welcome =
-                    NodeWelcome { request: hello.request, index: 1, term: 1, nodes_version: 1, ..NodeWelcome::DEFAULT };
-                let nodes = vec![record(&self.load_balancer, Role::LoadBalancer), record(&self.storage, Role::Storage)];
+                let welcome = NodeWelcome {
+                    request: hello.request,
+                    index: 1,
+                    term: 1,
+                    nodes_version: 1,
+                    ..NodeWelcome::DEFAULT
+                };
+                let nodes = vec![
+                    record(&self.load_balancer, Role::LoadBalancer),
+                    record(&self.storage, Role::Storage),
+                ];
                 let frame = welcome.frame(self.master.node, &NodeList { nodes }.to_record());
                 self.master.send(came.from, frame);
             }
             Message::WorkerStatus(status, body) if status.num_runs > 0 => {
-                let ResultBody { files, runs, .. } = decode_batch(&status, body).expect("well formed");
-                self.files.extend(files.into_iter().map(|file| (file.file, file)));
+                let ResultBody { files, runs, .. } =
+                    decode_batch(&status, body).expect("well formed");
+                self.files
+                    .extend(files.into_iter().map(|file| (file.file, file)));
                 let job = status.job_uuid;
                 for (range, result) in runs.iter().flat_map(|run| run.within(run.range())) {
                     for chunk in range.chunks() {
-                        self.repeated += usize::from(self.results.insert((job, chunk), result).is_some());
+                        self.repeated +=
+                            usize::from(self.results.insert((job, chunk), result).is_some());
                     }
                 }
                 let confirmed = ResultConfirmed {
@@ -274,9 +317,14 @@ impl Site {
     /// time reconnects and repeats its request.
     fn on_storage(&mut self, came: &Came) {
         let node = self.storage.node;
-        let answer: Vec<Vec<u8>> = match Message::decode(&came.frames[0]).expect("a worker speaks well") {
+        let answer: Vec<Vec<u8>> = match Message::decode(&came.frames[0])
+            .expect("a worker speaks well")
+        {
             Message::PutBegin(begin, _) => {
-                let contiguous = self.store.begin(begin.upload, Some(begin.file_length)).expect("disk space");
+                let contiguous = self
+                    .store
+                    .begin(begin.upload, Some(begin.file_length))
+                    .expect("disk space");
                 let grant = PutGrant {
                     request: begin.request,
                     upload: begin.upload,
@@ -288,16 +336,27 @@ impl Site {
             }
             Message::PutBlock(block, _) => {
                 let upload = block.upload;
-                let contiguous = self.store.write(upload, block.offset, &came.frames[1]).expect("disk space");
-                let ack = PutAck { upload: block.upload, contiguous, credit: 16, ..PutAck::DEFAULT };
+                let contiguous = self
+                    .store
+                    .write(upload, block.offset, &came.frames[1])
+                    .expect("disk space");
+                let ack = PutAck {
+                    upload: block.upload,
+                    contiguous,
+                    credit: 16,
+                    ..PutAck::DEFAULT
+                };
                 vec![ack.frame(node, &[])]
             }
             Message::PutCommit(commit, _) => {
                 let expected = Expected::Hash(commit.hash);
-                let committed = self.store.commit(commit.upload, expected, commit.file_length);
+                let committed = self
+                    .store
+                    .commit(commit.upload, expected, commit.file_length);
                 let Ok(done) = committed else {
                     let (code, kind) = (wire::ErrorCode::HashMismatch, Some(wire::Kind::PutCommit));
-                    let frame = wire::error_frame(node, code, kind, commit.request, JobId::NIL, "changed");
+                    let frame =
+                        wire::error_frame(node, code, kind, commit.request, JobId::NIL, "changed");
                     return self.storage.send(came.from, frame);
                 };
                 let fixed = PutDone {
@@ -316,27 +375,46 @@ impl Site {
             Message::FileRequest(request, _) => {
                 self.bytes_asked += request.length;
                 let answer = Ask::of(&request).answer(&self.store, node);
-                self.storage.endpoint.send(came.from, answer).unwrap_or_default();
+                self.storage
+                    .endpoint
+                    .send(came.from, answer)
+                    .unwrap_or_default();
                 return;
             }
             // The worker has received wrong data.
             Message::HaveRequest(..) => return,
             other => panic!("the storage node did not expect {other:?}"),
         };
-        self.storage.endpoint.send(came.from, answer).unwrap_or_default();
+        self.storage
+            .endpoint
+            .send(came.from, answer)
+            .unwrap_or_default();
     }
 
     /// Stores a file as a client would.
     pub fn store(&mut self, bytes: &[u8]) -> (FileId, wire::Hash) {
-        self.store.begin(1, Some(bytes.len() as u64)).expect("disk space");
+        self.store
+            .begin(1, Some(bytes.len() as u64))
+            .expect("disk space");
         self.store.write(1, 0, bytes).expect("disk space");
-        let stored = self.store.commit(1, Expected::Anything, bytes.len() as u64).expect("valid content");
+        let stored = self
+            .store
+            .commit(1, Expected::Anything, bytes.len() as u64)
+            .expect("valid content");
         assert_eq!(stored.hash, hash_bytes(bytes));
         (stored.file, stored.hash)
     }
 
     /// Assigns chunks of a job, together with its body.
-    pub fn assign(&mut self, job: JobId, first: u32, count: u32, program: &[u8], inputs: &[FileId], spec: &JobSpec) {
+    pub fn assign(
+        &mut self,
+        job: JobId,
+        first: u32,
+        count: u32,
+        program: &[u8],
+        inputs: &[FileId],
+        spec: &JobSpec,
+    ) {
         self.sequence += 1;
         let request = WorkerRequest {
             job_uuid: job,
@@ -351,8 +429,12 @@ impl Site {
             job_number: 4,
             ..WorkerRequest::DEFAULT
         };
-        let frame = request.frame(self.load_balancer.node, &JobBody::encode(program, inputs, spec));
-        self.load_balancer.send(self.worker.expect("it has spoken"), frame);
+        let frame = request.frame(
+            self.load_balancer.node,
+            &JobBody::encode(program, inputs, spec),
+        );
+        self.load_balancer
+            .send(self.worker.expect("it has spoken"), frame);
     }
 
     /// Runs all chunks of a job, and returns its id.
@@ -360,7 +442,9 @@ impl Site {
         let job = JobId::now();
         let count = spec.array.count() as u32;
         self.assign(job, 0, count, program, inputs, spec);
-        self.until("all results", |site| site.results.range((job, 0)..=(job, u32::MAX)).count() == count as usize);
+        self.until("all results", |site| {
+            site.results.range((job, 0)..=(job, u32::MAX)).count() == count as usize
+        });
         job
     }
 
@@ -369,7 +453,13 @@ impl Site {
         let job = self.run(
             b"",
             &[],
-            &JobSpec { command: Invocation { arguments: words(&["sh", "-c", script]), ..spec.command }, ..spec },
+            &JobSpec {
+                command: Invocation {
+                    arguments: words(&["sh", "-c", script]),
+                    ..spec.command
+                },
+                ..spec
+            },
         );
         let result = self.results[&(job, 0)];
         (result, self.streams(result.bundle))
@@ -377,26 +467,48 @@ impl Site {
 
     /// Reads a chunk's standard output, standard error and output files from its bundle.
     pub fn streams(&self, bundle: Option<Bundle>) -> Streams {
-        let Some(bundle) = bundle else { return Streams::default() };
+        let Some(bundle) = bundle else {
+            return Streams::default();
+        };
         let stored = &self.files[&bundle.file];
-        assert_eq!(stored.receipts, [Receipt { node: self.storage.node, mac: [7; 32] }]);
+        assert_eq!(
+            stored.receipts,
+            [Receipt {
+                node: self.storage.node,
+                mac: [7; 32]
+            }]
+        );
         let content = self.store.map(bundle.file).expect("it exists");
-        let range = |offset: u64, length: u64| content[offset as usize..][..length as usize].to_vec();
+        let range =
+            |offset: u64, length: u64| content[offset as usize..][..length as usize].to_vec();
         let read = |address: Option<wire::FileAddress>| {
-            let (offset, length) = address.and_then(|address| address.piece).unwrap_or_default();
+            let (offset, length) = address
+                .and_then(|address| address.piece)
+                .unwrap_or_default();
             range(offset, length)
         };
         let mut outputs = BTreeMap::new();
         let index = read(bundle.index());
-        let entries =
-            if index.is_empty() { Vec::new() } else { OutputIndex::decode(&index).expect("an index").outputs };
+        let entries = if index.is_empty() {
+            Vec::new()
+        } else {
+            OutputIndex::decode(&index).expect("an index").outputs
+        };
         for (entry, place) in bundle.places(&entries) {
             let bytes = read(place);
-            let expected = if entry.kind == wire::EntryKind::File { hash_bytes(&bytes) } else { wire::Hash::NIL };
+            let expected = if entry.kind == wire::EntryKind::File {
+                hash_bytes(&bytes)
+            } else {
+                wire::Hash::NIL
+            };
             assert_eq!(entry.hash, expected);
             outputs.insert(String::from_utf8(entry.name.clone()).expect("text"), bytes);
         }
-        Streams { stdout: read(bundle.stdout()), stderr: read(bundle.stderr()), outputs }
+        Streams {
+            stdout: read(bundle.stdout()),
+            stderr: read(bundle.stderr()),
+            outputs,
+        }
     }
 }
 
@@ -452,7 +564,10 @@ impl Drop for Running {
 
 /// Returns the directories of a worker's control groups in all hierarchies.
 pub fn groups_of(node: impl std::fmt::Display) -> Vec<PathBuf> {
-    let found = Command::new("find").arg("/sys/fs/cgroup").args(["-name", &format!("zg-{node}")]).output();
+    let found = Command::new("find")
+        .arg("/sys/fs/cgroup")
+        .args(["-name", &format!("zg-{node}")])
+        .output();
     let found = String::from_utf8(found.expect("find exists").stdout).expect("text");
     found.lines().map(PathBuf::from).collect()
 }
@@ -460,7 +575,8 @@ pub fn groups_of(node: impl std::fmt::Display) -> Vec<PathBuf> {
 /// Returns true if the process exists and is not a zombie.
 pub fn is_alive(pid: impl std::fmt::Display) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
 }
 
 /// Returns the process ids of the children of a process.

@@ -36,12 +36,24 @@ impl Mounted {
     pub fn listed(&self) -> Vec<String> {
         let node = self.site.node();
         let mounts = fs::read_to_string("/proc/self/mountinfo").expect("it is text");
-        mounts.lines().filter(|line| line.contains(&node)).map(str::to_owned).collect()
+        mounts
+            .lines()
+            .filter(|line| line.contains(&node))
+            .map(str::to_owned)
+            .collect()
     }
 
     pub fn input(&mut self, bytes: &[u8], path: &[u8]) -> (FileId, Input) {
         let (file, hash) = self.site.store(bytes);
-        (file, Input { hash, file_length: bytes.len() as u64, path: path.to_vec(), ..Input::default() })
+        (
+            file,
+            Input {
+                hash,
+                file_length: bytes.len() as u64,
+                path: path.to_vec(),
+                ..Input::default()
+            },
+        )
     }
 
     /// Runs a shell script with these inputs. Returns the cause of its end, standard output and standard error.
@@ -51,7 +63,11 @@ impl Mounted {
         let job = self.site.run(b"", &files, &spec);
         let result = self.site.results[&(job, 0)];
         let streams = self.site.streams(result.bundle);
-        (result.cause, streams.stdout().to_owned(), streams.stderr().to_owned())
+        (
+            result.cause,
+            streams.stdout().to_owned(),
+            streams.stderr().to_owned(),
+        )
     }
 
     /// Starts a job that keeps running, and waits for its first line in `file`.
@@ -62,7 +78,9 @@ impl Mounted {
         let files: Vec<FileId> = inputs.iter().map(|(file, _)| *file).collect();
         let job = JobId::now();
         self.site.assign(job, 0, 1, b"", &files, &spec);
-        self.site.until("the program runs", |_| fs::read(&path).is_ok_and(|output| output.contains(&b'\n')));
+        self.site.until("the program runs", |_| {
+            fs::read(&path).is_ok_and(|output| output.contains(&b'\n'))
+        });
         job
     }
 }
@@ -70,7 +88,10 @@ impl Mounted {
 /// A job that runs a shell script.
 pub fn script_over(inputs: &[(FileId, Input)], script: &str) -> JobSpec {
     JobSpec {
-        inputs: JobInputs { files: inputs.iter().map(|(_, input)| input.clone()).collect(), ..JobInputs::default() },
+        inputs: JobInputs {
+            files: inputs.iter().map(|(_, input)| input.clone()).collect(),
+            ..JobInputs::default()
+        },
         ..JobSpec::of_command(words(&["sh", "-c", script]))
     }
 }
@@ -82,31 +103,48 @@ impl Drop for Mounted {
             let _ = Command::new("umount").args(["-f", "-l", path]).status();
         }
         // A worker that is killed while mounting leaves these directories behind until its next start.
-        let _ = (fs::remove_dir(self.dir().join("fs")), fs::remove_dir(self.dir()));
+        let _ = (
+            fs::remove_dir(self.dir().join("fs")),
+            fs::remove_dir(self.dir()),
+        );
     }
 }
 
 /// Returns pseudo-random bytes without repetition.
 pub fn bytes(length: usize) -> Vec<u8> {
     (0..length.div_ceil(8))
-        .flat_map(|at| (at as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes())
+        .flat_map(|at| {
+            (at as u64)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                .to_le_bytes()
+        })
         .take(length)
         .collect()
 }
 
 pub fn signal(process: u32, signal: Signal) {
-    kill_process(Pid::from_raw(process as i32).expect("it is not 0"), signal).expect("it has not been reaped");
+    kill_process(Pid::from_raw(process as i32).expect("it is not 0"), signal)
+        .expect("it has not been reaped");
 }
 
 /// Returns the path of an input in the worker's cache.
 pub fn stored(mounted: &Mounted, (file, _): &(FileId, Input)) -> PathBuf {
     let id = file.to_string();
-    mounted.site.path("data/cache/files").join(&id[..2]).join(&id[2..4]).join(format!("{id}.dat"))
+    mounted
+        .site
+        .path("data/cache/files")
+        .join(&id[..2])
+        .join(&id[2..4])
+        .join(format!("{id}.dat"))
 }
 
 /// Flips one bit of a cached file, as root can.
 pub fn flip(path: &Path, at: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).expect("root may write");
+    let file = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("root may write");
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).expect("it exists");
     file.write_all_at(&[byte[0] ^ 1], at).expect("written");

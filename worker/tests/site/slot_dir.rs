@@ -27,7 +27,10 @@ pub struct SlotDir {
 
 impl SlotDir {
     pub fn new() -> SlotDir {
-        SlotDir { directory: TempDir::new().expect("a temporary directory"), runs: 0 }
+        SlotDir {
+            directory: TempDir::new().expect("a temporary directory"),
+            runs: 0,
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -73,7 +76,9 @@ impl SlotDir {
     pub fn pid_in(&self, name: &str) -> u32 {
         let mut pid = None;
         wait_until("the program writes its process id", TIMEOUT, || {
-            pid = fs::read_to_string(self.path(name)).ok().and_then(|text| text.strip_suffix('\n')?.parse().ok());
+            pid = fs::read_to_string(self.path(name))
+                .ok()
+                .and_then(|text| text.strip_suffix('\n')?.parse().ok());
             pid.is_some()
         });
         pid.expect("the loop ends with one")
@@ -121,9 +126,16 @@ pub fn started(slot: &mut SlotLink, start: StartProgram) -> u32 {
 
 pub fn end(slot: &mut SlotLink, expected: u64) -> End {
     match report(slot) {
-        SlotReport::Exited { run, end, usage, memory_peak_bytes } if run == expected => {
-            End { end, usage, memory_peak_bytes }
-        }
+        SlotReport::Exited {
+            run,
+            end,
+            usage,
+            memory_peak_bytes,
+        } if run == expected => End {
+            end,
+            usage,
+            memory_peak_bytes,
+        },
         other => panic!("run {expected} was to end, not {other:?}"),
     }
 }
@@ -139,9 +151,15 @@ pub fn failure(slot: &mut SlotLink, start: StartProgram) -> (u8, String) {
     let expected = start.run;
     slot.start(start).expect("short enough");
     match report(slot) {
-        SlotReport::Failed { run, error: StartError { exit_code, errno: _, message } } if run == expected => {
-            (exit_code, message)
-        }
+        SlotReport::Failed {
+            run,
+            error:
+                StartError {
+                    exit_code,
+                    errno: _,
+                    message,
+                },
+        } if run == expected => (exit_code, message),
         other => panic!("run {expected} was not to start, but {other:?}"),
     }
 }

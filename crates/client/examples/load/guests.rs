@@ -13,7 +13,8 @@ impl Client<'_> {
         let name: AccountId = name.parse().expect("it is a valid name");
         let dir = tempfile::tempdir().expect("a directory");
         let valid = Duration::from_secs(3_600);
-        let invitation = self.until_answered(|own| own.connection.invite(Role::Client, name, 1, valid))?;
+        let invitation =
+            self.until_answered(|own| own.connection.invite(Role::Client, name, 1, valid))?;
         let invitation = match invitation {
             Ok(invitation) => invitation,
             Err(error) => return Some(Err(format!("{name} could not be invited: {error}"))),
@@ -27,7 +28,9 @@ impl Client<'_> {
             return Some(Err(format!("{name} could not submit a job: {error}")));
         }
         if let Err(error) = self.until_answered(|own| own.connection.revoke_key(key, false))? {
-            return Some(Err(format!("the key of {name} could not be revoked: {error}")));
+            return Some(Err(format!(
+                "the key of {name} could not be revoked: {error}"
+            )));
         }
         Some(match self.until_answered(|_| submit(&guest))? {
             Err(error) if error.word() == "not_allowed" => Ok(()),
@@ -43,7 +46,9 @@ impl Client<'_> {
         while !self.is_over() {
             match ask(self) {
                 Err(ClientError::NoMaster { .. } | ClientError::TimedOut { .. }) => {}
-                Err(error) if ["busy", "not_ready", "not_leader", "disk_full"].contains(&error.word()) => {}
+                Err(error)
+                    if ["busy", "not_ready", "not_leader", "disk_full"].contains(&error.word()) => {
+                }
                 answer => return Some(answer),
             }
         }

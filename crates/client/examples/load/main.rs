@@ -67,7 +67,12 @@ fn main() -> ExitCode {
 
 fn load(dir: &Path, journal: &OsStr) -> Result<(), ClientError> {
     let cluster = Cluster::load(dir)?;
-    let program = vec![b"/bin/sh".to_vec(), b"-c".to_vec(), LONG_PROGRAM.into(), journal.as_bytes().to_vec()];
+    let program = vec![
+        b"/bin/sh".to_vec(),
+        b"-c".to_vec(),
+        LONG_PROGRAM.into(),
+        journal.as_bytes().to_vec(),
+    ];
     let shared = Shared {
         clock: Clock::new(),
         is_over: AtomicBool::new(false),
@@ -77,7 +82,10 @@ fn load(dir: &Path, journal: &OsStr) -> Result<(), ClientError> {
         program,
     };
     for node in Connection::open(cluster.clone())?.nodes()? {
-        print_line(&HistoryLine::Node { node: node.node, name: &node.name });
+        print_line(&HistoryLine::Node {
+            node: node.node,
+            name: &node.name,
+        });
     }
     std::thread::scope(|scope| {
         let clients = (0..CLIENTS).map(|number| {
@@ -86,10 +94,15 @@ fn load(dir: &Path, journal: &OsStr) -> Result<(), ClientError> {
         });
         let clients: Vec<_> = clients.collect();
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            print_line(&HistoryLine::Harm { at: shared.clock.now(), what: &line });
+            print_line(&HistoryLine::Harm {
+                at: shared.clock.now(),
+                what: &line,
+            });
         }
         shared.is_over.store(true, Ordering::SeqCst);
-        clients.into_iter().try_for_each(|client| client.join().expect("a client panicked"))
+        clients
+            .into_iter()
+            .try_for_each(|client| client.join().expect("a client panicked"))
     })?;
     print_end(&cluster, &shared)
 }
@@ -114,22 +127,63 @@ enum HistoryLine<'a> {
     /// `harm AT WHAT`: a fault.
     Harm { at: Instant, what: &'a str },
     /// `VERB BEGUN ENDED TERM INDEX JOB WHAT`: an answer, the time of its first request, and its position in the log.
-    Answer { verb: &'a str, begun: Instant, ended: Instant, position: Position, job: JobId, what: &'a str },
+    Answer {
+        verb: &'a str,
+        begun: Instant,
+        ended: Instant,
+        position: Position,
+        job: JobId,
+        what: &'a str,
+    },
     /// `failed BEGUN ENDED VERB JOB CODE WHY`: a request that may or may not have been executed.
-    Failed { verb: &'a str, begun: Instant, ended: Instant, job: JobId, why: &'a ClientError },
+    Failed {
+        verb: &'a str,
+        begun: Instant,
+        ended: Instant,
+        job: JobId,
+        why: &'a ClientError,
+    },
     /// `put BEGUN ENDED FILE`: a stored file.
-    Put { begun: Instant, ended: Instant, file: FileId },
+    Put {
+        begun: Instant,
+        ended: Instant,
+        file: FileId,
+    },
     /// `get BEGUN ENDED FILE WHAT`: a file that was read back. WHAT is `right`, or the error.
-    Get { begun: Instant, ended: Instant, file: FileId, what: &'a str },
+    Get {
+        begun: Instant,
+        ended: Instant,
+        file: FileId,
+        what: &'a str,
+    },
     /// `VERB BEGUN ENDED AMOUNT HOW`: the work time that was recorded or paid, in microseconds. HOW is `now`, `before`
     /// if an earlier copy of the command took effect, or the error code.
-    Ledger { verb: &'a str, begun: Instant, ended: Instant, amount: u64, how: &'a str },
+    Ledger {
+        verb: &'a str,
+        begun: Instant,
+        ended: Instant,
+        amount: u64,
+        how: &'a str,
+    },
     /// `guest BEGUN ENDED WHAT`: a guest joined, submitted a job, and lost access. WHAT is `right`, or the error.
-    Guest { begun: Instant, ended: Instant, what: &'a str },
+    Guest {
+        begun: Instant,
+        ended: Instant,
+        what: &'a str,
+    },
     /// `end JOB NUMBER CHUNKS WHAT`: the results of an ended job.
-    End { job: JobId, number: u64, chunks: u64, what: &'a str },
+    End {
+        job: JobId,
+        number: u64,
+        chunks: u64,
+        what: &'a str,
+    },
     /// `books COUNTED UNPAID PAID`: the ledger's final sums of work time.
-    Books { counted: u64, unpaid: u64, paid: u64 },
+    Books {
+        counted: u64,
+        unpaid: u64,
+        paid: u64,
+    },
 }
 
 impl fmt::Display for HistoryLine<'_> {
@@ -137,21 +191,66 @@ impl fmt::Display for HistoryLine<'_> {
         match self {
             HistoryLine::Node { node, name } => write!(to, "node {node} {name}"),
             HistoryLine::Harm { at, what } => write!(to, "harm {} {what}", at.0),
-            HistoryLine::Answer { verb, begun, ended, position, job, what } => {
-                write!(to, "{verb} {} {} {} {} {job} {what}", begun.0, ended.0, position.term, position.index)
+            HistoryLine::Answer {
+                verb,
+                begun,
+                ended,
+                position,
+                job,
+                what,
+            } => {
+                write!(
+                    to,
+                    "{verb} {} {} {} {} {job} {what}",
+                    begun.0, ended.0, position.term, position.index
+                )
             }
-            HistoryLine::Failed { verb, begun, ended, job, why } => {
+            HistoryLine::Failed {
+                verb,
+                begun,
+                ended,
+                job,
+                why,
+            } => {
                 let (code, why) = (why.word(), why.to_string().replace('\n', " "));
-                write!(to, "failed {} {} {verb} {job} {code} {why}", begun.0, ended.0)
+                write!(
+                    to,
+                    "failed {} {} {verb} {job} {code} {why}",
+                    begun.0, ended.0
+                )
             }
-            HistoryLine::Put { begun, ended, file } => write!(to, "put {} {} {file}", begun.0, ended.0),
-            HistoryLine::Get { begun, ended, file, what } => write!(to, "get {} {} {file} {what}", begun.0, ended.0),
-            HistoryLine::Ledger { verb, begun, ended, amount, how } => {
+            HistoryLine::Put { begun, ended, file } => {
+                write!(to, "put {} {} {file}", begun.0, ended.0)
+            }
+            HistoryLine::Get {
+                begun,
+                ended,
+                file,
+                what,
+            } => write!(to, "get {} {} {file} {what}", begun.0, ended.0),
+            HistoryLine::Ledger {
+                verb,
+                begun,
+                ended,
+                amount,
+                how,
+            } => {
                 write!(to, "{verb} {} {} {amount} {how}", begun.0, ended.0)
             }
-            HistoryLine::Guest { begun, ended, what } => write!(to, "guest {} {} {what}", begun.0, ended.0),
-            HistoryLine::End { job, number, chunks, what } => write!(to, "end {job} {number} {chunks} {what}"),
-            HistoryLine::Books { counted, unpaid, paid } => write!(to, "books {counted} {unpaid} {paid}"),
+            HistoryLine::Guest { begun, ended, what } => {
+                write!(to, "guest {} {} {what}", begun.0, ended.0)
+            }
+            HistoryLine::End {
+                job,
+                number,
+                chunks,
+                what,
+            } => write!(to, "end {job} {number} {chunks} {what}"),
+            HistoryLine::Books {
+                counted,
+                unpaid,
+                paid,
+            } => write!(to, "books {counted} {unpaid} {paid}"),
         }
     }
 }
@@ -175,16 +274,21 @@ impl<'a> Client<'a> {
     fn open(cluster: &Cluster, shared: &'a Shared, number: u64) -> Result<Self, ClientError> {
         let connection = Connection::open(cluster.clone())?;
         let random = shared.clock.now().0 ^ (number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        Ok(Self { connection, shared, number, random })
+        Ok(Self {
+            connection,
+            shared,
+            number,
+            random,
+        })
     }
 
     fn work(mut self) {
         while !self.is_over() {
             match self.number.checked_sub(SUBMITTERS) {
                 None => self.submit(),
-                Some(0) => {
-                    self.request_recent("cancel", |connection, job| Ok(connection.cancel(job, None)?.to_string()))
-                }
+                Some(0) => self.request_recent("cancel", |connection, job| {
+                    Ok(connection.cancel(job, None)?.to_string())
+                }),
                 Some(1) => self.request_recent("query", |connection, job| {
                     Ok(connection.job(&job.to_string())?.number.to_string())
                 }),
@@ -199,8 +303,13 @@ impl<'a> Client<'a> {
                 Some(6) => {
                     let begun = self.shared.clock.now();
                     if let Some(outcome) = self.receive_guest() {
-                        let what = outcome.map_or_else(|why| why.replace('\n', " "), |()| "right".into());
-                        print_line(&HistoryLine::Guest { begun, ended: self.shared.clock.now(), what: &what });
+                        let what =
+                            outcome.map_or_else(|why| why.replace('\n', " "), |()| "right".into());
+                        print_line(&HistoryLine::Guest {
+                            begun,
+                            ended: self.shared.clock.now(),
+                            what: &what,
+                        });
                     }
                 }
                 Some(_) => self.run_long_job(),
@@ -217,7 +326,9 @@ impl<'a> Client<'a> {
         let chunks = 1 + self.random_below(CHUNKS_MAX) as u32;
         // Most jobs are no-ops, which leaves capacity for those that run a program.
         let is_noop = self.random_below(4) != 0;
-        let Some(job) = self.submit_array(vec![b"/bin/true".to_vec()], is_noop, chunks) else { return };
+        let Some(job) = self.submit_array(vec![b"/bin/true".to_vec()], is_noop, chunks) else {
+            return;
+        };
         let mut recent = self.shared.recent.lock().expect("a client panicked");
         recent.push_back(job);
         if recent.len() > RECENT_JOBS_MAX {
@@ -235,8 +346,16 @@ impl<'a> Client<'a> {
             let begun = self.shared.clock.now();
             match self.connection.put_reader(&content[..]) {
                 Ok(staged) => {
-                    self.shared.files.lock().expect("a client panicked").push((staged.file, number));
-                    print_line(&HistoryLine::Put { begun, ended: self.shared.clock.now(), file: staged.file });
+                    self.shared
+                        .files
+                        .lock()
+                        .expect("a client panicked")
+                        .push((staged.file, number));
+                    print_line(&HistoryLine::Put {
+                        begun,
+                        ended: self.shared.clock.now(),
+                        file: staged.file,
+                    });
                 }
                 // The file was not acknowledged, so its loss is not an error.
                 Err(why) => eprintln!("cannot store a file: {why}"),
@@ -256,8 +375,11 @@ impl<'a> Client<'a> {
                 READING_PROGRAM.into(),
                 checksum(&content).into_bytes(),
             ]);
-            draft.spec.inputs.files =
-                vec![Input { file_length: content.len() as u64, path: b"in".to_vec(), ..Input::default() }];
+            draft.spec.inputs.files = vec![Input {
+                file_length: content.len() as u64,
+                path: b"in".to_vec(),
+                ..Input::default()
+            }];
             draft.inputs = vec![file];
             self.submit_draft(&draft, 1);
         }
@@ -265,10 +387,16 @@ impl<'a> Client<'a> {
 
     /// Submits a long job, and waits until it ends or the test is over.
     fn run_long_job(&mut self) {
-        let Some(job) = self.submit_array(self.shared.program.clone(), false, LONG_CHUNKS) else { return };
+        let Some(job) = self.submit_array(self.shared.program.clone(), false, LONG_CHUNKS) else {
+            return;
+        };
         while !self.is_over() {
             let deadline = self.connection.clock().now() + Duration::from_secs(1);
-            if self.connection.wait_job(job, Some(deadline), |_, _| {}).is_ok() {
+            if self
+                .connection
+                .wait_job(job, Some(deadline), |_, _| {})
+                .is_ok()
+            {
                 return;
             }
         }
@@ -288,7 +416,10 @@ impl<'a> Client<'a> {
         let begun = self.shared.clock.now();
         // Submitting the same draft again does not create another job.
         loop {
-            let answer = self.connection.submit(draft).map(|submitted| format!("{} {chunks}", submitted.number));
+            let answer = self
+                .connection
+                .submit(draft)
+                .map(|submitted| format!("{} {chunks}", submitted.number));
             let is_known = answer.is_ok();
             self.record("submit", begun, draft.job, answer);
             if is_known {
@@ -308,19 +439,40 @@ impl<'a> Client<'a> {
     ) {
         let random = self.random_below(RECENT_JOBS_MAX as u64) as usize;
         let recent = self.shared.recent.lock().expect("a client panicked");
-        let Some(job) = recent.get(random % recent.len().max(1)).copied() else { return };
+        let Some(job) = recent.get(random % recent.len().max(1)).copied() else {
+            return;
+        };
         drop(recent);
         let begun = self.shared.clock.now();
         let answer = ask(&mut self.connection, job);
         self.record(verb, begun, job, answer);
     }
 
-    fn record(&self, verb: &'static str, begun: Instant, job: JobId, answer: Result<String, ClientError>) {
+    fn record(
+        &self,
+        verb: &'static str,
+        begun: Instant,
+        job: JobId,
+        answer: Result<String, ClientError>,
+    ) {
         let ended = self.shared.clock.now();
         let position = self.connection.position();
         match &answer {
-            Ok(what) => print_line(&HistoryLine::Answer { verb, begun, ended, position, job, what }),
-            Err(why) => print_line(&HistoryLine::Failed { verb, begun, ended, job, why }),
+            Ok(what) => print_line(&HistoryLine::Answer {
+                verb,
+                begun,
+                ended,
+                position,
+                job,
+                what,
+            }),
+            Err(why) => print_line(&HistoryLine::Failed {
+                verb,
+                begun,
+                ended,
+                job,
+                why,
+            }),
         }
     }
 
@@ -348,8 +500,17 @@ fn content(number: u64) -> Vec<u8> {
 
 /// The output of POSIX `cksum`.
 fn checksum(content: &[u8]) -> String {
-    let mut cksum = Command::new("cksum").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("cksum starts");
-    cksum.stdin.take().expect("stdin is piped").write_all(content).expect("cksum reads its input");
+    let mut cksum = Command::new("cksum")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("cksum starts");
+    cksum
+        .stdin
+        .take()
+        .expect("stdin is piped")
+        .write_all(content)
+        .expect("cksum reads its input");
     let output = cksum.wait_with_output().expect("cksum ends");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
@@ -362,7 +523,12 @@ fn read_back(connection: &mut Connection, clock: &Clock, file: FileId, number: u
         Ok(length) => format!("{length} bytes with wrong content"),
         Err(why) => why.to_string().replace('\n', " "),
     };
-    print_line(&HistoryLine::Get { begun, ended: clock.now(), file, what: &what });
+    print_line(&HistoryLine::Get {
+        begun,
+        ended: clock.now(),
+        file,
+        what: &what,
+    });
 }
 
 /// Returns the results of all chunks of an ended job as a string without spaces. This string must never change.
@@ -373,8 +539,11 @@ fn results(connection: &mut Connection, job: JobId) -> Result<String, ClientErro
         match &chunk.result {
             // The result of a canceled chunk may arrive later.
             Some(result) if chunk.state != ChunkState::Canceled => {
-                let (start, length, code) =
-                    (result.started_at.map_or(0, |at| at.0), result.duration_us, result.exit_code);
+                let (start, length, code) = (
+                    result.started_at.map_or(0, |at| at.0),
+                    result.duration_us,
+                    result.exit_code,
+                );
                 format!(
                     "{number}:{state}:{attempt}:{start}:{length}:{}",
                     code.map_or("-".into(), |code| code.to_string())

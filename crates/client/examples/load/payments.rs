@@ -38,11 +38,16 @@ impl Accounts {
         let deadline = connection.clock().now() + LEDGER_TIMEOUT;
         let ledger = loop {
             match connection.ledger_uuid() {
-                Err(_) if connection.clock().now() < deadline => std::thread::sleep(Duration::from_millis(100)),
+                Err(_) if connection.clock().now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(100))
+                }
                 answered => break answered?,
             }
         };
-        let accounts = Self { ledger, operator: key::load(&cluster.dir, name(OPERATOR))? };
+        let accounts = Self {
+            ledger,
+            operator: key::load(&cluster.dir, name(OPERATOR))?,
+        };
         let pubkey = text::hex(&action::public_key(&RESEARCHERS_KEY));
         let protocol = json!({
             "title": "Pi", "owner": RESEARCHER, "researcher": RESEARCHER, "fundaccount": RESEARCHER, "fund": FUND,
@@ -51,15 +56,38 @@ impl Accounts {
         let token = json!({ "contract": "zgtoken", "issuer": OPERATOR, "maximum_supply": FUND });
         for (signer, kind, arguments) in [
             (OPERATOR, Kind::CreateToken, token),
-            (RESEARCHER, Kind::RegisterAccount, json!({ "account": RESEARCHER, "pubkey": pubkey, "roles": [] })),
-            (OPERATOR, Kind::IssueToken, json!({ "contract": "zgtoken", "to": RESEARCHER, "quantity": FUND })),
-            (OPERATOR, Kind::ConnectRegistry, json!({ "registry_contract": "clusterreg" })),
-            (RESEARCHER, Kind::GrantCode, json!({ "account": RESEARCHER, "code": "clusterreg" })),
+            (
+                RESEARCHER,
+                Kind::RegisterAccount,
+                json!({ "account": RESEARCHER, "pubkey": pubkey, "roles": [] }),
+            ),
+            (
+                OPERATOR,
+                Kind::IssueToken,
+                json!({ "contract": "zgtoken", "to": RESEARCHER, "quantity": FUND }),
+            ),
+            (
+                OPERATOR,
+                Kind::ConnectRegistry,
+                json!({ "registry_contract": "clusterreg" }),
+            ),
+            (
+                RESEARCHER,
+                Kind::GrantCode,
+                json!({ "account": RESEARCHER, "code": "clusterreg" }),
+            ),
             (RESEARCHER, Kind::AddProtocol, protocol),
-            (OPERATOR, Kind::RegisterDispatcher, json!({ "dispatcher": OPERATOR, "researcher": RESEARCHER })),
+            (
+                OPERATOR,
+                Kind::RegisterDispatcher,
+                json!({ "dispatcher": OPERATOR, "researcher": RESEARCHER }),
+            ),
         ] {
             let command = accounts.sign(&connection, signer, kind, &arguments)?;
-            connection.command(&command)?.outcome.map_err(ClientError::Ledger)?;
+            connection
+                .command(&command)?
+                .outcome
+                .map_err(ClientError::Ledger)?;
         }
         Ok(accounts)
     }
@@ -74,8 +102,19 @@ impl Accounts {
     ) -> Result<Vec<u8>, ClientError> {
         let arguments = arguments.as_object().expect("an object");
         let body = action::encode(kind, arguments).map_err(ClientError::Ledger)?;
-        let secret = if signer == OPERATOR { &self.operator } else { &RESEARCHERS_KEY };
-        Ok(action::sign(self.ledger, name(signer), connection.clock().wall().0, kind, &body, secret))
+        let secret = if signer == OPERATOR {
+            &self.operator
+        } else {
+            &RESEARCHERS_KEY
+        };
+        Ok(action::sign(
+            self.ledger,
+            name(signer),
+            connection.clock().wall().0,
+            kind,
+            &body,
+            secret,
+        ))
     }
 }
 
@@ -88,8 +127,15 @@ impl Client<'_> {
     pub fn count_time(&mut self) {
         while !self.is_over() {
             let time = 1 + self.random_below(TIME_MAX);
-            let arguments = json!({ "researcher": RESEARCHER, "dispatcher": OPERATOR, "time": time });
-            self.command("count", OPERATOR, Kind::UpdateDispatcher, &arguments, |_| time);
+            let arguments =
+                json!({ "researcher": RESEARCHER, "dispatcher": OPERATOR, "time": time });
+            self.command(
+                "count",
+                OPERATOR,
+                Kind::UpdateDispatcher,
+                &arguments,
+                |_| time,
+            );
         }
     }
 
@@ -101,7 +147,10 @@ impl Client<'_> {
         while !self.is_over() {
             self.command("pay", RESEARCHER, Kind::Payout, &arguments, |returned| {
                 let paid = action::result(Kind::Payout, returned).expect("a valid result");
-                let paid: Asset = paid["quantity"].as_str().and_then(|text| text.parse().ok()).expect("an amount");
+                let paid: Asset = paid["quantity"]
+                    .as_str()
+                    .and_then(|text| text.parse().ok())
+                    .expect("an amount");
                 paid.amount as u64
             });
         }
@@ -116,14 +165,24 @@ impl Client<'_> {
         arguments: &Value,
         amount: impl Fn(&[u8]) -> u64,
     ) {
-        let command = self.shared.accounts.sign(&self.connection, signer, kind, arguments).expect("valid arguments");
+        let command = self
+            .shared
+            .accounts
+            .sign(&self.connection, signer, kind, arguments)
+            .expect("valid arguments");
         let begun = self.shared.clock.now();
         loop {
             let is_last = self.is_over();
             match self.connection.command(&command) {
-                Ok(Reply { is_replayed, outcome, .. }) => {
+                Ok(Reply {
+                    is_replayed,
+                    outcome,
+                    ..
+                }) => {
                     let (amount, how) = match &outcome {
-                        Ok(returned) => (amount(returned), if is_replayed { "before" } else { "now" }),
+                        Ok(returned) => {
+                            (amount(returned), if is_replayed { "before" } else { "now" })
+                        }
                         // No time was recorded since the last payment.
                         Err(why) if why.code == "nothing_to_pay" => return,
                         Err(why) => (0, why.code.as_ref()),
@@ -146,12 +205,26 @@ impl Client<'_> {
 
 /// Prints the ledger's final sums.
 pub fn print_books(connection: &mut Connection) -> Result<(), ClientError> {
-    let time = connection.view(&format!("contracts/jobs/dispatchers/{OPERATOR}/{RESEARCHER}"))?.body;
-    let balances = connection.view(&format!("accounts/{OPERATOR}/balances"))?.body;
-    let paid = balances[0]["balance"].as_str().and_then(|text| text.parse::<Asset>().ok());
-    let [Some(counted), Some(unpaid)] = [&time["total_time"], &time["unpaid_time"]].map(Value::as_u64) else {
+    let time = connection
+        .view(&format!(
+            "contracts/jobs/dispatchers/{OPERATOR}/{RESEARCHER}"
+        ))?
+        .body;
+    let balances = connection
+        .view(&format!("accounts/{OPERATOR}/balances"))?
+        .body;
+    let paid = balances[0]["balance"]
+        .as_str()
+        .and_then(|text| text.parse::<Asset>().ok());
+    let [Some(counted), Some(unpaid)] =
+        [&time["total_time"], &time["unpaid_time"]].map(Value::as_u64)
+    else {
         return Err(ClientError::Protocol(format!("no recorded time: {time}")));
     };
-    print_line(&HistoryLine::Books { counted, unpaid, paid: paid.map_or(0, |paid| paid.amount as u64) });
+    print_line(&HistoryLine::Books {
+        counted,
+        unpaid,
+        paid: paid.map_or(0, |paid| paid.amount as u64),
+    });
     Ok(())
 }

@@ -34,7 +34,9 @@ impl FromStr for CacheChoice {
             "true" => Ok(Self::Recent),
             "false" => Ok(Self::Off),
             "refresh" => Ok(Self::Refresh),
-            _ if text.split(',').any(str::is_empty) => Err(format!("'{text}' is neither refresh nor a list of jobs")),
+            _ if text.split(',').any(str::is_empty) => {
+                Err(format!("'{text}' is neither refresh nor a list of jobs"))
+            }
             _ => Ok(Self::Jobs(text.split(',').map(str::to_owned).collect())),
         }
     }
@@ -76,27 +78,43 @@ impl JsonSchema for CacheChoice {
 
 impl CacheChoice {
     /// `name` is the name of the job. It selects one job of a graph.
-    pub(super) fn to_cache(&self, name: Option<&Text>, referents: &Referents) -> Result<Option<JobCache>, ClientError> {
+    pub(super) fn to_cache(
+        &self,
+        name: Option<&Text>,
+        referents: &Referents,
+    ) -> Result<Option<JobCache>, ClientError> {
         let directory = name.and_then(|name| directory_name(&name.0));
         let find = |word: &String| {
-            let namesake =
-                referents.selected("cache", word)?.iter().find(|it| Some(&it.directory) == directory.as_ref());
-            Ok::<_, ClientError>(namesake.map_or_else(|| referents.job("cache", word), Ok)?.job)
+            let namesake = referents
+                .selected("cache", word)?
+                .iter()
+                .find(|it| Some(&it.directory) == directory.as_ref());
+            Ok::<_, ClientError>(
+                namesake
+                    .map_or_else(|| referents.job("cache", word), Ok)?
+                    .job,
+            )
         };
         Ok(match self {
             Self::Off => None,
             // `Connection::draft` looks them up, because that needs the arguments.
             Self::Recent => Some(JobCache::default()),
-            Self::Refresh => Some(JobCache { earlier: Vec::new(), is_chosen: true }),
-            Self::Jobs(words) => {
-                Some(JobCache { earlier: words.iter().map(find).collect::<Result<_, _>>()?, is_chosen: true })
-            }
+            Self::Refresh => Some(JobCache {
+                earlier: Vec::new(),
+                is_chosen: true,
+            }),
+            Self::Jobs(words) => Some(JobCache {
+                earlier: words.iter().map(find).collect::<Result<_, _>>()?,
+                is_chosen: true,
+            }),
         })
     }
 
     pub(super) fn of(cache: JobCache, word_of: impl Fn(JobId) -> String) -> Self {
         match cache {
-            JobCache { is_chosen: false, .. } => Self::Recent,
+            JobCache {
+                is_chosen: false, ..
+            } => Self::Recent,
             JobCache { earlier, .. } if earlier.is_empty() => Self::Refresh,
             JobCache { earlier, .. } => Self::Jobs(earlier.into_iter().map(word_of).collect()),
         }
@@ -118,9 +136,20 @@ impl ParentRows {
         if draft.spec.table.is_empty() {
             return None;
         }
-        let JobRequest { table, mut input, .. } = JobRequest::of(draft, |job| job.to_string());
-        input.retain(|word| StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH)));
-        Some(Self { table, inputs: input, array: ArraySpec { running_max: None, ..draft.spec.array.clone() } })
+        let JobRequest {
+            table, mut input, ..
+        } = JobRequest::of(draft, |job| job.to_string());
+        input.retain(|word| {
+            StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH))
+        });
+        Some(Self {
+            table,
+            inputs: input,
+            array: ArraySpec {
+                running_max: None,
+                ..draft.spec.array.clone()
+            },
+        })
     }
 
     pub(super) fn give_to(self, request: &mut JobRequest) {
@@ -132,15 +161,26 @@ impl ParentRows {
 
 impl JobRequest {
     pub fn is_cached(&self) -> bool {
-        self.cache.as_ref().is_some_and(|choice| *choice != CacheChoice::Off)
+        self.cache
+            .as_ref()
+            .is_some_and(|choice| *choice != CacheChoice::Off)
     }
 
     /// The words for the jobs that this one follows chunk by chunk.
     pub fn each_parents(&self) -> Vec<String> {
-        let inputs = self.input.iter().filter_map(FutureResults::parse).filter(|results| results.is_same_chunk);
+        let inputs = self
+            .input
+            .iter()
+            .filter_map(FutureResults::parse)
+            .filter(|results| results.is_same_chunk);
         let mut words: Vec<String> = inputs.map(|results| results.job.to_owned()).collect();
         for condition in &self.after {
-            if let After::Job { kind: DependencyKind::Each, job, .. } = condition {
+            if let After::Job {
+                kind: DependencyKind::Each,
+                job,
+                ..
+            } = condition
+            {
                 words.push(job.clone());
             }
         }

@@ -39,19 +39,32 @@ impl GraphRequest {
         let tables = match object.remove("job") {
             Some(Value::Array(tables)) if !tables.is_empty() => tables,
             Some(_) => {
-                return Err(ClientError::field("job", "not a list of jobs. In TOML, begin each job with [[job]]"));
+                return Err(ClientError::field(
+                    "job",
+                    "not a list of jobs. In TOML, begin each job with [[job]]",
+                ));
             }
             None => {
                 let mut job = JobRequest::from_json(with_underscores(object)?)?;
-                let shared = JobRequest { idempotency_key: job.idempotency_key.take(), ..JobRequest::default() };
-                return Ok(Self { job: vec![job], shared, has_list: false });
+                let shared = JobRequest {
+                    idempotency_key: job.idempotency_key.take(),
+                    ..JobRequest::default()
+                };
+                return Ok(Self {
+                    job: vec![job],
+                    shared,
+                    has_list: false,
+                });
             }
         };
         let shared = JobRequest::from_json(with_underscores(object)?)?;
         let mut jobs = Vec::new();
         for (position, table) in tables.into_iter().enumerate() {
             let Value::Object(table) = table else {
-                return Err(ClientError::field("job", format!("job {} is not a table", position + 1)));
+                return Err(ClientError::field(
+                    "job",
+                    format!("job {} is not a table", position + 1),
+                ));
             };
             let place = place_of(table.get("name").and_then(Value::as_str), position);
             jobs.push(read_job(table, &shared).map_err(|error| error.at(&place))?);
@@ -59,20 +72,31 @@ impl GraphRequest {
         let mut names = BTreeSet::new();
         for name in jobs.iter().filter_map(|job| job.name.as_ref()) {
             if !names.insert(&name.0) {
-                return Err(ClientError::field("job", format!("two jobs are named '{name}'")));
+                return Err(ClientError::field(
+                    "job",
+                    format!("two jobs are named '{name}'"),
+                ));
             }
         }
         // A graph of one job is submitted as that job.
         if let [job] = &mut jobs[..] {
             job.name = job.name.take().or(shared.name.clone());
         }
-        Ok(Self { job: jobs, shared, has_list: true })
+        Ok(Self {
+            job: jobs,
+            shared,
+            has_list: true,
+        })
     }
 
     /// The jobs in the order of their dependencies. Their IDs are derived from `graph`, so that a repeated request has
     /// the same ones. The jobs must have all their options by now, also those of the command line and of scripts.
     pub fn ordered(self, graph: JobId) -> Result<Vec<GraphJob>, ClientError> {
-        let id_of = |position: usize| graph.part(hash_bytes(&[&graph.0[..], &position.to_le_bytes()].concat()));
+        let id_of = |position: usize| {
+            graph.part(hash_bytes(
+                &[&graph.0[..], &position.to_le_bytes()].concat(),
+            ))
+        };
         let mut names = GraphNames::new();
         for (position, job) in self.job.iter().enumerate().filter(|_| self.has_list) {
             if let Some(name) = &job.name {
@@ -81,23 +105,50 @@ impl GraphRequest {
         }
         let (mut jobs, mut needs) = (Vec::new(), Vec::new());
         for (position, mut request) in self.job.into_iter().enumerate() {
-            let place = place_of(request.name.as_ref().map(Text::to_string).as_deref(), position);
-            if request.idempotency_key.replace(id_of(position).to_string()).is_some() {
-                return Err(ClientError::field("idempotency_key", "only the whole graph can have one").at(&place));
+            let place = place_of(
+                request.name.as_ref().map(Text::to_string).as_deref(),
+                position,
+            );
+            if request
+                .idempotency_key
+                .replace(id_of(position).to_string())
+                .is_some()
+            {
+                return Err(ClientError::field(
+                    "idempotency_key",
+                    "only the whole graph can have one",
+                )
+                .at(&place));
             }
-            needs.push(replace_names(&mut request, &names, id_of).map_err(|error| error.at(&place))?);
+            needs.push(
+                replace_names(&mut request, &names, id_of).map_err(|error| error.at(&place))?,
+            );
             jobs.push(Some(GraphJob { place, request }));
         }
         let order = in_order(&needs).map_err(|waiting| {
-            let places: Vec<&str> = waiting.iter().flat_map(|at| &jobs[*at]).map(|job| &*job.place).take(5).collect();
-            ClientError::field("after", format!("these jobs wait for each other: {}", places.join(", ")))
+            let places: Vec<&str> = waiting
+                .iter()
+                .flat_map(|at| &jobs[*at])
+                .map(|job| &*job.place)
+                .take(5)
+                .collect();
+            ClientError::field(
+                "after",
+                format!("these jobs wait for each other: {}", places.join(", ")),
+            )
         })?;
-        Ok(order.into_iter().filter_map(|position| jobs[position].take()).collect())
+        Ok(order
+            .into_iter()
+            .filter_map(|position| jobs[position].take())
+            .collect())
     }
 }
 
 fn place_of(name: Option<&str>, position: usize) -> String {
-    name.map_or_else(|| format!("job {}", position + 1), |name| format!("job '{name}'"))
+    name.map_or_else(
+        || format!("job {}", position + 1),
+        |name| format!("job '{name}'"),
+    )
 }
 
 /// Keys may be written like the flags, as in `time-limit`.
@@ -106,7 +157,10 @@ fn with_underscores(object: Map<String, Value>) -> Result<Map<String, Value>, Cl
     for (key, value) in object {
         let key = key.replace('-', "_");
         if renamed.insert(key.clone(), value).is_some() {
-            return Err(ClientError::field(&key, "it is given twice, with '-' and with '_'"));
+            return Err(ClientError::field(
+                &key,
+                "it is given twice, with '-' and with '_'",
+            ));
         }
     }
     Ok(renamed)
@@ -136,13 +190,19 @@ fn replace_names(
     id_of: impl Fn(usize) -> JobId,
 ) -> Result<Vec<usize>, ClientError> {
     let mut needs = Vec::new();
-    let mut select = |word: &str| match names.get(word.strip_prefix("name:").unwrap_or(word)).map(Vec::as_slice) {
+    let mut select = |word: &str| match names
+        .get(word.strip_prefix("name:").unwrap_or(word))
+        .map(Vec::as_slice)
+    {
         None => Ok(None),
         Some([position]) => {
             needs.push(*position);
             Ok(Some(id_of(*position).to_string()))
         }
-        Some(_) => Err(ClientError::field("job", format!("several jobs are named '{word}': give each its own name"))),
+        Some(_) => Err(ClientError::field(
+            "job",
+            format!("several jobs are named '{word}': give each its own name"),
+        )),
     };
     for condition in &mut job.after {
         if let After::Job { job: word, .. } = condition
@@ -157,10 +217,17 @@ fn replace_names(
         }
     }
     for input in job.input.iter_mut().chain(&mut job.software) {
-        let Some(results) = FutureResults::parse(input) else { continue };
+        let Some(results) = FutureResults::parse(input) else {
+            continue;
+        };
         // In `job:step.1`, a job named `step.1` comes before chunk 1 of `step`.
-        let with_chunk = results.chunk.map(|chunk| format!("{}.{chunk}", results.job));
-        let word = with_chunk.as_deref().filter(|name| names.contains_key(*name)).unwrap_or(results.job);
+        let with_chunk = results
+            .chunk
+            .map(|chunk| format!("{}.{chunk}", results.job));
+        let word = with_chunk
+            .as_deref()
+            .filter(|name| names.contains_key(*name))
+            .unwrap_or(results.job);
         if let Some(id) = select(word)? {
             *input = format!("job:{id}{}", &results.word[word.len()..]).into();
         }
@@ -181,7 +248,9 @@ fn in_order(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
             }
         }
         if order.len() == before {
-            return Err((0..needs.len()).filter(|position| !is_placed[*position]).collect());
+            return Err((0..needs.len())
+                .filter(|position| !is_placed[*position])
+                .collect());
         }
     }
     Ok(order)

@@ -35,9 +35,15 @@ impl StoredSource {
     pub fn parse(word: &Text) -> Option<Self> {
         let plain = word.0.strip_prefix(EXECUTABLE);
         let timed = plain.unwrap_or(&word.0).strip_prefix(MODIFIED);
-        let mut parts =
-            timed.or(plain).unwrap_or(&word.0).splitn(2 + usize::from(timed.is_some()), |byte| *byte == b':');
-        let modified_ns = if timed.is_some() { Some(str::from_utf8(parts.next()?).ok()?.parse().ok()?) } else { None };
+        let mut parts = timed
+            .or(plain)
+            .unwrap_or(&word.0)
+            .splitn(2 + usize::from(timed.is_some()), |byte| *byte == b':');
+        let modified_ns = if timed.is_some() {
+            Some(str::from_utf8(parts.next()?).ok()?.parse().ok()?)
+        } else {
+            None
+        };
         let address: FileAddress = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
         let path = match parts.next() {
             Some(b"." | b"./") => Vec::new(),
@@ -45,15 +51,35 @@ impl StoredSource {
             Some(path) => path.to_vec(),
             None => address.file.to_string().into_bytes(),
         };
-        Some(Self { address, path, is_executable: plain.is_some(), modified_ns })
+        Some(Self {
+            address,
+            path,
+            is_executable: plain.is_some(),
+            modified_ns,
+        })
     }
 
     /// The value of `input` that `parse` reads.
     pub fn text(&self) -> Text {
         let prefix = if self.is_executable { EXECUTABLE } else { b"" };
-        let time = self.modified_ns.map_or(Vec::new(), |time| [MODIFIED, format!("{time}:").as_bytes()].concat());
-        let path = if self.path.is_empty() { b"." } else { &self.path[..] };
-        Text([prefix, &time, self.address.to_string().as_bytes(), b":", path].concat())
+        let time = self.modified_ns.map_or(Vec::new(), |time| {
+            [MODIFIED, format!("{time}:").as_bytes()].concat()
+        });
+        let path = if self.path.is_empty() {
+            b"."
+        } else {
+            &self.path[..]
+        };
+        Text(
+            [
+                prefix,
+                &time,
+                self.address.to_string().as_bytes(),
+                b":",
+                path,
+            ]
+            .concat(),
+        )
     }
 }
 
@@ -64,7 +90,11 @@ fn address_of(word: &Text) -> Option<FileAddress> {
 /// The stored files that a request names, and the words for the jobs whose results it uses.
 pub(super) fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) {
     let single = [&request.program_file, &request.image, &request.stdin];
-    let mut files: Vec<FileAddress> = single.into_iter().flatten().filter_map(address_of).collect();
+    let mut files: Vec<FileAddress> = single
+        .into_iter()
+        .flatten()
+        .filter_map(address_of)
+        .collect();
     let mut jobs: Vec<String> = request.uses.iter().map(Text::to_string).collect();
     for word in &request.input {
         files.extend(StoredSource::parse(word).map(|source| source.address));
@@ -76,7 +106,10 @@ pub(super) fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) 
 impl Sources {
     pub fn add_to(self, draft: &mut JobDraft, referents: &Referents) -> Result<(), ClientError> {
         for word in &self.uses {
-            add_used(&mut draft.spec, referents.job("uses", &word.to_string())?.job);
+            add_used(
+                &mut draft.spec,
+                referents.job("uses", &word.to_string())?.job,
+            );
         }
         let listed = draft.spec.inputs.uses.clone();
         if let Some(word) = &self.program_file {
@@ -86,7 +119,10 @@ impl Sources {
         if let Some(word) = &self.image {
             let staged = single_file("image", word, referents)?;
             if staged.piece.is_some() {
-                return Err(ClientError::field("image", format!("{word} is a piece of a file, not an image archive")));
+                return Err(ClientError::field(
+                    "image",
+                    format!("{word} is a piece of a file, not an image archive"),
+                ));
             }
             draft.spec.inputs.image = Some(push(draft, staged, IMAGE_PATH.to_vec(), false));
         }
@@ -97,7 +133,12 @@ impl Sources {
                 continue;
             }
             let source = StoredSource::parse(word).ok_or_else(|| local_path("input", word))?;
-            let position = push(draft, stored(source.address, referents)?, source.path, source.is_executable);
+            let position = push(
+                draft,
+                stored(source.address, referents)?,
+                source.path,
+                source.is_executable,
+            );
             draft.spec.inputs.files[position as usize].modified_ns = source.modified_ns;
         }
         if let Some(word) = &self.stdin {
@@ -110,20 +151,55 @@ impl Sources {
     pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
         let inputs = &draft.spec.inputs;
         let uses = inputs.uses.iter().map(|job| word_of(*job).into()).collect();
-        let mut sources = Self { program_file: None, image: None, input: Vec::new(), stdin: None, uses };
+        let mut sources = Self {
+            program_file: None,
+            image: None,
+            input: Vec::new(),
+            stdin: None,
+            uses,
+        };
         for (position, (file, input)) in (0..).zip(draft.inputs.iter().zip(&inputs.files)) {
-            let address = FileAddress { file: *file, piece: input.piece };
+            let address = FileAddress {
+                file: *file,
+                piece: input.piece,
+            };
             match Some(position) {
-                position if position == inputs.program => sources.program_file = Some(address.to_string().into()),
-                position if position == inputs.image => sources.image = Some(address.to_string().into()),
-                position if position == inputs.stdin => sources.stdin = Some(address.to_string().into()),
+                position if position == inputs.program => {
+                    sources.program_file = Some(address.to_string().into())
+                }
+                position if position == inputs.image => {
+                    sources.image = Some(address.to_string().into())
+                }
+                position if position == inputs.stdin => {
+                    sources.stdin = Some(address.to_string().into())
+                }
                 _ => {
-                    let Input { path, executable, modified_ns, .. } = input.clone();
-                    sources.input.push(StoredSource { address, path, is_executable: executable, modified_ns }.text());
+                    let Input {
+                        path,
+                        executable,
+                        modified_ns,
+                        ..
+                    } = input.clone();
+                    sources.input.push(
+                        StoredSource {
+                            address,
+                            path,
+                            is_executable: executable,
+                            modified_ns,
+                        }
+                        .text(),
+                    );
                 }
             }
         }
-        for ResultInput { job, is_same_chunk, path, to, is_merged } in &inputs.results {
+        for ResultInput {
+            job,
+            is_same_chunk,
+            path,
+            to,
+            is_merged,
+        } in &inputs.results
+        {
             let chunk = if *is_same_chunk {
                 ".%{CHUNK}"
             } else if *is_merged {
@@ -133,7 +209,9 @@ impl Sources {
             };
             let slash = if path.is_empty() { "" } else { "/" };
             let start = format!("{JOB}{}{chunk}{slash}", word_of(*job));
-            sources.input.push(Text([start.as_bytes(), path, b":", to].concat()));
+            sources
+                .input
+                .push(Text([start.as_bytes(), path, b":", to].concat()));
         }
         sources
     }
@@ -141,26 +219,52 @@ impl Sources {
 
 fn local_path(field: &str, word: &Text) -> ClientError {
     if wire::job::is_url(&word.0) {
-        return ClientError::local_form(field, format!("the URL {word}"), "import it with zg submit --store-only");
+        return ClientError::local_form(
+            field,
+            format!("the URL {word}"),
+            "import it with zg submit --store-only",
+        );
     }
-    ClientError::local_form(field, format!("the path '{word}'"), "store the file, and use its address")
+    ClientError::local_form(
+        field,
+        format!("the path '{word}'"),
+        "store the file, and use its address",
+    )
 }
 
 fn stored(address: FileAddress, referents: &Referents) -> Result<Staged, ClientError> {
-    referents.files.get(&address).copied().ok_or_else(|| ClientError::NotFound(format!("no file {address}")))
+    referents
+        .files
+        .get(&address)
+        .copied()
+        .ok_or_else(|| ClientError::NotFound(format!("no file {address}")))
 }
 
 fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged, ClientError> {
-    let staged = stored(address_of(word).ok_or_else(|| local_path(field, word))?, referents)?;
+    let staged = stored(
+        address_of(word).ok_or_else(|| local_path(field, word))?,
+        referents,
+    )?;
     if staged.is_tree {
-        return Err(ClientError::field(field, format!("{word} is a directory, not a file")));
+        return Err(ClientError::field(
+            field,
+            format!("{word} is a directory, not a file"),
+        ));
     }
     Ok(staged)
 }
 
 /// Adds an input and returns its position.
 fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
-    let Staged { file, hash, length, piece, is_tree, parts_length, .. } = staged;
+    let Staged {
+        file,
+        hash,
+        length,
+        piece,
+        is_tree,
+        parts_length,
+        ..
+    } = staged;
     draft.inputs.push(file);
     draft.spec.inputs.files.push(Input {
         hash,
@@ -200,7 +304,11 @@ impl<'a> FutureResults<'a> {
     /// `None` if the input does not begin with `job:`.
     pub fn parse(input: &'a Text) -> Option<Self> {
         let word = str::from_utf8(&input.0).ok()?.strip_prefix(JOB)?;
-        let start = if word.starts_with("name:") { "name:".len() } else { 0 };
+        let start = if word.starts_with("name:") {
+            "name:".len()
+        } else {
+            0
+        };
         let colon = word[start..].rfind(':').map(|at| start + at);
         let (text, target) = colon.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])));
         let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
@@ -211,7 +319,16 @@ impl<'a> FutureResults<'a> {
         };
         let path = path.trim_end_matches('/');
         let (is_same_chunk, is_partial) = (chunk == Some("%{CHUNK}"), chunk == Some("finished"));
-        Some(Self { word, job, is_same_chunk, is_partial, is_merged: merged.is_some(), chunk, path, target })
+        Some(Self {
+            word,
+            job,
+            is_same_chunk,
+            is_partial,
+            is_merged: merged.is_some(),
+            chunk,
+            path,
+            target,
+        })
     }
 
     /// The same input with another word for the job.
@@ -221,26 +338,42 @@ impl<'a> FutureResults<'a> {
 
     /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` = the request names
     /// the other job in `uses`, as a printed request does.
-    fn add_to(&self, spec: &mut JobSpec, parent: &ParentJob, is_listed: bool) -> Result<(), ClientError> {
+    fn add_to(
+        &self,
+        spec: &mut JobSpec,
+        parent: &ParentJob,
+        is_listed: bool,
+    ) -> Result<(), ClientError> {
         let job = parent.job;
         let is_awaited = spec.start.after.iter().any(|after| after.is_on(job));
         if self.is_partial && !is_awaited {
             let what = format!("the choice of finished chunks in '{JOB}{}'", self.word);
-            return Err(ClientError::local_form("input", what, "use all results, or wait for the job with after"));
+            return Err(ClientError::local_form(
+                "input",
+                what,
+                "use all results, or wait for the job with after",
+            ));
         }
         let input = self.input(parent)?;
         if self.is_same_chunk && parent.array.positions(&spec.array).len() < spec.array.count() {
             let chunks = array_text(&parent.array);
             return Err(ClientError::field(
                 "input",
-                format!("{JOB}{} has only chunks {chunks}. Use the same --array", self.word),
+                format!(
+                    "{JOB}{} has only chunks {chunks}. Use the same --array",
+                    self.word
+                ),
             ));
         }
         // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
         // may have failed. A printed request already has the dependencies of its job.
         let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
         if !is_settled && !is_awaited {
-            let kind = if self.is_same_chunk { DependencyKind::Each } else { DependencyKind::Ok };
+            let kind = if self.is_same_chunk {
+                DependencyKind::Each
+            } else {
+                DependencyKind::Ok
+            };
             spec.start.after.push(Dependency::on(kind, job));
         }
         add_used(spec, job);
@@ -250,7 +383,12 @@ impl<'a> FutureResults<'a> {
 
     /// The input that these results of `parent` become.
     pub fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
-        let wrong = |what: &str| Err(ClientError::field("input", format!("{JOB}{}: {what}", self.word)));
+        let wrong = |what: &str| {
+            Err(ClientError::field(
+                "input",
+                format!("{JOB}{}: {what}", self.word),
+            ))
+        };
         if self.is_merged && !self.path.is_empty() {
             return wrong("merged results can only be used as a whole");
         }
@@ -261,16 +399,32 @@ impl<'a> FutureResults<'a> {
             );
         }
         if matches!(self.target, Some("." | "./")) {
-            return wrong("the names of the results are not known yet. Give them a directory, e.g. job:JOB:results");
+            return wrong(
+                "the names of the results are not known yet. Give them a directory, e.g. job:JOB:results",
+            );
         }
-        let directory = match self.chunk.filter(|_| !self.is_same_chunk && !self.is_partial) {
+        let directory = match self
+            .chunk
+            .filter(|_| !self.is_same_chunk && !self.is_partial)
+        {
             None => None,
-            Some(chunk) => match chunk.parse().ok().and_then(|number| parent.array.index(number)) {
+            Some(chunk) => match chunk
+                .parse()
+                .ok()
+                .and_then(|number| parent.array.index(number))
+            {
                 Some(index) => parent.array.directory(index),
-                None => return wrong("the job has no such chunk. Use a single chunk number, or %{CHUNK}"),
+                None => {
+                    return wrong(
+                        "the job has no such chunk. Use a single chunk number, or %{CHUNK}",
+                    );
+                }
             },
         };
-        let parts = directory.as_deref().into_iter().chain(Some(self.path).filter(|path| !path.is_empty()));
+        let parts = directory
+            .as_deref()
+            .into_iter()
+            .chain(Some(self.path).filter(|path| !path.is_empty()));
         let path = parts.collect::<Vec<&str>>().join("/").into_bytes();
         let own_name = match self.path.rsplit('/').next() {
             Some("") | None => parent.directory.clone(),
@@ -278,12 +432,22 @@ impl<'a> FutureResults<'a> {
         };
         let to = match self.target {
             None => own_name,
-            Some(target) if target.ends_with('/') && !self.path.is_empty() => [target.as_bytes(), &own_name].concat(),
+            Some(target) if target.ends_with('/') && !self.path.is_empty() => {
+                [target.as_bytes(), &own_name].concat()
+            }
             Some(target) => target.trim_end_matches('/').as_bytes().to_vec(),
         };
         if to.contains(&b':') {
-            return wrong("the name of an input cannot contain ':'. End the option with another name");
+            return wrong(
+                "the name of an input cannot contain ':'. End the option with another name",
+            );
         }
-        Ok(ResultInput { job: parent.job, is_same_chunk: self.is_same_chunk, path, to, is_merged: self.is_merged })
+        Ok(ResultInput {
+            job: parent.job,
+            is_same_chunk: self.is_same_chunk,
+            path,
+            to,
+            is_merged: self.is_merged,
+        })
     }
 }

@@ -13,10 +13,15 @@ impl JobRequest {
         let short_forms = take_short_forms(&mut object)?;
         let known = Self::default().fields();
         if let Some(field) = object.keys().find(|field| !known.contains_key(*field)) {
-            return Err(ClientError::UnknownField { field: field.clone() });
+            return Err(ClientError::UnknownField {
+                field: field.clone(),
+            });
         }
         if object.get("idempotency_key").is_some_and(|key| key == "") {
-            return Err(ClientError::field("idempotency_key", "it is empty; omit it to submit without a key"));
+            return Err(ClientError::field(
+                "idempotency_key",
+                "it is empty; omit it to submit without a key",
+            ));
         }
         let mut request: Self = serde_path_to_error::deserialize(Value::Object(object))
             .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))?;
@@ -46,7 +51,9 @@ impl JobRequest {
     /// Adds the options of `base` that this request does not set. The values of repeatable options add up.
     pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
         let mut base = base.clone();
-        base.table.0.retain(|source| !self.table.0.iter().any(|own| own.collides_with(source)));
+        base.table
+            .0
+            .retain(|source| !self.table.0.iter().any(|own| own.collides_with(source)));
         // These options say the same in two ways, so this request's way replaces both.
         if !self.command.is_empty() || self.shell.is_some() {
             base.command.clear();
@@ -60,7 +67,9 @@ impl JobRequest {
         for (name, own) in self.to_json() {
             let is_repeatable = name != "command";
             match (merged.get_mut(&name), own) {
-                (Some(Value::Array(items)), Value::Array(own)) if is_repeatable => items.extend(own),
+                (Some(Value::Array(items)), Value::Array(own)) if is_repeatable => {
+                    items.extend(own)
+                }
                 (Some(Value::Object(pairs)), Value::Object(own)) => pairs.extend(own),
                 (_, own) => drop(merged.insert(name, own)),
             }

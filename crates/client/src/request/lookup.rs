@@ -59,7 +59,11 @@ impl ParentJob {
 impl Referents {
     pub(super) fn selected(&self, field: &str, word: &str) -> Result<&[ParentJob], ClientError> {
         match self.jobs.get(word) {
-            _ if word == LAST => Err(ClientError::local_form(field, "the job 'last'", "use its number or its name")),
+            _ if word == LAST => Err(ClientError::local_form(
+                field,
+                "the job 'last'",
+                "use its number or its name",
+            )),
             Some(jobs) => Ok(jobs),
             None => Err(ClientError::NotFound(format!("no job '{word}'"))),
         }
@@ -69,7 +73,10 @@ impl Referents {
     pub fn job(&self, field: &str, word: &str) -> Result<&ParentJob, ClientError> {
         match self.selected(field, word)? {
             [job] => Ok(job),
-            _ => Err(ClientError::field(field, format!("'{word}' is a graph: use one of its jobs"))),
+            _ => Err(ClientError::field(
+                field,
+                format!("'{word}' is a graph: use one of its jobs"),
+            )),
         }
     }
 
@@ -79,10 +86,21 @@ impl Referents {
         for condition in after {
             let (kind, jobs, chunk) = match condition {
                 After::Singleton => (DependencyKind::Any, self.namesakes.clone(), None),
-                After::Job { kind: kind @ (DependencyKind::Ok | DependencyKind::Any), job, chunk: None } => {
-                    (*kind, self.selected("after", job)?.iter().map(|parent| parent.job).collect(), None)
+                After::Job {
+                    kind: kind @ (DependencyKind::Ok | DependencyKind::Any),
+                    job,
+                    chunk: None,
+                } => (
+                    *kind,
+                    self.selected("after", job)?
+                        .iter()
+                        .map(|parent| parent.job)
+                        .collect(),
+                    None,
+                ),
+                After::Job { kind, job, chunk } => {
+                    (*kind, vec![self.job("after", job)?.job], *chunk)
                 }
-                After::Job { kind, job, chunk } => (*kind, vec![self.job("after", job)?.job], *chunk),
             };
             for job in jobs {
                 let dependency = Dependency { kind, job, chunk };
@@ -97,7 +115,11 @@ impl Referents {
 
 impl Connection {
     /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a graph can use it.
-    pub fn draft(&mut self, request: &JobRequest, referents: &mut Referents) -> Result<JobDraft, ClientError> {
+    pub fn draft(
+        &mut self,
+        request: &JobRequest,
+        referents: &mut Referents,
+    ) -> Result<JobDraft, ClientError> {
         let request = &self.completed(request.clone(), referents)?;
         self.look_up(request, referents)?;
         let mut draft = request.to_draft(referents)?;
@@ -108,7 +130,12 @@ impl Connection {
         }
         draft.check()?;
         let directory = directory_name(&draft.spec.name).unwrap_or_else(|| b"results".to_vec());
-        let parent = ParentJob { job: draft.job, directory, array: draft.spec.array.clone(), has_ended: false };
+        let parent = ParentJob {
+            job: draft.job,
+            directory,
+            array: draft.spec.array.clone(),
+            has_ended: false,
+        };
         referents.jobs.insert(draft.job.to_string(), vec![parent]);
         referents.rows.insert(draft.job, ParentRows::of(&draft));
         Ok(draft)
@@ -116,7 +143,11 @@ impl Connection {
 
     /// Adds what a request takes from elsewhere, unless it has that: the fund of its project, the `datadir` of the protocol that pays for it, and
     /// with `cache`, the table of the job that it follows chunk by chunk.
-    pub fn completed(&mut self, mut request: JobRequest, referents: &mut Referents) -> Result<JobRequest, ClientError> {
+    pub fn completed(
+        &mut self,
+        mut request: JobRequest,
+        referents: &mut Referents,
+    ) -> Result<JobRequest, ClientError> {
         // Without a table, `replace` stands for the number of the chunk.
         if request.is_cached() && request.table.0.is_empty() && request.replace.is_none() {
             for word in request.each_parents() {
@@ -134,22 +165,32 @@ impl Connection {
         let is_datadir = |word: &super::Text| {
             let stored = StoredSource::parse(word).map(|source| source.path);
             stored.is_some_and(|path| path == DATADIR_PATH.as_bytes())
-                || FutureResults::parse(word).is_some_and(|results| results.target == Some(DATADIR_PATH))
+                || FutureResults::parse(word)
+                    .is_some_and(|results| results.target == Some(DATADIR_PATH))
         };
         if !request.input.iter().any(is_datadir) {
             let datadir = self.datadir_of(&request)?;
-            request.input.extend(datadir.map(|datadir| format!("{datadir}:{DATADIR_PATH}").into()));
+            request
+                .input
+                .extend(datadir.map(|datadir| format!("{datadir}:{DATADIR_PATH}").into()));
         }
         Ok(request)
     }
 
     /// `None` if the job has no table, or one that only its owner may see.
-    fn rows_of(&mut self, word: &str, referents: &Referents) -> Result<Option<ParentRows>, ClientError> {
+    fn rows_of(
+        &mut self,
+        word: &str,
+        referents: &Referents,
+    ) -> Result<Option<ParentRows>, ClientError> {
         if let Some(rows) = word.parse().ok().and_then(|job| referents.rows.get(&job)) {
             return Ok(rows.clone());
         }
         match self.job(word).and_then(|job| self.definition(&job)) {
-            Err(ClientError::Refused { code: wire::ErrorCode::NotAllowed, .. }) => Ok(None),
+            Err(ClientError::Refused {
+                code: wire::ErrorCode::NotAllowed,
+                ..
+            }) => Ok(None),
             draft => Ok(ParentRows::of(&draft?)),
         }
     }
@@ -160,10 +201,19 @@ impl Connection {
         if request.protocol.is_none() && request.researcher.is_none() {
             return Ok(None);
         }
-        let referents = Referents { sender: self.own_account()?, ..Referents::default() };
-        let Some(payment) = super::payment(request.researcher, request.protocol, &referents) else { return Ok(None) };
+        let referents = Referents {
+            sender: self.own_account()?,
+            ..Referents::default()
+        };
+        let Some(payment) = super::payment(request.researcher, request.protocol, &referents) else {
+            return Ok(None);
+        };
         let researcher = Name::of(payment.researcher);
-        let of_project = if payment.protocol.is_none() { self.fund_of(payment.researcher)? } else { None };
+        let of_project = if payment.protocol.is_none() {
+            self.fund_of(payment.researcher)?
+        } else {
+            None
+        };
         let protocols = match self.view_all(&format!("protocols?researcher={researcher}")) {
             Err(error) if error.affects_all() => return Err(error),
             // The masters refuse the job, and say why.
@@ -172,24 +222,40 @@ impl Connection {
         // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's own, or else the only one.
         let owner = payment.protocol.map_or(researcher, Name::of).to_string();
         let first = protocols.first().filter(|_| payment.protocol.is_none());
-        let found = of_project.as_ref().or_else(|| protocols.iter().find(|it| it["owner"] == owner)).or(first);
-        let Some(protocol) = found else { return Ok(None) };
+        let found = of_project
+            .as_ref()
+            .or_else(|| protocols.iter().find(|it| it["owner"] == owner))
+            .or(first);
+        let Some(protocol) = found else {
+            return Ok(None);
+        };
         let is_input = |text: &&str| is_url(text.as_bytes()) || text.parse::<FileAddress>().is_ok();
-        Ok(protocol["datadir"].as_str().filter(is_input).map(str::to_owned))
+        Ok(protocol["datadir"]
+            .as_str()
+            .filter(is_input)
+            .map(str::to_owned))
     }
 
     /// Names the jobs whose results a cached job reuses, unless its owner has chosen them.
     pub(crate) fn find_earlier_jobs(&mut self, spec: &mut JobSpec) -> Result<(), ClientError> {
         if let Some(cache) = spec.cache.as_mut().filter(|cache| !cache.is_chosen) {
             let (name, arguments) = (spec.name.clone(), spec.command.arguments.clone());
-            let found = self.ask(&ListCachedJobs { name, arguments, page: Paging::default() })?;
+            let found = self.ask(&ListCachedJobs {
+                name,
+                arguments,
+                page: Paging::default(),
+            })?;
             cache.earlier = found.items.iter().map(|job| job.job).collect();
         }
         Ok(())
     }
 
     /// Adds what a request refers to, unless `referents` has it. Local forms are skipped.
-    pub fn look_up(&mut self, request: &JobRequest, referents: &mut Referents) -> Result<(), ClientError> {
+    pub fn look_up(
+        &mut self,
+        request: &JobRequest,
+        referents: &mut Referents,
+    ) -> Result<(), ClientError> {
         referents.now = self.clock().wall();
         if request.protocol.is_some() && request.researcher.is_none() {
             referents.sender = self.own_account()?;
@@ -218,16 +284,25 @@ impl Connection {
     fn look_up_job(&mut self, word: &str, referents: &mut Referents) -> Result<(), ClientError> {
         if word != LAST && !referents.jobs.contains_key(word) {
             let found = self.job_or_graph(word)?;
-            referents.jobs.insert(word.into(), self.jobs_in(&found)?.iter().map(ParentJob::of).collect());
+            referents.jobs.insert(
+                word.into(),
+                self.jobs_in(&found)?.iter().map(ParentJob::of).collect(),
+            );
         }
         Ok(())
     }
 
     fn namesakes(&mut self, request: &JobRequest) -> Result<Vec<JobId>, ClientError> {
         let Some(name) = request.name.as_ref().filter(|name| !name.0.is_empty()) else {
-            return Err(ClientError::field("after", "a singleton dependency requires a job name"));
+            return Err(ClientError::field(
+                "after",
+                "a singleton dependency requires a job name",
+            ));
         };
-        let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs.is_none() && other.name == name.0);
+        let same = self
+            .jobs(false)?
+            .into_iter()
+            .filter(|other| other.num_jobs.is_none() && other.name == name.0);
         Ok(same.map(|other| other.job).collect())
     }
 }

@@ -67,16 +67,41 @@ struct InterpreterRequest {
 
 impl From<ProjectRequest> for Project {
     fn from(request: ProjectRequest) -> Self {
-        let ProjectRequest { folder, mounts, chunk_inputs, program, architecture, interpreters, object_columns } =
-            request;
+        let ProjectRequest {
+            folder,
+            mounts,
+            chunk_inputs,
+            program,
+            architecture,
+            interpreters,
+            object_columns,
+        } = request;
         let mount = |mount| match mount {
-            MountRequest::Software(Text(path)) => JobMount { path, kind: MountKind::Software },
-            MountRequest::Prefix(Text(path)) => JobMount { path, kind: MountKind::Prefix },
-            MountRequest::ChunkFiles(Text(path)) => JobMount { path, kind: MountKind::ChunkFiles },
-            MountRequest::Folder(Text(path)) => JobMount { path, kind: MountKind::Folder },
+            MountRequest::Software(Text(path)) => JobMount {
+                path,
+                kind: MountKind::Software,
+            },
+            MountRequest::Prefix(Text(path)) => JobMount {
+                path,
+                kind: MountKind::Prefix,
+            },
+            MountRequest::ChunkFiles(Text(path)) => JobMount {
+                path,
+                kind: MountKind::ChunkFiles,
+            },
+            MountRequest::Folder(Text(path)) => JobMount {
+                path,
+                kind: MountKind::Folder,
+            },
         };
-        let input = |ChunkInputRequest { path, to }| ChunkInput { path: path.0, to: to.map(|to| to.0) };
-        let python = |InterpreterRequest { path, version }| SystemPython { path: path.0, version };
+        let input = |ChunkInputRequest { path, to }| ChunkInput {
+            path: path.0,
+            to: to.map(|to| to.0),
+        };
+        let python = |InterpreterRequest { path, version }| SystemPython {
+            path: path.0,
+            version,
+        };
         Self {
             folder: folder.map(|path| path.0),
             mounts: mounts.into_iter().map(mount).collect(),
@@ -91,7 +116,15 @@ impl From<ProjectRequest> for Project {
 
 impl From<Project> for ProjectRequest {
     fn from(
-        Project { folder, mounts, chunk_inputs, program, architecture, interpreters, object_columns }: Project,
+        Project {
+            folder,
+            mounts,
+            chunk_inputs,
+            program,
+            architecture,
+            interpreters,
+            object_columns,
+        }: Project,
     ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
             MountKind::Software => MountRequest::Software(Text(path)),
@@ -99,8 +132,14 @@ impl From<Project> for ProjectRequest {
             MountKind::ChunkFiles => MountRequest::ChunkFiles(Text(path)),
             MountKind::Folder => MountRequest::Folder(Text(path)),
         };
-        let input = |ChunkInput { path, to }| ChunkInputRequest { path: Text(path), to: to.map(Text) };
-        let python = |SystemPython { path, version }| InterpreterRequest { path: Text(path), version };
+        let input = |ChunkInput { path, to }| ChunkInputRequest {
+            path: Text(path),
+            to: to.map(Text),
+        };
+        let python = |SystemPython { path, version }| InterpreterRequest {
+            path: Text(path),
+            version,
+        };
         Self {
             folder: folder.map(Text),
             mounts: mounts.into_iter().map(mount).collect(),

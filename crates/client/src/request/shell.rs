@@ -61,7 +61,9 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
         let place = open.iter().rev().find_map(|construct| construct.name());
         let top = open.last().copied();
         let reads_words = matches!(top, None | Some(Parentheses));
-        let begins_word = before.last().is_none_or(|byte| b" \t\n;&|()".contains(byte));
+        let begins_word = before
+            .last()
+            .is_none_or(|byte| b" \t\n;&|()".contains(byte));
         let mut begin = |construct, length| {
             open.push(construct);
             (length, place)
@@ -86,22 +88,40 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
             (_, [b'"', ..]) => begin(DoubleQuotes, 1),
             (_, [b'$', b'\'', ..]) => begin(DollarQuotes, 2),
             (_, [b'\'', ..]) => begin(SingleQuotes, 1),
-            (Some(Arithmetic), [b'(', ..]) | (None | Some(Parentheses), [b'(', b'(', ..]) => begin(Arithmetic, 1),
+            (Some(Arithmetic), [b'(', ..]) | (None | Some(Parentheses), [b'(', b'(', ..]) => {
+                begin(Arithmetic, 1)
+            }
             // The `)` of its patterns would be taken for the end of the command.
-            (_, [b'c', b'a', b's', b'e', ..]) if reads_words && begins_word && place.is_some() => (rest.len(), place),
+            (_, [b'c', b'a', b's', b'e', ..]) if reads_words && begins_word && place.is_some() => {
+                (rest.len(), place)
+            }
             (_, [b'(', ..]) if reads_words => begin(Parentheses, 1),
-            (_, [b'#', ..]) if reads_words && begins_word => (line_length(rest), Some("in a comment")),
+            (_, [b'#', ..]) if reads_words && begins_word => {
+                (line_length(rest), Some("in a comment"))
+            }
             (_, [b'<', b'<', b'<', ..]) => (3, place),
             (_, [b'<', b'<', word @ ..]) if reads_words => {
-                let skipped = word.iter().take_while(|byte| b"- \t".contains(byte)).count();
-                let length = word[skipped..].iter().take_while(|byte| !b" \t\n;&|<>()".contains(byte)).count();
-                documents
-                    .push(word[skipped..][..length].iter().copied().filter(|byte| !b"'\"\\".contains(byte)).collect());
+                let skipped = word
+                    .iter()
+                    .take_while(|byte| b"- \t".contains(byte))
+                    .count();
+                let length = word[skipped..]
+                    .iter()
+                    .take_while(|byte| !b" \t\n;&|<>()".contains(byte))
+                    .count();
+                documents.push(
+                    word[skipped..][..length]
+                        .iter()
+                        .copied()
+                        .filter(|byte| !b"'\"\\".contains(byte))
+                        .collect(),
+                );
                 (2 + skipped + length, Some("in a here-document"))
             }
-            (_, [b'\n', lines @ ..]) if reads_words => {
-                (1 + documents_length(lines, std::mem::take(&mut documents)), Some("in a here-document"))
-            }
+            (_, [b'\n', lines @ ..]) if reads_words => (
+                1 + documents_length(lines, std::mem::take(&mut documents)),
+                Some("in a here-document"),
+            ),
             _ => (1, place),
         };
         places.extend(std::iter::repeat_n(place, length));
@@ -134,7 +154,14 @@ mod tests {
     use super::*;
 
     fn refusal(script: &str) -> Option<String> {
-        check(script.as_bytes(), &TemplateNames { columns: vec!["f"], replace: None }).err()
+        check(
+            script.as_bytes(),
+            &TemplateNames {
+                columns: vec!["f"],
+                replace: None,
+            },
+        )
+        .err()
     }
 
     #[test]
@@ -155,7 +182,10 @@ mod tests {
             (r#"echo "a \" {f}""#, "inside quotes"),
             (r#"echo "$(cat {f})""#, "inside quotes"),
             (r"echo $'\' {f}'", "inside quotes"),
-            (r#"echo "$(case a in a) echo "{f}";; esac)""#, "inside quotes"),
+            (
+                r#"echo "$(case a in a) echo "{f}";; esac)""#,
+                "inside quotes",
+            ),
             ("echo `cat {f}`", "inside backquotes"),
             ("echo ${x:-{f}}", "inside ${"),
             ("echo $(( (1) + {f} ))", "arithmetic"),
@@ -163,7 +193,11 @@ mod tests {
             ("echo # {f}", "comment"),
             ("cat <<E; echo\n E\n{f}\nE", "here-document"),
         ] {
-            assert!(refusal(script).is_some_and(|why| why.contains(place) && why.contains("$ZG_PARAM_f")), "{script}");
+            assert!(
+                refusal(script)
+                    .is_some_and(|why| why.contains(place) && why.contains("$ZG_PARAM_f")),
+                "{script}"
+            );
         }
     }
 }

@@ -19,7 +19,10 @@ pub enum TableSource {
     /// A column and its values, e.g. lr=0.1,0.01 or seed=1-10
     Param(Text),
     /// Columns, and the cells of each row
-    Listed { columns: Vec<String>, rows: Vec<Vec<Text>> },
+    Listed {
+        columns: Vec<String>,
+        rows: Vec<Vec<Text>>,
+    },
     /// Columns, and the number of rows in the input .zg/table/N, where N is the position of this factor
     Stored { columns: Vec<String>, count: u32 },
     #[schemars(skip)]
@@ -89,11 +92,18 @@ impl FromArgMatches for TableSources {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut sources = Vec::new();
         for (id, source) in FLAGS {
-            let values = matches.get_many::<Text>(id).into_iter().flatten().cloned().map(source);
+            let values = matches
+                .get_many::<Text>(id)
+                .into_iter()
+                .flatten()
+                .cloned()
+                .map(source);
             sources.extend(matches.indices_of(id).into_iter().flatten().zip(values));
         }
         sources.sort_by_key(|(index, _)| *index);
-        Ok(Self(sources.into_iter().map(|(_, source)| source).collect()))
+        Ok(Self(
+            sources.into_iter().map(|(_, source)| source).collect(),
+        ))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -103,7 +113,9 @@ impl FromArgMatches for TableSources {
 }
 
 /// Removes the keys of a request that are short for factors, and returns these in order.
-pub(super) fn take_short_forms(object: &mut Map<String, Value>) -> Result<Vec<TableSource>, ClientError> {
+pub(super) fn take_short_forms(
+    object: &mut Map<String, Value>,
+) -> Result<Vec<TableSource>, ClientError> {
     let mut sources = Vec::new();
     for key in object.keys().cloned().collect::<Vec<String>>() {
         let flag = FLAGS.iter().find(|(name, _)| *name == key);
@@ -111,15 +123,22 @@ pub(super) fn take_short_forms(object: &mut Map<String, Value>) -> Result<Vec<Ta
             continue;
         }
         let value = object.shift_remove(&key).expect("it is a key");
-        let words: Vec<Text> = super::value::list(value).map_err(|error| ClientError::field(&key, error))?;
+        let words: Vec<Text> =
+            super::value::list(value).map_err(|error| ClientError::field(&key, error))?;
         match flag {
             Some((_, source)) => sources.extend(words.into_iter().map(source)),
             None if words.is_empty() => {
-                return Err(ClientError::field("entries", "the list is empty, but a job needs at least one chunk"));
+                return Err(ClientError::field(
+                    "entries",
+                    "the list is empty, but a job needs at least one chunk",
+                ));
             }
             None => {
                 let rows = words.into_iter().map(|line| vec![line]).collect();
-                sources.push(TableSource::Listed { columns: vec![LINE_COLUMN.into()], rows });
+                sources.push(TableSource::Listed {
+                    columns: vec![LINE_COLUMN.into()],
+                    rows,
+                });
             }
         }
     }
@@ -128,12 +147,21 @@ pub(super) fn take_short_forms(object: &mut Map<String, Value>) -> Result<Vec<Ta
 
 /// Adds the short forms that are not local to the schema of a request.
 pub(super) fn describe_short_forms(schema: &mut Schema) {
-    let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
+    let Some(Value::Object(properties)) = schema.get_mut("properties") else {
+        return;
+    };
     for (name, description) in [
-        ("param", "Short for factors of table, each a column and its values, e.g. lr=0.1,0.01 or seed=1-10"),
-        ("entries", "Short for a factor of table with the column line, which is also $ZG_ENTRY"),
+        (
+            "param",
+            "Short for factors of table, each a column and its values, e.g. lr=0.1,0.01 or seed=1-10",
+        ),
+        (
+            "entries",
+            "Short for a factor of table with the column line, which is also $ZG_ENTRY",
+        ),
     ] {
-        let list = json!({ "description": description, "type": "array", "items": { "type": "string" } });
+        let list =
+            json!({ "description": description, "type": "array", "items": { "type": "string" } });
         properties.insert(name.into(), list);
     }
 }
@@ -152,20 +180,30 @@ impl TableSource {
     }
 
     pub fn to_factor(&self) -> Result<TableFactor, ClientError> {
-        let local =
-            |field: &str, word: &Text| ClientError::local_form(field, format!("'{word}'"), "list the rows in table");
+        let local = |field: &str, word: &Text| {
+            ClientError::local_form(field, format!("'{word}'"), "list the rows in table")
+        };
         match self.clone() {
             Self::Param(text) => param(&text),
-            Self::Listed { columns, rows } => match rows.iter().position(|row| row.len() != columns.len()) {
-                Some(at) => {
-                    Err(ClientError::field("table", format!("row {} does not have a cell for each column", at + 1)))
+            Self::Listed { columns, rows } => {
+                match rows.iter().position(|row| row.len() != columns.len()) {
+                    Some(at) => Err(ClientError::field(
+                        "table",
+                        format!("row {} does not have a cell for each column", at + 1),
+                    )),
+                    None => {
+                        let cells = rows.into_iter().flatten().map(|cell| cell.0).collect();
+                        Ok(TableFactor {
+                            columns,
+                            rows: FactorRows::Listed { cells },
+                        })
+                    }
                 }
-                None => {
-                    let cells = rows.into_iter().flatten().map(|cell| cell.0).collect();
-                    Ok(TableFactor { columns, rows: FactorRows::Listed { cells } })
-                }
-            },
-            Self::Stored { columns, count } => Ok(TableFactor { columns, rows: FactorRows::Stored(count) }),
+            }
+            Self::Stored { columns, count } => Ok(TableFactor {
+                columns,
+                rows: FactorRows::Stored(count),
+            }),
             Self::EachLine(word) => Err(local("each_line", &word)),
             Self::EachFile(word) => Err(local("each_file", &word)),
             Self::EachRow(word) => Err(local("each_row", &word)),
@@ -174,16 +212,25 @@ impl TableSource {
 
     pub fn of(TableFactor { columns, rows }: TableFactor) -> Self {
         match rows {
-            FactorRows::Empty => Self::Listed { columns, rows: Vec::new() },
+            FactorRows::Empty => Self::Listed {
+                columns,
+                rows: Vec::new(),
+            },
             FactorRows::Listed { cells } => {
-                let rows =
-                    cells.chunks(columns.len().max(1)).map(|row| row.iter().cloned().map(Text).collect()).collect();
+                let rows = cells
+                    .chunks(columns.len().max(1))
+                    .map(|row| row.iter().cloned().map(Text).collect())
+                    .collect();
                 Self::Listed { columns, rows }
             }
             FactorRows::Values { values } => {
-                let escape = |value: &Vec<u8>| replace(&replace(value, br"\", br"\\"), b",", br"\,").into_owned();
+                let escape = |value: &Vec<u8>| {
+                    replace(&replace(value, br"\", br"\\"), b",", br"\,").into_owned()
+                };
                 let values: Vec<Vec<u8>> = values.iter().map(escape).collect();
-                Self::Param(Text([columns.concat().as_bytes(), b"=", &values.join(&b',')].concat()))
+                Self::Param(Text(
+                    [columns.concat().as_bytes(), b"=", &values.join(&b',')].concat(),
+                ))
             }
             FactorRows::Stored(count) => Self::Stored { columns, count },
         }
@@ -192,36 +239,63 @@ impl TableSource {
 
 impl TableSources {
     pub fn to_table(&self) -> Result<JobTable, ClientError> {
-        let table = JobTable { factors: self.0.iter().map(TableSource::to_factor).collect::<Result<_, _>>()? };
-        table.check().map_err(|why| ClientError::field("table", why))?;
+        let table = JobTable {
+            factors: self
+                .0
+                .iter()
+                .map(TableSource::to_factor)
+                .collect::<Result<_, _>>()?,
+        };
+        table
+            .check()
+            .map_err(|why| ClientError::field("table", why))?;
         Ok(table)
     }
 }
 
 /// Splits `NAME=FILE` into the name of a column and the rest. Without a name, the column is `default`.
 pub fn split_column(word: &Text, default: &str) -> (String, Text) {
-    let length = word.0.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
+    let length = word
+        .0
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_')
+        .count();
     match word.0[length..].strip_prefix(b"=").filter(|_| length > 0) {
-        Some(rest) => (String::from_utf8_lossy(&word.0[..length]).into_owned(), Text(rest.to_vec())),
+        Some(rest) => (
+            String::from_utf8_lossy(&word.0[..length]).into_owned(),
+            Text(rest.to_vec()),
+        ),
         None => (default.to_owned(), word.clone()),
     }
 }
 
 /// Parses `NAME=VALUE,VALUE`.
 fn param(text: &Text) -> Result<TableFactor, ClientError> {
-    let Some(equals) = text.0.iter().position(|byte| *byte == b'=').filter(|at| (1..text.0.len() - 1).contains(at))
+    let Some(equals) = text
+        .0
+        .iter()
+        .position(|byte| *byte == b'=')
+        .filter(|at| (1..text.0.len() - 1).contains(at))
     else {
-        return Err(ClientError::field("param", format!("'{text}' is not a name with values, such as lr=0.1,0.01")));
+        return Err(ClientError::field(
+            "param",
+            format!("'{text}' is not a name with values, such as lr=0.1,0.01"),
+        ));
     };
     let mut values = vec![Vec::new()];
     let mut bytes = text.0[equals + 1..].iter().copied().peekable();
     while let Some(byte) = bytes.next() {
-        let escaped = (byte == b'\\').then(|| bytes.next_if(|next| br"\,".contains(next))).flatten();
+        let escaped = (byte == b'\\')
+            .then(|| bytes.next_if(|next| br"\,".contains(next)))
+            .flatten();
         match (byte, values.last_mut()) {
             (b',', _) | (_, None) => values.push(Vec::new()),
             (_, Some(value)) => value.push(escaped.unwrap_or(byte)),
         }
     }
     let columns = vec![String::from_utf8_lossy(&text.0[..equals]).into_owned()];
-    Ok(TableFactor { columns, rows: FactorRows::Values { values } })
+    Ok(TableFactor {
+        columns,
+        rows: FactorRows::Values { values },
+    })
 }

@@ -19,7 +19,9 @@ use wire::job::{EarlySignal, RetryOn, Variables};
 use wire::resources::{check_word, thousandths_text};
 use wire::{AccountId, ArraySpec, Cause, DependencyKind, Keep, SignalTarget, WallTime};
 
-use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms};
+use crate::quantity::{
+    cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms,
+};
 use crate::{ClientError, JobSelector, ParseError, array_text};
 
 /// The text of a JSON string or number.
@@ -27,7 +29,9 @@ pub(super) fn scalar(value: Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text),
         // Some programs write 5 as 5.0.
-        Value::Number(number) if number.is_f64() => Ok(number.as_f64().unwrap_or_default().to_string()),
+        Value::Number(number) if number.is_f64() => {
+            Ok(number.as_f64().unwrap_or_default().to_string())
+        }
         Value::Number(number) => Ok(number.to_string()),
         other => Err(format!("expected a string or a number, not {other}")),
     }
@@ -79,19 +83,28 @@ json_form!(|count| count.0, { "type": "integer", "minimum": Self::MIN, "maximum"
 json_form!(|priority| priority.0, { "type": "integer", "minimum": i32::MIN, "maximum": i32::MAX }, JobPriority);
 
 /// Reads a list, or a single value as a list of one.
-pub(super) fn list<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn list<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     let items = match Value::deserialize(from)? {
         Value::Array(items) => items,
         single => vec![single],
     };
-    items.into_iter().map(|item| T::deserialize(item).map_err(D::Error::custom)).collect()
+    items
+        .into_iter()
+        .map(|item| T::deserialize(item).map_err(D::Error::custom))
+        .collect()
 }
 
 /// Like `list`. Each item may have several values, separated by commas.
 pub(super) fn comma_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<After>, D::Error> {
     let items: Vec<Text> = list(from)?;
     let joined: Vec<String> = items.iter().map(Text::to_string).collect();
-    joined.iter().flat_map(|item| item.split(',')).map(|word| word.parse().map_err(D::Error::custom)).collect()
+    joined
+        .iter()
+        .flat_map(|item| item.split(','))
+        .map(|word| word.parse().map_err(D::Error::custom))
+        .collect()
 }
 
 /// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed by their base64: no
@@ -118,7 +131,10 @@ impl Text {
     }
 
     fn from_json(text: String) -> Self {
-        let encoded = text.strip_prefix('\0').and_then(from_base64).filter(|bytes| str::from_utf8(bytes).is_err());
+        let encoded = text
+            .strip_prefix('\0')
+            .and_then(from_base64)
+            .filter(|bytes| str::from_utf8(bytes).is_err());
         Self(encoded.unwrap_or_else(|| text.into_bytes()))
     }
 }
@@ -144,7 +160,9 @@ impl Serialize for Text {
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        scalar(Value::deserialize(from)?).map(Self::from_json).map_err(D::Error::custom)
+        scalar(Value::deserialize(from)?)
+            .map(Self::from_json)
+            .map_err(D::Error::custom)
     }
 }
 
@@ -161,8 +179,14 @@ impl<T: Into<OsString>> From<T> for Variable {
     fn from(word: T) -> Self {
         let bytes = word.into().into_vec();
         match bytes.iter().position(|byte| *byte == b'=') {
-            Some(at) => Self { name: Text(bytes[..at].to_vec()), value: Some(Text(bytes[at + 1..].to_vec())) },
-            None => Self { name: Text(bytes), value: None },
+            Some(at) => Self {
+                name: Text(bytes[..at].to_vec()),
+                value: Some(Text(bytes[at + 1..].to_vec())),
+            },
+            None => Self {
+                name: Text(bytes),
+                value: None,
+            },
         }
     }
 }
@@ -173,9 +197,14 @@ impl Variable {
         let mut variables = Variables::new();
         for Self { name, value } in list {
             if name.0.is_empty() {
-                return Err(ClientError::field(field, "a variable has no name; use NAME=VALUE"));
+                return Err(ClientError::field(
+                    field,
+                    "a variable has no name; use NAME=VALUE",
+                ));
             }
-            let local = || ClientError::local_form(field, format!("the value of ${name}"), "give the value");
+            let local = || {
+                ClientError::local_form(field, format!("the value of ${name}"), "give the value")
+            };
             let value = value.ok_or_else(local)?;
             variables.insert(name.0, value.0);
         }
@@ -183,7 +212,13 @@ impl Variable {
     }
 
     pub(super) fn list(variables: Variables) -> Vec<Self> {
-        variables.into_iter().map(|(name, value)| Self { name: Text(name), value: Some(Text(value)) }).collect()
+        variables
+            .into_iter()
+            .map(|(name, value)| Self {
+                name: Text(name),
+                value: Some(Text(value)),
+            })
+            .collect()
     }
 }
 
@@ -192,7 +227,11 @@ pub(super) mod variables {
     use super::*;
 
     pub fn serialize<S: Serializer>(variables: &[Variable], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(variables.iter().map(|variable| (&variable.name, &variable.value)))
+        to.collect_map(
+            variables
+                .iter()
+                .map(|variable| (&variable.name, &variable.value)),
+        )
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Variable>, D::Error> {
@@ -201,7 +240,10 @@ pub(super) mod variables {
             Value::Object(pairs) => {
                 for (name, value) in pairs {
                     let value = Option::deserialize(value).map_err(D::Error::custom)?;
-                    variables.push(Variable { name: Text::from_json(name), value });
+                    variables.push(Variable {
+                        name: Text::from_json(name),
+                        value,
+                    });
                 }
             }
             words => {
@@ -224,7 +266,9 @@ impl FromStr for ProgramBytes {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.strip_prefix(BASE64) {
-            Some(encoded) => from_base64(encoded).map(Self).ok_or("invalid base64 after the prefix 'base64:'"),
+            Some(encoded) => from_base64(encoded)
+                .map(Self)
+                .ok_or("invalid base64 after the prefix 'base64:'"),
             None => Ok(Self(text.into())),
         }
     }
@@ -319,7 +363,11 @@ impl FromStr for GpuAmount {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || ParseError { value: text.into(), what: "a number of GPUs", examples: "1, 0.25 or 8" };
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a number of GPUs",
+            examples: "1, 0.25 or 8",
+        };
         parse_thousandths(text).map(Self).ok_or_else(wrong)
     }
 }
@@ -343,8 +391,13 @@ impl FromStr for PoolAmount {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
         check_word("the name of a resource", name)?;
-        let amount = amount.parse().map_err(|_| format!("'{amount}' is not a whole number; for example: {name}=2"))?;
-        Ok(Self { name: name.into(), amount })
+        let amount = amount
+            .parse()
+            .map_err(|_| format!("'{amount}' is not a whole number; for example: {name}=2"))?;
+        Ok(Self {
+            name: name.into(),
+            amount,
+        })
     }
 }
 
@@ -355,11 +408,17 @@ impl Display for PoolAmount {
 }
 
 /// Like `list`. An object stands for the list of its `NAME=VALUE` pairs.
-pub(super) fn pair_list<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn pair_list<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     let value = match Value::deserialize(from)? {
         Value::Object(pairs) => {
-            let words = pairs.into_iter().map(|(name, value)| Ok(format!("{name}={}", scalar(value)?)));
-            words.collect::<Result<Value, String>>().map_err(D::Error::custom)?
+            let words = pairs
+                .into_iter()
+                .map(|(name, value)| Ok(format!("{name}={}", scalar(value)?)));
+            words
+                .collect::<Result<Value, String>>()
+                .map_err(D::Error::custom)?
         }
         other => other,
     };
@@ -376,7 +435,9 @@ impl MemoryLimit {
 
     pub fn new(bytes: u64) -> Result<Self, String> {
         if bytes < Self::MIN {
-            return Err(format!("{bytes} bytes are too few: no program can start with less than 4 MiB"));
+            return Err(format!(
+                "{bytes} bytes are too few: no program can start with less than 4 MiB"
+            ));
         }
         Ok(Self(bytes))
     }
@@ -403,7 +464,10 @@ impl FromStr for MemoryLimit {
 impl Display for MemoryLimit {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-        let (bits, unit) = units.into_iter().find(|(bits, _)| self.0.trailing_zeros() >= *bits).unwrap_or((0, ""));
+        let (bits, unit) = units
+            .into_iter()
+            .find(|(bits, _)| self.0.trailing_zeros() >= *bits)
+            .unwrap_or((0, ""));
         write!(f, "{}{unit}", self.0 >> bits)
     }
 }
@@ -422,7 +486,11 @@ impl FromStr for Delay {
 
 impl Display for Delay {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        if self.0.is_multiple_of(1_000) { write!(f, "{}s", self.0 / 1_000) } else { write!(f, "{}ms", self.0) }
+        if self.0.is_multiple_of(1_000) {
+            write!(f, "{}s", self.0 / 1_000)
+        } else {
+            write!(f, "{}ms", self.0)
+        }
     }
 }
 
@@ -435,7 +503,9 @@ impl FromStr for Interval {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match parse_duration_ms(text).map_err(|error| error.to_string())? {
-            0 => Err(format!("'{text}' must be positive; to disable it, omit the option")),
+            0 => Err(format!(
+                "'{text}' must be positive; to disable it, omit the option"
+            )),
             milliseconds => Ok(Self(milliseconds)),
         }
     }
@@ -460,7 +530,9 @@ impl<const MIN: u32> FromStr for Count<MIN> {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let count = text.parse().ok().filter(|count| *count >= MIN);
-        count.map(Self).ok_or_else(|| format!("'{text}' is not a number from {MIN} to {}", u32::MAX))
+        count
+            .map(Self)
+            .ok_or_else(|| format!("'{text}' is not a number from {MIN} to {}", u32::MAX))
     }
 }
 
@@ -471,7 +543,9 @@ impl FromStr for JobPriority {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        text.parse().map(Self).map_err(|_| format!("'{text}' is not a number from {} to {}", i32::MIN, i32::MAX))
+        text.parse()
+            .map(Self)
+            .map_err(|_| format!("'{text}' is not a number from {} to {}", i32::MIN, i32::MAX))
     }
 }
 
@@ -483,24 +557,38 @@ impl FromStr for Causes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const CAUSES: [Cause; 5] = [Cause::Exit, Cause::Signal, Cause::Oom, Cause::Timeout, Cause::InputMissing];
+        const CAUSES: [Cause; 5] = [
+            Cause::Exit,
+            Cause::Signal,
+            Cause::Oom,
+            Cause::Timeout,
+            Cause::InputMissing,
+        ];
         let mut causes = BTreeSet::new();
         let mut codes = Vec::new();
         for item in text.split(',') {
             causes.insert(match item.split_once('=') {
                 Some(("exit", code)) => {
                     let code = code.parse().ok().filter(|code| *code != 0);
-                    codes.push(code.ok_or(format!("'{item}': the exit code must be from 1 to 255"))?);
+                    codes.push(
+                        code.ok_or(format!("'{item}': the exit code must be from 1 to 255"))?,
+                    );
                     Cause::Exit
                 }
-                _ => CAUSES.into_iter().find(|cause| cause.word() == item).ok_or_else(|| {
-                    let causes = "exit, exit=CODE, signal, oom, timeout or input_missing";
-                    format!("unknown cause '{item}': expected {causes}")
-                })?,
+                _ => CAUSES
+                    .into_iter()
+                    .find(|cause| cause.word() == item)
+                    .ok_or_else(|| {
+                        let causes = "exit, exit=CODE, signal, oom, timeout or input_missing";
+                        format!("unknown cause '{item}': expected {causes}")
+                    })?,
             });
         }
         let is_limited = !codes.is_empty() && text.split(',').all(|item| item != "exit");
-        Ok(Self(RetryOn { causes, exit_codes: is_limited.then_some(codes) }))
+        Ok(Self(RetryOn {
+            causes,
+            exit_codes: is_limited.then_some(codes),
+        }))
     }
 }
 
@@ -509,7 +597,9 @@ impl Display for Causes {
         let mut words = Vec::new();
         for cause in &self.0.causes {
             match &self.0.exit_codes {
-                Some(codes) if *cause == Cause::Exit => words.extend(codes.iter().map(|code| format!("exit={code}"))),
+                Some(codes) if *cause == Cause::Exit => {
+                    words.extend(codes.iter().map(|code| format!("exit={code}")))
+                }
                 _ => words.push(cause.word().to_owned()),
             }
         }
@@ -535,8 +625,13 @@ const SIGNALS: [(&str, i32); 11] = [
 /// The number of a signal that a program can handle, from a word such as `USR1`, `SIGUSR1` or `10`.
 pub fn signal_number(word: &str) -> Option<u8> {
     let word = word.to_uppercase();
-    let is_named = |(name, number): &(&str, i32)| *name == word.trim_start_matches("SIG") || number.to_string() == word;
-    SIGNALS.into_iter().find(is_named).map(|(_, number)| number as u8)
+    let is_named = |(name, number): &(&str, i32)| {
+        *name == word.trim_start_matches("SIG") || number.to_string() == word
+    };
+    SIGNALS
+        .into_iter()
+        .find(is_named)
+        .map(|(_, number)| number as u8)
 }
 
 /// A signal before the time limit, such as `USR1@90s`. A plain number is in seconds, and the default is 60. A target
@@ -548,22 +643,39 @@ impl FromStr for Signal {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong =
-            || ParseError { value: text.into(), what: "a signal and a time", examples: "USR1@60s, TERM@5m or INT@30s" };
-        let (target, rest) =
-            text.split_once(':').filter(|(target, _)| !target.contains('@')).unwrap_or(("program", text));
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a signal and a time",
+            examples: "USR1@60s, TERM@5m or INT@30s",
+        };
+        let (target, rest) = text
+            .split_once(':')
+            .filter(|(target, _)| !target.contains('@'))
+            .unwrap_or(("program", text));
         let target = SignalTarget::from_word(target).ok_or_else(wrong)?;
         let (name, before) = rest.split_once('@').unwrap_or((rest, "60"));
         let number = signal_number(name).ok_or_else(wrong)?;
-        let before_ms = parse_wait_ms(before).or_else(|_| parse_wait_ms(&format!("{before}s"))).map_err(|_| wrong())?;
-        Ok(Self(EarlySignal { number, before_ms, target }))
+        let before_ms = parse_wait_ms(before)
+            .or_else(|_| parse_wait_ms(&format!("{before}s")))
+            .map_err(|_| wrong())?;
+        Ok(Self(EarlySignal {
+            number,
+            before_ms,
+            target,
+        }))
     }
 }
 
 impl Display for Signal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let EarlySignal { number, before_ms, target } = self.0;
-        let name = SIGNALS.into_iter().find(|(_, known)| *known == i32::from(number));
+        let EarlySignal {
+            number,
+            before_ms,
+            target,
+        } = self.0;
+        let name = SIGNALS
+            .into_iter()
+            .find(|(_, known)| *known == i32::from(number));
         let name = name.map_or_else(|| number.to_string(), |(name, _)| name.to_owned());
         if target != SignalTarget::Program {
             write!(f, "{target}:")?;
@@ -583,9 +695,16 @@ impl FromStr for Tag {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || ParseError { value: text.into(), what: "a tag", examples: "run=first" };
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a tag",
+            examples: "run=first",
+        };
         let (key, value) = text.split_once('=').ok_or_else(wrong)?;
-        Ok(Self { key: key.into(), value: value.into() })
+        Ok(Self {
+            key: key.into(),
+            value: value.into(),
+        })
     }
 }
 
@@ -603,8 +722,16 @@ impl FromStr for Umask {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || ParseError { value: text.into(), what: "a umask", examples: "022 or 077" };
-        u32::from_str_radix(text, 8).ok().filter(|mask| *mask <= 0o777).map(Self).ok_or_else(wrong)
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a umask",
+            examples: "022 or 077",
+        };
+        u32::from_str_radix(text, 8)
+            .ok()
+            .filter(|mask| *mask <= 0o777)
+            .map(Self)
+            .ok_or_else(wrong)
     }
 }
 
@@ -622,7 +749,9 @@ impl FromStr for Kept {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Keep::from_word(text).map(Self).ok_or_else(|| format!("unknown value '{text}': expected all, streams or none"))
+        Keep::from_word(text)
+            .map(Self)
+            .ok_or_else(|| format!("unknown value '{text}': expected all, streams or none"))
     }
 }
 
@@ -653,7 +782,11 @@ impl Display for AccountName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum After {
     /// `job` is a word that selects one job or graph. With `chunk`, only the chunk of that number counts.
-    Job { kind: DependencyKind, job: String, chunk: Option<u64> },
+    Job {
+        kind: DependencyKind,
+        job: String,
+        chunk: Option<u64>,
+    },
     /// The earlier jobs of this account with the same name have ended.
     Singleton,
 }
@@ -669,20 +802,22 @@ impl FromStr for After {
             None | Some(("name", _)) => ("ok", text),
             Some(parts) => parts,
         };
-        let kind = DependencyKind::from_word(kind)
-            .ok_or_else(|| format!("unknown condition '{kind}': expected ok, any, fail or each, e.g. ok:36"))?;
+        let kind = DependencyKind::from_word(kind).ok_or_else(|| {
+            format!("unknown condition '{kind}': expected ok, any, fail or each, e.g. ok:36")
+        })?;
         let (job, chunk) = match crate::selector::split_job(job) {
             (job, Some(chunk)) => {
-                let wrong = |_| format!("'{chunk}' is not a single chunk: expected a number, e.g. ok:36.2");
+                let wrong =
+                    |_| format!("'{chunk}' is not a single chunk: expected a number, e.g. ok:36.2");
                 (job, Some(chunk.parse().map_err(wrong)?))
             }
             (job, None) => (job, None),
         };
         match job.parse() {
             Ok(JobSelector::One(job)) => Ok(Self::Job { kind, job, chunk }),
-            _ => {
-                Err(format!("'{job}' is not a single job: expected a number, a name, last, or the beginning of a UUID"))
-            }
+            _ => Err(format!(
+                "'{job}' is not a single job: expected a number, a name, last, or the beginning of a UUID"
+            )),
         }
     }
 }
@@ -690,8 +825,16 @@ impl FromStr for After {
 impl Display for After {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Job { kind, job, chunk: None } => write!(f, "{kind}:{job}"),
-            Self::Job { kind, job, chunk: Some(chunk) } => write!(f, "{kind}:{job}.{chunk}"),
+            Self::Job {
+                kind,
+                job,
+                chunk: None,
+            } => write!(f, "{kind}:{job}"),
+            Self::Job {
+                kind,
+                job,
+                chunk: Some(chunk),
+            } => write!(f, "{kind}:{job}.{chunk}"),
             Self::Singleton => f.write_str(SINGLETON),
         }
     }
@@ -717,8 +860,16 @@ impl Begin {
             Self::LocalTime(time) => now.date().and_time(time),
             Self::LocalDate(at) => at,
         };
-        let skipped = || ClientError::field("begin", format!("the local time {self} is skipped by a clock change"));
-        let at = at.and_local_timezone(Local).earliest().ok_or_else(skipped)?;
+        let skipped = || {
+            ClientError::field(
+                "begin",
+                format!("the local time {self} is skipped by a clock change"),
+            )
+        };
+        let at = at
+            .and_local_timezone(Local)
+            .earliest()
+            .ok_or_else(skipped)?;
         Ok(Self::At(WallTime(at.timestamp_micros().max(1) as u64)))
     }
 
@@ -729,7 +880,11 @@ impl Begin {
             Self::At(at) => Ok(at),
             Self::LocalTime(_) | Self::LocalDate(_) => {
                 let instead = "use a duration, or a time with a zone such as 2027-01-31T08:00:00Z";
-                Err(ClientError::local_form("begin", format!("the local time {self}"), instead))
+                Err(ClientError::local_form(
+                    "begin",
+                    format!("the local time {self}"),
+                    instead,
+                ))
             }
         }
     }
@@ -740,7 +895,9 @@ impl FromStr for Begin {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let with_seconds = DateTime::parse_from_rfc3339(text);
-        if let Ok(at) = with_seconds.or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z")) {
+        if let Ok(at) =
+            with_seconds.or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"))
+        {
             return Ok(Self::At(WallTime(at.timestamp_micros().max(1) as u64)));
         }
         for format in ["%H:%M", "%H:%M:%S"] {
@@ -757,7 +914,9 @@ impl FromStr for Begin {
             return Ok(Self::LocalDate(day.and_time(NaiveTime::MIN)));
         }
         let times = "or a time such as 16:00, 2027-01-31T08:00 or 2027-01-31T08:00:00Z";
-        text.parse().map(Self::After).map_err(|error| format!("{error}; {times}"))
+        text.parse()
+            .map(Self::After)
+            .map_err(|error| format!("{error}; {times}"))
     }
 }
 

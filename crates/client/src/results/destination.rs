@@ -37,9 +37,22 @@ pub struct Destination {
 impl Destination {
     /// `directory` must be canonical.
     pub fn open(directory: &Path, is_forced: bool) -> Self {
-        let (written, added) = (HashIndex::of_written(directory), HashIndex::of_added(directory));
+        let (written, added) = (
+            HashIndex::of_written(directory),
+            HashIndex::of_added(directory),
+        );
         let (inner, command, rows, folder, chunk_files) = Default::default();
-        Self { is_forced, directory: directory.to_owned(), written, added, inner, command, rows, folder, chunk_files }
+        Self {
+            is_forced,
+            directory: directory.to_owned(),
+            written,
+            added,
+            inner,
+            command,
+            rows,
+            folder,
+            chunk_files,
+        }
     }
 
     /// Looks up what was sent to a job. If that is gone, its local files count as the user's own.
@@ -47,23 +60,39 @@ impl Destination {
         let draft = connection.definition(job).ok();
         self.command = draft.as_ref().map_or(Hash::NIL, |draft| {
             let command = &draft.spec.command;
-            let skipped = if command.is_shell { command.arguments.len().saturating_sub(1) } else { 0 };
+            let skipped = if command.is_shell {
+                command.arguments.len().saturating_sub(1)
+            } else {
+                0
+            };
             command_hash(command.arguments[skipped..].iter().map(Vec::as_slice))
         });
         let cached = draft.as_ref().filter(|draft| draft.spec.cache.is_some());
-        self.rows = cached.and_then(|draft| Some((connection.load_table(draft).ok()?, job.array.clone())));
-        self.folder = draft.as_ref().and_then(|draft| connection.input_tree(draft, b"").ok()?);
-        self.chunk_files = draft.as_ref().and_then(|draft| connection.chunk_files(draft).ok()?);
+        self.rows =
+            cached.and_then(|draft| Some((connection.load_table(draft).ok()?, job.array.clone())));
+        self.folder = draft
+            .as_ref()
+            .and_then(|draft| connection.input_tree(draft, b"").ok()?);
+        self.chunk_files = draft
+            .as_ref()
+            .and_then(|draft| connection.chunk_files(draft).ok()?);
     }
 
     /// Returns true if `to` has the content of the result already. Fails if it has other content that must stay.
     pub(super) fn has(&self, result: &ResultEntry, to: &DirectoryEntry) -> io::Result<bool> {
-        let Some(found) = to.metadata()? else { return Ok(false) };
+        let Some(found) = to.metadata()? else {
+            return Ok(false);
+        };
         if found.is_dir() {
-            return Err(io::Error::new(ErrorKind::AlreadyExists, "a directory with this name exists"));
+            return Err(io::Error::new(
+                ErrorKind::AlreadyExists,
+                "a directory with this name exists",
+            ));
         }
         let written = self.written.peek(FileStamp::of_file(&found));
-        let sent = self.sent(result).filter(|(_, length)| found.is_file() && *length == found.len());
+        let sent = self
+            .sent(result)
+            .filter(|(_, length)| found.is_file() && *length == found.len());
         let is_link = result.entry.kind == EntryKind::Symlink;
         let local = match written {
             Some(_) => written,
@@ -78,11 +107,22 @@ impl Destination {
         if local == Some(hash_of(result)) && found.is_symlink() == is_link {
             return Ok(true);
         }
-        let was_added = || self.added.maker_of(&self.directory.join(as_path(&result.path)), &found).is_some();
-        if self.is_forced || written.is_some() || sent.is_some_and(|(hash, _)| Some(hash) == local) || was_added() {
+        let was_added = || {
+            self.added
+                .maker_of(&self.directory.join(as_path(&result.path)), &found)
+                .is_some()
+        };
+        if self.is_forced
+            || written.is_some()
+            || sent.is_some_and(|(hash, _)| Some(hash) == local)
+            || was_added()
+        {
             return Ok(false);
         }
-        Err(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists; to replace it, add --force"))
+        Err(io::Error::new(
+            ErrorKind::AlreadyExists,
+            "a different file already exists; to replace it, add --force",
+        ))
     }
 
     /// The hash and length of the file that the chunk of a result has found at its path.
@@ -93,9 +133,18 @@ impl Destination {
             let mut places = files.of_chunk(result.chunk).into_iter().flatten();
             places.any(|(place, input)| input.to.is_none() && key.starts_with(place.key()))
         };
-        let own = self.chunk_files.as_ref().filter(is_own).map(|files| &files.tree);
-        let places = [(own, key.as_os_str().as_encoded_bytes()), (self.folder.as_ref(), name)];
-        let entry = places.into_iter().find_map(|(tree, path)| tree?.entries().get(tree?.find_path(path)?))?;
+        let own = self
+            .chunk_files
+            .as_ref()
+            .filter(is_own)
+            .map(|files| &files.tree);
+        let places = [
+            (own, key.as_os_str().as_encoded_bytes()),
+            (self.folder.as_ref(), name),
+        ];
+        let entry = places
+            .into_iter()
+            .find_map(|(tree, path)| tree?.entries().get(tree?.find_path(path)?))?;
         (entry.kind() == EntryKind::File).then(|| (entry.hash(), entry.length()))
     }
 
@@ -104,9 +153,13 @@ impl Destination {
         self.written.insert(stamp, hash_of(result));
         if !self.was_sent(&result.entry.name) && self.sent(result).is_none() {
             let path = self.directory.join(as_path(&result.path));
-            let row = self.rows.as_ref().and_then(|(table, array)| table.row(array.number(result.chunk)).ok());
+            let row = self
+                .rows
+                .as_ref()
+                .and_then(|(table, array)| table.row(array.number(result.chunk)).ok());
             let maker = row.map_or(Hash::NIL, |row| row_hash(self.command, &row));
-            self.added.insert_added(&path, stamp, hash_of(result), maker);
+            self.added
+                .insert_added(&path, stamp, hash_of(result), maker);
         }
         self.record_directory(as_path(&result.path).parent().expect("a result has a name"));
     }
@@ -114,12 +167,15 @@ impl Destination {
     /// Remembers that a directory and those above it hold results. `inner` is its relative path.
     pub(super) fn record_directory(&mut self, inner: &Path) {
         for inner in inner.ancestors().filter(|inner| *inner != Path::new("")) {
-            if !self.inner.insert(inner.to_owned()) || self.was_sent(inner.as_os_str().as_encoded_bytes()) {
+            if !self.inner.insert(inner.to_owned())
+                || self.was_sent(inner.as_os_str().as_encoded_bytes())
+            {
                 return;
             }
             let path = self.directory.join(inner);
             if let Ok(found) = path.symlink_metadata() {
-                self.added.insert(FileStamp::of_directory(&path, &found), self.command);
+                self.added
+                    .insert(FileStamp::of_directory(&path, &found), self.command);
             }
         }
     }
@@ -127,12 +183,17 @@ impl Destination {
     /// Remembers that the directory itself was made for the results.
     pub fn record_root(&mut self) {
         if let Ok(found) = self.directory.symlink_metadata() {
-            self.added.insert(FileStamp::of_directory(&self.directory, &found), self.command);
+            self.added.insert(
+                FileStamp::of_directory(&self.directory, &found),
+                self.command,
+            );
         }
     }
 
     fn was_sent(&self, path: &[u8]) -> bool {
-        self.folder.as_ref().is_some_and(|folder| folder.find_path(path).is_some())
+        self.folder
+            .as_ref()
+            .is_some_and(|folder| folder.find_path(path).is_some())
     }
 }
 
@@ -145,5 +206,9 @@ impl Drop for Destination {
 }
 
 fn hash_of(result: &ResultEntry) -> Hash {
-    if result.entry.kind == EntryKind::Symlink { hash_bytes(&result.entry.target) } else { result.entry.hash }
+    if result.entry.kind == EntryKind::Symlink {
+        hash_bytes(&result.entry.target)
+    } else {
+        result.entry.hash
+    }
 }

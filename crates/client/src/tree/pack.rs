@@ -35,8 +35,11 @@ pub(super) struct JoinedContent {
 
 impl JoinedContent {
     pub(super) fn source(&self) -> Source {
-        let part =
-            |(path, length): &(PathBuf, u64)| SourcePart::File { path: path.clone(), offset: 0, length: *length };
+        let part = |(path, length): &(PathBuf, u64)| SourcePart::File {
+            path: path.clone(),
+            offset: 0,
+            length: *length,
+        };
         Source::new(self.parts.iter().map(part).collect())
     }
 }
@@ -65,14 +68,26 @@ pub(super) fn pack(
     now: WallTime,
 ) -> Result<(Vec<u8>, Vec<JoinedContent>), ClientError> {
     let (contents, positions, files, open) = Default::default();
-    let mut packing = Packing { index, begun_at: now, contents, positions, files, open, open_length: 0 };
+    let mut packing = Packing {
+        index,
+        begun_at: now,
+        contents,
+        positions,
+        files,
+        open,
+        open_length: 0,
+    };
     packing.add_directory(&set.root, &mut Vec::new())?;
     packing.close()?;
     Ok((packing.write(&set.root), packing.contents))
 }
 
 impl<'a> Packing<'a> {
-    fn add_directory(&mut self, directory: &'a SetDirectory, path: &mut Vec<u8>) -> Result<(), ClientError> {
+    fn add_directory(
+        &mut self,
+        directory: &'a SetDirectory,
+        path: &mut Vec<u8>,
+    ) -> Result<(), ClientError> {
         let length = path.len();
         for (name, entry) in &directory.children {
             path.truncate(length);
@@ -93,9 +108,15 @@ impl<'a> Packing<'a> {
             return Ok(());
         }
         if file.length > PACKED_SIZE_MAX {
-            let mut content = JoinedContent { hash: Hash::NIL, length: file.length, parts: vec![part_of(file)] };
-            content.hash =
-                self.index.find(file.stamp).map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
+            let mut content = JoinedContent {
+                hash: Hash::NIL,
+                length: file.length,
+                parts: vec![part_of(file)],
+            };
+            content.hash = self
+                .index
+                .find(file.stamp)
+                .map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
             self.remember(file, content.hash);
             let (hash, position) = (content.hash, self.store(content));
             self.files.insert(file, (hash, Some((position, 0))));
@@ -107,8 +128,17 @@ impl<'a> Packing<'a> {
         self.open.push(file);
         self.open_length += file.length;
         // Each byte ends a pack with the same probability.
-        let dice = u64::from_le_bytes(*hash_bytes(path).0.first_chunk().expect("a hash has 32 bytes"));
-        if dice % PACK_SIZE < file.length { self.close() } else { Ok(()) }
+        let dice = u64::from_le_bytes(
+            *hash_bytes(path)
+                .0
+                .first_chunk()
+                .expect("a hash has 32 bytes"),
+        );
+        if dice % PACK_SIZE < file.length {
+            self.close()
+        } else {
+            Ok(())
+        }
     }
 
     /// Ends the open pack. Equal files are in it only once.
@@ -118,10 +148,18 @@ impl<'a> Packing<'a> {
         if files.is_empty() {
             return Ok(());
         }
-        let known: Option<Vec<Hash>> = files.iter().map(|file| self.index.find(file.stamp)).collect();
-        let known = known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
+        let known: Option<Vec<Hash>> = files
+            .iter()
+            .map(|file| self.index.find(file.stamp))
+            .collect();
+        let known =
+            known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
         let (hash, hashes) = known.map_or_else(|| self.read_pack(&files), Ok)?;
-        let mut pack = JoinedContent { hash, length: 0, parts: Vec::new() };
+        let mut pack = JoinedContent {
+            hash,
+            length: 0,
+            parts: Vec::new(),
+        };
         let mut offsets = BTreeMap::new();
         for (file, hash) in files.iter().zip(&hashes) {
             offsets.entry(*hash).or_insert_with(|| {
@@ -132,20 +170,28 @@ impl<'a> Packing<'a> {
         }
         let position = self.store(pack);
         for (file, hash) in files.into_iter().zip(hashes) {
-            self.files.insert(file, (hash, Some((position, offsets[&hash]))));
+            self.files
+                .insert(file, (hash, Some((position, offsets[&hash]))));
         }
         Ok(())
     }
 
     /// Returns the hash of the pack of these files, and their own.
     fn read_pack(&mut self, files: &[&SetFile]) -> Result<(Hash, Vec<Hash>), ClientError> {
-        let (mut pack, mut hashes, mut seen) = (Hasher::default(), Vec::new(), std::collections::BTreeSet::new());
+        let (mut pack, mut hashes, mut seen) = (
+            Hasher::default(),
+            Vec::new(),
+            std::collections::BTreeSet::new(),
+        );
         let mut bytes = Vec::new();
         for file in files {
             bytes.clear();
             // A log may have grown meanwhile. It is sent as it was.
-            let read = File::open(&file.path).and_then(|opened| opened.take(file.length).read_to_end(&mut bytes));
-            if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64 != file.length {
+            let read = File::open(&file.path)
+                .and_then(|opened| opened.take(file.length).read_to_end(&mut bytes));
+            if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64
+                != file.length
+            {
                 return Err(changed(&file.path));
             }
             let hash = hash_bytes(&bytes);
@@ -161,7 +207,9 @@ impl<'a> Packing<'a> {
 
     fn remember(&mut self, file: &SetFile, hash: Hash) {
         let EntryTime { s, ns } = file.changed;
-        let changed_us = (s as u64).saturating_mul(1_000_000).saturating_add(u64::from(ns / 1_000));
+        let changed_us = (s as u64)
+            .saturating_mul(1_000_000)
+            .saturating_add(u64::from(ns / 1_000));
         if changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]) < self.begun_at.0 {
             self.index.insert(file.stamp, hash);
         }
@@ -188,7 +236,9 @@ impl<'a> Packing<'a> {
                     SetEntry::Directory(inner) => {
                         open.push_back((inner, to.add_directory(name, inner.modified, inner.mode)))
                     }
-                    SetEntry::Link { target, modified } => drop(to.add_symlink(name, *modified, target)),
+                    SetEntry::Link { target, modified } => {
+                        drop(to.add_symlink(name, *modified, target))
+                    }
                     SetEntry::File(file) => {
                         let (hash, place) = self.files[&std::ptr::from_ref(file)];
                         let entry = to.add_file(name, file.modified, file.mode, file.length);

@@ -40,7 +40,10 @@ pub(super) struct SetDirectory {
 pub(super) enum SetEntry {
     Directory(SetDirectory),
     File(SetFile),
-    Link { target: Vec<u8>, modified: EntryTime },
+    Link {
+        target: Vec<u8>,
+        modified: EntryTime,
+    },
 }
 
 #[derive(Debug)]
@@ -98,13 +101,21 @@ pub struct WalkReport {
 
 impl Default for SetDirectory {
     fn default() -> Self {
-        Self { modified: EntryTime::default(), mode: 0o755, children: BTreeMap::new() }
+        Self {
+            modified: EntryTime::default(),
+            mode: 0o755,
+            children: BTreeMap::new(),
+        }
     }
 }
 
 impl SetDirectory {
     fn of(metadata: &Metadata) -> Self {
-        Self { modified: modified(metadata), mode: metadata.mode(), children: BTreeMap::new() }
+        Self {
+            modified: modified(metadata),
+            mode: metadata.mode(),
+            children: BTreeMap::new(),
+        }
     }
 }
 
@@ -115,17 +126,34 @@ impl FileSet {
 
     /// Adds a file or directory at the relative path `to`, in place of what is there. `source` itself is followed if it
     /// is a link. With an empty `to`, the directory becomes the whole set.
-    pub fn add(&mut self, to: &Path, source: &Path, rules: &WalkRules<'_>) -> Result<WalkReport, ClientError> {
-        let metadata = source.metadata().map_err(|error| ClientError::local(source.display(), error))?;
-        let mut walk =
-            Walk { rules, report: WalkReport::default(), ignores: Vec::new(), open: Vec::new(), size: 0, count: 0 };
+    pub fn add(
+        &mut self,
+        to: &Path,
+        source: &Path,
+        rules: &WalkRules<'_>,
+    ) -> Result<WalkReport, ClientError> {
+        let metadata = source
+            .metadata()
+            .map_err(|error| ClientError::local(source.display(), error))?;
+        let mut walk = Walk {
+            rules,
+            report: WalkReport::default(),
+            ignores: Vec::new(),
+            open: Vec::new(),
+            size: 0,
+            count: 0,
+        };
         let entry = match metadata.is_dir() {
             true => SetEntry::Directory(walk.top(source, &metadata)?),
             false => file_entry(source, &metadata)?,
         };
         match (entry, to.file_name()) {
             _ if walk.report.is_too_large => {}
-            (entry, Some(name)) => drop(self.parent_of(to, source).children.insert(name.as_bytes().to_vec(), entry)),
+            (entry, Some(name)) => drop(
+                self.parent_of(to, source)
+                    .children
+                    .insert(name.as_bytes().to_vec(), entry),
+            ),
             (SetEntry::Directory(root), None) => self.root = root,
             (_, None) => return Err(not_storable(source, "a file needs a name".into())),
         }
@@ -138,15 +166,23 @@ impl FileSet {
         let mut at = &mut self.root;
         for (position, name) in names[..names.len() - 1].iter().enumerate() {
             let new = || {
-                let original = source.ancestors().nth(names.len() - 1 - position).filter(|it| it.ends_with(name));
+                let original = source
+                    .ancestors()
+                    .nth(names.len() - 1 - position)
+                    .filter(|it| it.ends_with(name));
                 let metadata = original.and_then(|path| path.metadata().ok());
                 SetEntry::Directory(metadata.as_ref().map(SetDirectory::of).unwrap_or_default())
             };
-            let entry = at.children.entry(name.as_bytes().to_vec()).or_insert_with(new);
+            let entry = at
+                .children
+                .entry(name.as_bytes().to_vec())
+                .or_insert_with(new);
             if !matches!(entry, SetEntry::Directory(_)) {
                 *entry = new();
             }
-            let SetEntry::Directory(directory) = entry else { unreachable!("it was made above") };
+            let SetEntry::Directory(directory) = entry else {
+                unreachable!("it was made above")
+            };
             at = directory;
         }
         at
@@ -164,7 +200,11 @@ impl FileSet {
         let mut at = Some(&self.root);
         path.iter().all(|name| {
             let entry = at.and_then(|directory| directory.children.get(name.as_bytes()));
-            at = if let Some(SetEntry::Directory(directory)) = entry { Some(directory) } else { None };
+            at = if let Some(SetEntry::Directory(directory)) = entry {
+                Some(directory)
+            } else {
+                None
+            };
             entry.is_some()
         })
     }
@@ -217,17 +257,30 @@ struct Listed<'a> {
 
 impl Walk<'_> {
     fn top(&mut self, source: &Path, metadata: &Metadata) -> Result<SetDirectory, ClientError> {
-        let path = source.canonicalize().map_err(|error| ClientError::local(source.display(), error))?;
+        let path = source
+            .canonicalize()
+            .map_err(|error| ClientError::local(source.display(), error))?;
         if self.rules.ignore_files.contains(&GIT_IGNORE) {
             self.read_outer_ignore_files(&path)?;
         }
         let mut exclude = GitignoreBuilder::new(&path);
-        let failed = |pattern: &str, error| ClientError::local(format_args!("pattern '{pattern}'"), error);
+        let failed =
+            |pattern: &str, error| ClientError::local(format_args!("pattern '{pattern}'"), error);
         for pattern in self.rules.exclude {
-            exclude.add_line(None, pattern).map_err(|error| failed(pattern, error))?;
+            exclude
+                .add_line(None, pattern)
+                .map_err(|error| failed(pattern, error))?;
         }
         let exclude = exclude.build().map_err(|error| failed("", error))?;
-        self.list(Listed { path: &path, real: &path, boundary: &path }, metadata, &exclude)
+        self.list(
+            Listed {
+                path: &path,
+                real: &path,
+                boundary: &path,
+            },
+            metadata,
+            &exclude,
+        )
     }
 
     /// As in git, the ignore files above a directory count up to the top of its repository, and so do the user's own
@@ -237,21 +290,35 @@ impl Walk<'_> {
         let repository = top_with(".git");
         if let Some(top) = repository {
             let mut own = GitignoreBuilder::new(top);
-            for file in gitconfig_excludes_path().into_iter().chain([top.join(".git/info/exclude")]) {
+            for file in gitconfig_excludes_path()
+                .into_iter()
+                .chain([top.join(".git/info/exclude")])
+            {
                 // Both files are optional.
                 let _ = own.add(file);
             }
             self.ignores.extend(own.build());
         }
-        let top = repository.or_else(|| top_with("pyproject.toml")).or_else(|| top_with("setup.py")).unwrap_or(path);
-        let above: Vec<&Path> = path.ancestors().skip(1).take_while(|above| above.starts_with(top)).collect();
+        let top = repository
+            .or_else(|| top_with("pyproject.toml"))
+            .or_else(|| top_with("setup.py"))
+            .unwrap_or(path);
+        let above: Vec<&Path> = path
+            .ancestors()
+            .skip(1)
+            .take_while(|above| above.starts_with(top))
+            .collect();
         for directory in above.into_iter().rev() {
             self.read_ignore_files(directory, |name| directory.join(name).is_file())?;
         }
         Ok(())
     }
 
-    fn read_ignore_files(&mut self, directory: &Path, exists: impl Fn(&str) -> bool) -> Result<(), ClientError> {
+    fn read_ignore_files(
+        &mut self,
+        directory: &Path,
+        exists: impl Fn(&str) -> bool,
+    ) -> Result<(), ClientError> {
         for name in self.rules.ignore_files.iter().filter(|name| exists(name)) {
             let (patterns, error) = Gitignore::new(directory.join(name));
             // git itself skips the lines that it cannot read.
@@ -263,14 +330,26 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn list(&mut self, at: Listed<'_>, metadata: &Metadata, exclude: &Gitignore) -> Result<SetDirectory, ClientError> {
+    fn list(
+        &mut self,
+        at: Listed<'_>,
+        metadata: &Metadata,
+        exclude: &Gitignore,
+    ) -> Result<SetDirectory, ClientError> {
         let failed = |error: io::Error| ClientError::local(at.path.display(), error);
         if self.open.len() >= DEPTH_MAX {
-            return Err(not_storable(at.path, format!("more than {DEPTH_MAX} nested directories")));
+            return Err(not_storable(
+                at.path,
+                format!("more than {DEPTH_MAX} nested directories"),
+            ));
         }
-        let entries: Vec<fs::DirEntry> = fs::read_dir(at.real).and_then(Iterator::collect).map_err(failed)?;
+        let entries: Vec<fs::DirEntry> = fs::read_dir(at.real)
+            .and_then(Iterator::collect)
+            .map_err(failed)?;
         let outer_ignores = self.ignores.len();
-        self.read_ignore_files(at.path, |name| entries.iter().any(|entry| entry.file_name() == name))?;
+        self.read_ignore_files(at.path, |name| {
+            entries.iter().any(|entry| entry.file_name() == name)
+        })?;
         self.open.push(at.real.to_owned());
         let mut directory = SetDirectory::of(metadata);
         for entry in entries {
@@ -304,7 +383,9 @@ impl Walk<'_> {
         let target = own.is_symlink().then(|| real.metadata().ok()).flatten();
         let metadata = target.as_ref().unwrap_or(own);
         let matches = [exclude].into_iter().chain(self.ignores.iter().rev());
-        let decided = matches.map(|patterns| patterns.matched(&path, metadata.is_dir())).find(|found| !found.is_none());
+        let decided = matches
+            .map(|patterns| patterns.matched(&path, metadata.is_dir()))
+            .find(|found| !found.is_none());
         if let Some(Match::Ignore(_)) = decided {
             self.report.ignored.push(path);
             return Ok(None);
@@ -319,7 +400,9 @@ impl Walk<'_> {
                     modified: modified(own),
                 }));
             }
-            real = real.canonicalize().map_err(|error| ClientError::local(path.display(), error))?;
+            real = real
+                .canonicalize()
+                .map_err(|error| ClientError::local(path.display(), error))?;
         }
         if self.rules.is_lenient && !is_readable(&real, metadata) {
             self.report.unfit.push(path);
@@ -327,38 +410,73 @@ impl Walk<'_> {
         }
         self.count += 1;
         if self.count > ENTRIES_MAX {
-            return Err(not_storable(&self.open[0], format!("more than {ENTRIES_MAX} entries")));
+            return Err(not_storable(
+                &self.open[0],
+                format!("more than {ENTRIES_MAX} entries"),
+            ));
         }
-        self.size += if metadata.is_dir() { ENTRY_SIZE_MIN } else { metadata.len().max(ENTRY_SIZE_MIN) };
+        self.size += if metadata.is_dir() {
+            ENTRY_SIZE_MIN
+        } else {
+            metadata.len().max(ENTRY_SIZE_MIN)
+        };
         self.report.is_too_large = self.rules.size_max.is_some_and(|max| self.size > max);
         if !metadata.is_dir() {
             return file_entry(&real, metadata).map(Some);
         }
-        let boundary = if own.is_symlink() { &real } else { parent.boundary };
-        Ok(Some(SetEntry::Directory(self.list(Listed { path: &path, real: &real, boundary }, metadata, exclude)?)))
+        let boundary = if own.is_symlink() {
+            &real
+        } else {
+            parent.boundary
+        };
+        Ok(Some(SetEntry::Directory(self.list(
+            Listed {
+                path: &path,
+                real: &real,
+                boundary,
+            },
+            metadata,
+            exclude,
+        )?)))
     }
 
     /// The target that a link has in the tree; `None` if the link is followed.
-    fn kept_target(&mut self, parent: Listed<'_>, path: &Path, link: &Path) -> Result<Option<PathBuf>, ClientError> {
-        let target = fs::read_link(link).map_err(|error| ClientError::local(path.display(), error))?;
+    fn kept_target(
+        &mut self,
+        parent: Listed<'_>,
+        path: &Path,
+        link: &Path,
+    ) -> Result<Option<PathBuf>, ClientError> {
+        let target =
+            fs::read_link(link).map_err(|error| ClientError::local(path.display(), error))?;
         let kept = match self.rules.links {
             LinkRule::Keep => return Ok(Some(target)),
             LinkRule::Follow => return Ok(None),
             LinkRule::FollowLeaving(kept) => kept,
         };
         let depth = parent.real.components().count() - parent.boundary.components().count();
-        if stays_within(&target, depth) || kept.iter().any(|directory| target.starts_with(directory)) {
+        if stays_within(&target, depth)
+            || kept.iter().any(|directory| target.starts_with(directory))
+        {
             return Ok(Some(target));
         }
         let real = link.canonicalize().ok();
-        if let Some(inner) = real.as_ref().and_then(|real| real.strip_prefix(parent.boundary).ok()) {
+        if let Some(inner) = real
+            .as_ref()
+            .and_then(|real| real.strip_prefix(parent.boundary).ok())
+        {
             let up: PathBuf = std::iter::repeat_n("..", depth).collect();
             return Ok(Some(Path::new(".").join(up).join(inner)));
         }
         let target = match real {
-            Some(real) if kept.iter().any(|directory| real.starts_with(directory)) => return Ok(Some(real)),
+            Some(real) if kept.iter().any(|directory| real.starts_with(directory)) => {
+                return Ok(Some(real));
+            }
             Some(real) if is_of_system(&real) && !is_of_system(&target) => real,
-            Some(real) if !is_of_system(&real) && !self.open.iter().any(|open| open.starts_with(&real)) => {
+            Some(real)
+                if !is_of_system(&real)
+                    && !self.open.iter().any(|open| open.starts_with(&real)) =>
+            {
                 self.report.followed.push(path.to_owned());
                 return Ok(None);
             }
@@ -383,9 +501,13 @@ fn stays_within(target: &Path, depth: usize) -> bool {
 
 fn is_readable(path: &Path, metadata: &Metadata) -> bool {
     use rustix::fs::{Access, access};
-    let (bits, needed) =
-        if metadata.is_dir() { (0o555, Access::READ_OK | Access::EXEC_OK) } else { (0o444, Access::READ_OK) };
-    (metadata.is_dir() || metadata.is_file()) && (metadata.mode() & bits == bits || access(path, needed).is_ok())
+    let (bits, needed) = if metadata.is_dir() {
+        (0o555, Access::READ_OK | Access::EXEC_OK)
+    } else {
+        (0o444, Access::READ_OK)
+    };
+    (metadata.is_dir() || metadata.is_file())
+        && (metadata.mode() & bits == bits || access(path, needed).is_ok())
 }
 
 fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError> {
@@ -396,7 +518,10 @@ fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError>
             () if kind.is_fifo() => "a pipe",
             () => "a device",
         };
-        return Err(not_storable(path, format!("{what}; only files, directories and symlinks can be stored")));
+        return Err(not_storable(
+            path,
+            format!("{what}; only files, directories and symlinks can be stored"),
+        ));
     }
     Ok(SetEntry::File(SetFile {
         path: path.to_owned(),
@@ -404,10 +529,16 @@ fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError>
         modified: modified(metadata),
         mode: metadata.mode(),
         stamp: FileStamp::of_file(metadata),
-        changed: EntryTime { s: metadata.ctime(), ns: metadata.ctime_nsec() as u32 },
+        changed: EntryTime {
+            s: metadata.ctime(),
+            ns: metadata.ctime_nsec() as u32,
+        },
     }))
 }
 
 fn modified(metadata: &Metadata) -> EntryTime {
-    EntryTime { s: metadata.mtime(), ns: metadata.mtime_nsec() as u32 }
+    EntryTime {
+        s: metadata.mtime(),
+        ns: metadata.mtime_nsec() as u32,
+    }
 }

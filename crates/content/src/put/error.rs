@@ -10,7 +10,11 @@ pub enum PutError {
     #[error("invalid response: {what}")]
     Protocol { what: &'static str },
     #[error("timed out storing {file}: {held} of {length} bytes transferred")]
-    Deadline { file: FileId, held: u64, length: u64 },
+    Deadline {
+        file: FileId,
+        held: u64,
+        length: u64,
+    },
     #[error("{what}: {why}")]
     Local { what: String, why: String },
 }

@@ -18,7 +18,11 @@ pub enum SourcePart {
     /// Content in memory.
     Bytes(Vec<u8>),
     /// `length` bytes at `offset` of the file at `path`.
-    File { path: PathBuf, offset: u64, length: u64 },
+    File {
+        path: PathBuf,
+        offset: u64,
+        length: u64,
+    },
     /// The first `length` bytes of an open file.
     Open { file: File, length: u64 },
 }
@@ -52,7 +56,12 @@ impl Source {
             starts.push(length);
             length += part.length();
         }
-        Self { parts, starts, length, open: None }
+        Self {
+            parts,
+            starts,
+            length,
+            open: None,
+        }
     }
 
     pub fn of_bytes(bytes: Vec<u8>) -> Self {
@@ -64,11 +73,19 @@ impl Source {
         let open = || {
             let file = File::open(path)?;
             let metadata = file.metadata()?;
-            if metadata.is_file() { Ok((file, metadata.len())) } else { Err(io::Error::other("not a regular file")) }
+            if metadata.is_file() {
+                Ok((file, metadata.len()))
+            } else {
+                Err(io::Error::other("not a regular file"))
+            }
         };
         let (file, length) = open().map_err(|error| local(path.display(), &error))?;
         drop(file);
-        Ok(Self::new(vec![SourcePart::File { path: path.to_path_buf(), offset: 0, length }]))
+        Ok(Self::new(vec![SourcePart::File {
+            path: path.to_path_buf(),
+            offset: 0,
+            length,
+        }]))
     }
 
     /// Everything that `reader` returns. It is copied to an unnamed temporary file, because an upload reads its content
@@ -91,7 +108,10 @@ impl Source {
 
     /// Reads the whole content and returns its hash.
     pub fn hash(&mut self) -> Result<Hash, PutError> {
-        Ok(self.outline()?.root().expect("a computed outline has its hash"))
+        Ok(self
+            .outline()?
+            .root()
+            .expect("a computed outline has its hash"))
     }
 
     /// Reads the whole content and returns its outline, which has its hash too.
@@ -109,7 +129,10 @@ impl Source {
     /// Reads `length` bytes at `offset`, which must be within the content.
     pub fn read(&mut self, offset: u64, length: usize) -> Result<Vec<u8>, PutError> {
         let mut bytes = vec![0; length];
-        let mut at = self.starts.partition_point(|start| *start <= offset).saturating_sub(1);
+        let mut at = self
+            .starts
+            .partition_point(|start| *start <= offset)
+            .saturating_sub(1);
         let mut filled = 0;
         while filled < length {
             let within = offset + filled as u64 - self.starts[at];
@@ -141,7 +164,9 @@ impl Source {
                     file.read_exact_at(into, at)
                 };
                 read().map_err(|error| match error.kind() {
-                    io::ErrorKind::UnexpectedEof => local(path.display(), "the file became shorter while it was read"),
+                    io::ErrorKind::UnexpectedEof => {
+                        local(path.display(), "the file became shorter while it was read")
+                    }
                     _ => local(path.display(), &error),
                 })
             }
@@ -150,7 +175,10 @@ impl Source {
 }
 
 pub(super) fn local(what: impl std::fmt::Display, why: impl std::fmt::Display) -> PutError {
-    PutError::Local { what: what.to_string(), why: why.to_string() }
+    PutError::Local {
+        what: what.to_string(),
+        why: why.to_string(),
+    }
 }
 
 /// Creates an unnamed temporary file.
@@ -160,7 +188,13 @@ pub fn temporary_file() -> Result<File, PutError> {
 
 fn no_temporary_file(error: &io::Error) -> PutError {
     let dir = std::env::temp_dir();
-    local(format!("cannot copy the input to {} (set TMPDIR to use another directory)", dir.display()), error)
+    local(
+        format!(
+            "cannot copy the input to {} (set TMPDIR to use another directory)",
+            dir.display()
+        ),
+        error,
+    )
 }
 
 #[cfg(test)]
@@ -173,7 +207,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("f");
         std::fs::write(&path, b"xxcdefxx").expect("written");
-        let file = SourcePart::File { path, offset: 2, length: 4 };
+        let file = SourcePart::File {
+            path,
+            offset: 2,
+            length: 4,
+        };
         let empty = || SourcePart::Bytes(Vec::new());
         let mut source = Source::new(vec![
             empty(),
@@ -185,7 +223,10 @@ mod tests {
         assert_eq!(source.length(), 8);
         for from in 0..=8 {
             for to in from..=8 {
-                assert_eq!(source.read(from as u64, to - from).expect("found"), &b"abcdefgh"[from..to]);
+                assert_eq!(
+                    source.read(from as u64, to - from).expect("found"),
+                    &b"abcdefgh"[from..to]
+                );
             }
         }
         assert_eq!(source.hash().expect("found"), hash_bytes(b"abcdefgh"));
@@ -196,7 +237,13 @@ mod tests {
         let mut source = Source::of_reader(&b"once"[..]).expect("stored");
         assert_eq!(source.hash().expect("found"), hash_bytes(b"once"));
         assert_eq!(source.read(1, 3).expect("found"), b"nce");
-        assert_eq!(Source::of_reader(io::empty()).expect("valid").hash().expect("found"), hash_bytes(b""));
+        assert_eq!(
+            Source::of_reader(io::empty())
+                .expect("valid")
+                .hash()
+                .expect("found"),
+            hash_bytes(b"")
+        );
     }
 
     #[test]
@@ -207,7 +254,13 @@ mod tests {
         let mut source = Source::of_file(&path).expect("found");
         std::fs::write(&path, b"a").expect("written");
         let error = source.read(0, 3).expect_err("shortened").to_string();
-        assert!(error.contains("shrinking") && error.contains("shorter"), "{error}");
-        assert!(Source::of_file(dir.path()).is_err(), "a directory is not a content");
+        assert!(
+            error.contains("shrinking") && error.contains("shorter"),
+            "{error}"
+        );
+        assert!(
+            Source::of_file(dir.path()).is_err(),
+            "a directory is not a content"
+        );
     }
 }

@@ -25,8 +25,13 @@ pub(super) struct BlockMap {
 
 impl BlockMap {
     pub(super) fn new(count: u64) -> Self {
-        let states = (0..count).map(|_| AtomicU8::new(BlockState::Absent as u8)).collect();
-        Self { states, held: AtomicU64::new(0) }
+        let states = (0..count)
+            .map(|_| AtomicU8::new(BlockState::Absent as u8))
+            .collect();
+        Self {
+            states,
+            held: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -35,7 +40,9 @@ impl BlockMap {
 
     pub(super) fn get(&self, block: u64) -> BlockState {
         let state = self.states.get(block as usize);
-        state.map_or(BlockState::Absent, |state| STATES[usize::from(state.load(Ordering::Acquire))])
+        state.map_or(BlockState::Absent, |state| {
+            STATES[usize::from(state.load(Ordering::Acquire))]
+        })
     }
 
     pub(super) fn held(&self) -> u64 {

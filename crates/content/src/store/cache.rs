@@ -20,7 +20,12 @@ const BYTES_PER_DISK_BLOCK: u64 = 512;
 
 impl Store {
     /// The cache's copy of a file of `length` bytes, which may be partial or empty. All callers share it.
-    pub fn cached(&self, file: FileId, hash: Option<Hash>, length: u64) -> Result<Arc<Cached>, StoreError> {
+    pub fn cached(
+        &self,
+        file: FileId,
+        hash: Option<Hash>,
+        length: u64,
+    ) -> Result<Arc<Cached>, StoreError> {
         let mut all = lock(&self.cached);
         if let Some(known) = all.get(&file) {
             match (known.hash(), hash) {
@@ -38,7 +43,13 @@ impl Store {
         }
         let expected = hash.map_or(Expected::Id(file), Expected::Hash);
         let is_named = lock(&self.files).contains_key(&file);
-        let new = Arc::new(Cached::open(file, length, expected, is_named, &self.cache_shared)?);
+        let new = Arc::new(Cached::open(
+            file,
+            length,
+            expected,
+            is_named,
+            &self.cache_shared,
+        )?);
         all.insert(file, new.clone());
         Ok(new)
     }
@@ -56,7 +67,10 @@ impl Store {
 
     /// Sets the stores on this machine from which large files are borrowed. Later calls have no effect.
     pub fn borrow_from(&self, dirs: &[PathBuf]) {
-        let lenders = dirs.iter().map(|dir| StoreLayout { dir: dir.clone() }).collect();
+        let lenders = dirs
+            .iter()
+            .map(|dir| StoreLayout { dir: dir.clone() })
+            .collect();
         let _ = self.cache_shared.lenders.set(lenders);
     }
 
@@ -67,7 +81,9 @@ impl Store {
 
     /// Limits the size of the files whose space is allocated before all their blocks have arrived.
     pub fn limit_preallocation(&self, size_max: u64) {
-        self.cache_shared.preallocated_size_max.store(size_max, std::sync::atomic::Ordering::Relaxed);
+        self.cache_shared
+            .preallocated_size_max
+            .store(size_max, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// The file, if it is borrowed and completely verified.
@@ -82,19 +98,35 @@ impl Store {
         let whole: Vec<FileId> = lock(&self.files).keys().copied().collect();
         let mut found = Vec::with_capacity(partial.len() + whole.len());
         let paths = whole.into_iter().map(|file| (file, self.layout.of(file).1));
-        for (file, path) in paths.chain(partial.into_iter().map(|file| (file, self.layout.part_of(file)))) {
+        for (file, path) in paths.chain(
+            partial
+                .into_iter()
+                .map(|file| (file, self.layout.part_of(file))),
+        ) {
             // It may have been deleted meanwhile.
-            let Ok(metadata) = fs::symlink_metadata(path) else { continue };
-            found.push((metadata.atime(), file, metadata.blocks() * BYTES_PER_DISK_BLOCK));
+            let Ok(metadata) = fs::symlink_metadata(path) else {
+                continue;
+            };
+            found.push((
+                metadata.atime(),
+                file,
+                metadata.blocks() * BYTES_PER_DISK_BLOCK,
+            ));
         }
         found.sort_unstable();
-        Ok(found.into_iter().map(|(_, file, bytes)| (file, bytes)).collect())
+        Ok(found
+            .into_iter()
+            .map(|(_, file, bytes)| (file, bytes))
+            .collect())
     }
 
     /// Size on disk of a complete or partial file, in bytes.
     pub fn size_on_disk(&self, file: FileId) -> u64 {
         let paths = [self.layout.of(file).1, self.layout.part_of(file)];
-        let size = |path| fs::symlink_metadata(path).map_or(0, |metadata| metadata.blocks() * BYTES_PER_DISK_BLOCK);
+        let size = |path| {
+            fs::symlink_metadata(path)
+                .map_or(0, |metadata| metadata.blocks() * BYTES_PER_DISK_BLOCK)
+        };
         paths.into_iter().map(size).sum()
     }
 

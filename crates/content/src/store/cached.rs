@@ -81,8 +81,13 @@ impl CacheShared {
     /// The path from which this file can be borrowed.
     pub(super) fn lent(&self, file: FileId, length: u64) -> Option<PathBuf> {
         let lenders = self.lenders.get().filter(|_| length >= BORROWED_SIZE_MIN)?;
-        let has_file = |path: &PathBuf| fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() == length);
-        lenders.iter().map(|lender| lender.of(file).1).find(has_file)
+        let has_file = |path: &PathBuf| {
+            fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() == length)
+        };
+        lenders
+            .iter()
+            .map(|lender| lender.of(file).1)
+            .find(has_file)
     }
 }
 
@@ -116,7 +121,11 @@ impl Cached {
         is_named: bool,
         shared: &Arc<CacheShared>,
     ) -> Result<Self, StoreError> {
-        let location = if is_named { Location::Sealed } else { Location::Partial };
+        let location = if is_named {
+            Location::Sealed
+        } else {
+            Location::Partial
+        };
         let cached = Self {
             file,
             length,
@@ -126,7 +135,11 @@ impl Cached {
             hash: OnceLock::new(),
             outline: OnceLock::new(),
             blocks: BlockMap::new(blocks(length)),
-            state: Mutex::new(CachedState { location, fingerprint: None, resets: 0 }),
+            state: Mutex::new(CachedState {
+                location,
+                fingerprint: None,
+                resets: 0,
+            }),
             modifications: AtomicU64::new(0),
             is_evicted: AtomicBool::new(false),
             is_filled: AtomicBool::new(false),
@@ -142,7 +155,11 @@ impl Cached {
             Err(error) => return Err(error.into()),
         }
         // A wrong outline is ignored.
-        let kept = if length <= BLOCK { Vec::new() } else { fs::read(path.with_extension("out")).unwrap_or_default() };
+        let kept = if length <= BLOCK {
+            Vec::new()
+        } else {
+            fs::read(path.with_extension("out")).unwrap_or_default()
+        };
         let _ = cached.set_outline(&kept);
         Ok(cached)
     }
@@ -172,13 +189,21 @@ impl Cached {
     pub fn observe(&self) -> Observation {
         // Do not wait for the lock of an incomplete file: a write may hold it for a long time, and such a file is not
         // sealed anyway.
-        let state = if self.holds(0, u64::MAX) { Ok(lock(&self.state)) } else { self.state.try_lock() };
+        let state = if self.holds(0, u64::MAX) {
+            Ok(lock(&self.state))
+        } else {
+            self.state.try_lock()
+        };
         if let Ok(mut state) = state
             && self.detect_changes(&mut state).is_ok()
         {
             return self.observation(&state);
         }
-        Observation { modifications: self.modifications.load(Ordering::Acquire), sealed: None, is_borrowed: false }
+        Observation {
+            modifications: self.modifications.load(Ordering::Acquire),
+            sealed: None,
+            is_borrowed: false,
+        }
     }
 
     fn observation(&self, state: &CachedState) -> Observation {
@@ -197,7 +222,9 @@ impl Cached {
         if state.location != Location::Partial || state.fingerprint.is_some() {
             return Ok(state.location == Location::Borrowed);
         }
-        let Some(path) = self.shared.lent(self.file, self.length) else { return Ok(false) };
+        let Some(path) = self.shared.lent(self.file, self.length) else {
+            return Ok(false);
+        };
         let outline = fs::read(path.with_extension("out")).unwrap_or_default();
         if self.borrowed.set(path).is_err() {
             return Ok(false);
@@ -219,7 +246,9 @@ impl Cached {
     /// not sealed.
     pub fn was_changed_since(&self, observation: &Observation) -> bool {
         let is_unchanged = match &observation.sealed {
-            Some(sealed) => self.fingerprint_now(observation).is_some_and(|now| now.has_content_of(sealed)),
+            Some(sealed) => self
+                .fingerprint_now(observation)
+                .is_some_and(|now| now.has_content_of(sealed)),
             None => self.detect_changes(&mut lock(&self.state)).is_ok(),
         };
         // Load the counter last, so that it includes any change that was repaired before the check above.
@@ -235,7 +264,9 @@ impl Cached {
 
     fn fingerprint_now(&self, observation: &Observation) -> Option<Fingerprint> {
         let borrowed = self.borrowed.get().filter(|_| observation.is_borrowed);
-        fs::symlink_metadata(borrowed.unwrap_or(&self.named)).ok().map(|found| Fingerprint::of(&found))
+        fs::symlink_metadata(borrowed.unwrap_or(&self.named))
+            .ok()
+            .map(|found| Fingerprint::of(&found))
     }
 
     /// The hash of the whole file, once it is verified.
@@ -256,9 +287,13 @@ impl Cached {
         if is_new && !bytes.is_empty() && location != Location::Borrowed {
             let CacheShared { disk, layout, .. } = &*self.shared;
             let temporary = layout.staging().join(format!("{}.out", self.file));
-            let stored = disk
-                .make_directory(&layout.partial())
-                .and_then(|()| disk.replace(&temporary, &self.path(location).with_extension("out"), bytes));
+            let stored = disk.make_directory(&layout.partial()).and_then(|()| {
+                disk.replace(
+                    &temporary,
+                    &self.path(location).with_extension("out"),
+                    bytes,
+                )
+            });
             if let Err(error) = stored {
                 tracing::warn!(%error, file = %self.file, "cannot store the outline");
             }
@@ -272,7 +307,9 @@ impl Cached {
         let _reading = self.reading.read().unwrap_or_else(PoisonError::into_inner);
         // Since the caller's check, a borrowed file may have been replaced by an empty one, whose holes read as zeros.
         let end = offset.saturating_add(bytes.len() as u64).min(self.length);
-        if (offset / BLOCK..end.div_ceil(BLOCK)).any(|block| self.state(block) == BlockState::Absent) {
+        if (offset / BLOCK..end.div_ceil(BLOCK))
+            .any(|block| self.state(block) == BlockState::Absent)
+        {
             return Err(io::Error::other("the cached blocks were discarded"));
         }
         file.read_exact_at(bytes, offset)
@@ -285,15 +322,24 @@ impl Cached {
         }
         let state = lock(&self.state);
         let is_written = matches!(state.location, Location::Partial | Location::Repairing);
-        let file = OpenOptions::new().read(true).write(is_written).open(self.path(state.location))?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(is_written)
+            .open(self.path(state.location))?;
         Ok(self.keep_open(file))
     }
 
     /// Verifies a block and writes it. A wrong block is an error and is not written.
     pub fn fill(&self, block: u64, bytes: &[u8]) -> Result<(), StoreError> {
-        let outline = self.outline.get().ok_or(StoreError::OutlineUnknown(self.file))?;
+        let outline = self
+            .outline
+            .get()
+            .ok_or(StoreError::OutlineUnknown(self.file))?;
         if !outline.holds(block, bytes) {
-            return Err(StoreError::Mismatch(format!("block {block} of {} does not match the file", self.file)));
+            return Err(StoreError::Mismatch(format!(
+                "block {block} of {} does not match the file",
+                self.file
+            )));
         }
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
@@ -306,8 +352,11 @@ impl Cached {
             self.blocks.set(block, BlockState::Held);
             self.is_filled.store(true, Ordering::Relaxed);
             self.set_hash(outline, bytes);
-            let is_half_held = self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2;
-            if is_half_held && self.length <= self.shared.preallocated_size_max.load(Ordering::Relaxed) {
+            let is_half_held =
+                self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2;
+            if is_half_held
+                && self.length <= self.shared.preallocated_size_max.load(Ordering::Relaxed)
+            {
                 // A file that is half complete will probably be read to its end. A full disk is reported by later
                 // writes.
                 let _ = self.shared.disk.preallocate(&file, self.length);
@@ -322,7 +371,10 @@ impl Cached {
         // Readers take this lock after that of the state is released.
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
-        if state.location != Location::Partial || self.state(block) != BlockState::Held || self.is_whole() {
+        if state.location != Location::Partial
+            || self.state(block) != BlockState::Held
+            || self.is_whole()
+        {
             return Ok(false);
         }
         let file = self.writable(&mut state)?;
@@ -353,7 +405,10 @@ impl Cached {
     /// Verifies an unverified block and returns whether it is held. A wrong block becomes absent; one that another process
     /// changed meanwhile stays unverified.
     pub fn recheck(&self, block: u64) -> Result<bool, StoreError> {
-        let outline = self.outline.get().ok_or(StoreError::OutlineUnknown(self.file))?;
+        let outline = self
+            .outline
+            .get()
+            .ok_or(StoreError::OutlineUnknown(self.file))?;
         let resets = {
             let mut state = lock(&self.state);
             self.detect_changes(&mut state)?;
@@ -364,7 +419,9 @@ impl Cached {
         };
         let mut bytes = vec![0; (self.length - block * BLOCK).min(BLOCK) as usize];
         // A read error, or a file that is too short, counts as a wrong block.
-        let read = self.file().and_then(|file| file.read_exact_at(&mut bytes, block * BLOCK));
+        let read = self
+            .file()
+            .and_then(|file| file.read_exact_at(&mut bytes, block * BLOCK));
         let is_right = read.is_ok() && outline.holds(block, &bytes);
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
@@ -412,11 +469,16 @@ impl Cached {
 
     /// Calls `place` to link or copy the sealed file. Returns `None` if the file is not sealed or has changed; the
     /// caller must then discard the link or copy.
-    pub fn place(&self, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Option<Observation>> {
+    pub fn place(
+        &self,
+        place: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<Option<Observation>> {
         // Locked during the whole call, because a concurrent link would look like a change.
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
-        let Some(before) = state.fingerprint.filter(|_| self.is_sealed_in(&state)) else { return Ok(None) };
+        let Some(before) = state.fingerprint.filter(|_| self.is_sealed_in(&state)) else {
+            return Ok(None);
+        };
         let path = self.path(state.location);
         place(&path)?;
         let after = Fingerprint::of(&fs::symlink_metadata(&path)?);
@@ -433,11 +495,21 @@ impl Cached {
         self.detect_changes(&mut state)?;
         let (true, Some(hash)) = (self.is_whole(), self.hash()) else {
             let (held, count) = (self.blocks.held(), self.blocks.count());
-            return Err(StoreError::Mismatch(format!("only {held} of {count} blocks are complete")));
+            return Err(StoreError::Mismatch(format!(
+                "only {held} of {count} blocks are complete"
+            )));
         };
-        let committed = CommittedFile { file: self.file, hash, length: self.length, already_there: false };
+        let committed = CommittedFile {
+            file: self.file,
+            hash,
+            length: self.length,
+            already_there: false,
+        };
         if matches!(state.location, Location::Sealed | Location::Borrowed) {
-            return Ok(CommittedFile { already_there: true, ..committed });
+            return Ok(CommittedFile {
+                already_there: true,
+                ..committed
+            });
         }
         let CacheShared { disk, layout, .. } = &*self.shared;
         let from = self.path(state.location);
@@ -464,7 +536,10 @@ impl Cached {
     /// Whether `hash` and `length` are consistent with everything known about this file.
     pub(super) fn may_be(&self, hash: Option<Hash>, length: u64) -> bool {
         self.length == length
-            && hash.is_none_or(|asked| self.hash().map_or(self.expected == Expected::Hash(asked), |is| is == asked))
+            && hash.is_none_or(|asked| {
+                self.hash()
+                    .map_or(self.expected == Expected::Hash(asked), |is| is == asked)
+            })
     }
 
     fn set_outline(&self, bytes: &[u8]) -> Result<(), OutlineError> {
@@ -481,7 +556,9 @@ impl Cached {
     /// Sets the hash of a file of one block, once the block is verified.
     fn set_hash(&self, outline: &Outline, block: &[u8]) {
         if self.hash.get().is_none() {
-            let _ = self.hash.set(outline.root().unwrap_or_else(|| hash_bytes(block)));
+            let _ = self
+                .hash
+                .set(outline.root().unwrap_or_else(|| hash_bytes(block)));
         }
     }
 
@@ -514,8 +591,12 @@ impl Cached {
         // Adding or removing a link changes the metadata but not the content. Only sealed and borrowed files have
         // links.
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
-        let has_content_of = |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));
-        if state.fingerprint.is_some_and(|known| !has_content_of(known)) {
+        let has_content_of =
+            |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));
+        if state
+            .fingerprint
+            .is_some_and(|known| !has_content_of(known))
+        {
             self.modifications.fetch_add(1, Ordering::AcqRel);
         }
         if state.fingerprint.map(|known| known.inode) != found.map(|found| found.inode) {
@@ -529,7 +610,9 @@ impl Cached {
         }
         state.fingerprint = found;
         state.resets += 1;
-        if state.location != Location::Partial && found.is_some_and(|found| found.length != self.length) {
+        if state.location != Location::Partial
+            && found.is_some_and(|found| found.length != self.length)
+        {
             // Writing the last block again restores the length.
             self.blocks.set(self.blocks.count() - 1, BlockState::Absent);
         }
@@ -592,8 +675,13 @@ impl Cached {
 
     /// Marks the blocks that are completely within the range as unverified.
     fn mark_unverified(&self, range: std::ops::Range<u64>) {
-        let end = if range.end >= self.length { self.blocks.count() } else { range.end / BLOCK };
-        (range.start.div_ceil(BLOCK)..end).for_each(|block| self.blocks.set(block, BlockState::Unverified));
+        let end = if range.end >= self.length {
+            self.blocks.count()
+        } else {
+            range.end / BLOCK
+        };
+        (range.start.div_ceil(BLOCK)..end)
+            .for_each(|block| self.blocks.set(block, BlockState::Unverified));
     }
 
     fn is_sealed_in(&self, state: &CachedState) -> bool {
@@ -604,7 +692,11 @@ impl Cached {
         match location {
             Location::Partial => self.shared.layout.part_of(self.file),
             Location::Sealed | Location::Repairing => self.named.clone(),
-            Location::Borrowed => self.borrowed.get().expect("set when the file was borrowed").clone(),
+            Location::Borrowed => self
+                .borrowed
+                .get()
+                .expect("set when the file was borrowed")
+                .clone(),
         }
     }
 }

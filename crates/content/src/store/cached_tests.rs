@@ -30,11 +30,18 @@ impl Remote {
         let mut hasher = OutlineHasher::default();
         hasher.update(&content);
         let hash = hash_bytes(&content);
-        Self { hash, file: FileId::of(hash), outline: hasher.finish().encode(), content }
+        Self {
+            hash,
+            file: FileId::of(hash),
+            outline: hasher.finish().encode(),
+            content,
+        }
     }
 
     fn in_cache(&self, store: &Store) -> Arc<Cached> {
-        store.cached(self.file, Some(self.hash), self.content.len() as u64).expect("opened")
+        store
+            .cached(self.file, Some(self.hash), self.content.len() as u64)
+            .expect("opened")
     }
 
     fn block(&self, block: u64) -> &[u8] {
@@ -76,7 +83,11 @@ fn part(dir: &Path, remote: &Remote) -> PathBuf {
 fn flip(path: &Path, at: u64) {
     let rights = fs::metadata(path).expect("found").permissions();
     fs::set_permissions(path, Permissions::from_mode(0o600)).expect("permitted");
-    let file = OpenOptions::new().read(true).write(true).open(path).expect("permitted");
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("permitted");
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).expect("found");
     file.write_all_at(&[byte[0] ^ 1], at).expect("written");
@@ -89,31 +100,65 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
     let store = open(dir.path());
     let remote = Remote::new(3 * MIB + 7);
     let cached = remote.in_cache(&store);
-    assert!(!part(dir.path(), &remote).exists(), "an unused file takes no disk space");
-    assert!(matches!(cached.fill(3, remote.block(3)), Err(StoreError::OutlineUnknown(_))));
+    assert!(
+        !part(dir.path(), &remote).exists(),
+        "an unused file takes no disk space"
+    );
+    assert!(matches!(
+        cached.fill(3, remote.block(3)),
+        Err(StoreError::OutlineUnknown(_))
+    ));
     assert!(cached.take_outline(&remote.outline[1..]).is_err());
     cached.take_outline(&remote.outline).expect("valid");
     assert_eq!(cached.hash(), Some(remote.hash));
     cached.fill(3, remote.block(3)).expect("valid");
-    assert!(matches!(cached.fill(1, remote.block(0)), Err(StoreError::Mismatch(_))));
-    assert_eq!(cached.state(1), BlockState::Absent, "a wrong block is not written");
+    assert!(matches!(
+        cached.fill(1, remote.block(0)),
+        Err(StoreError::Mismatch(_))
+    ));
+    assert_eq!(
+        cached.state(1),
+        BlockState::Absent,
+        "a wrong block is not written"
+    );
     cached.fill(1, remote.block(1)).expect("valid");
-    assert!(cached.holds(MIB as u64 + 5, 100) && cached.holds(3 * MIB as u64, 1 << 40) && !cached.holds(0, 4 << 20));
+    assert!(
+        cached.holds(MIB as u64 + 5, 100)
+            && cached.holds(3 * MIB as u64, 1 << 40)
+            && !cached.holds(0, 4 << 20)
+    );
     assert!(!cached.holds(2 * MIB as u64 - 1, 2) && !cached.is_whole() && !cached.is_sealed());
     let mut bytes = [0; 7];
     cached.read_at(&mut bytes, 3 * MIB as u64).expect("held");
     assert_eq!(bytes, remote.content[3 * MIB..]);
-    assert!(matches!(store.seal(&cached), Err(StoreError::Mismatch(_))), "an incomplete file is not sealed");
+    assert!(
+        matches!(store.seal(&cached), Err(StoreError::Mismatch(_))),
+        "an incomplete file is not sealed"
+    );
     cached.fill(0, remote.block(0)).expect("valid");
     cached.fill(2, remote.block(2)).expect("valid");
     assert!(!cached.is_sealed());
     let committed = store.seal(&cached).expect("complete");
-    assert_eq!((committed.file, committed.hash, committed.length), (remote.file, remote.hash, cached.length));
+    assert_eq!(
+        (committed.file, committed.hash, committed.length),
+        (remote.file, remote.hash, cached.length)
+    );
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     let metadata = fs::metadata(store.path(remote.file).expect("found")).expect("found");
-    assert_eq!((metadata.permissions().mode() & 0o7777, metadata.mtime()), (0o444, 315_619_200));
-    assert_eq!(store.outline(remote.file).expect("stored").encode(), remote.outline);
-    assert_eq!(fs::read_dir(dir.path().join("partial")).expect("found").count(), 0);
+    assert_eq!(
+        (metadata.permissions().mode() & 0o7777, metadata.mtime()),
+        (0o444, 315_619_200)
+    );
+    assert_eq!(
+        store.outline(remote.file).expect("stored").encode(),
+        remote.outline
+    );
+    assert_eq!(
+        fs::read_dir(dir.path().join("partial"))
+            .expect("found")
+            .count(),
+        0
+    );
 }
 
 #[test]
@@ -123,7 +168,10 @@ fn files_of_all_sizes_around_a_block_are_cached() {
         let store = open(dir.path());
         let remote = Remote::new(length);
         let cached = remote.complete(&store).expect("complete");
-        assert!(cached.is_sealed() && remote.is_read_right(&cached), "{length}");
+        assert!(
+            cached.is_sealed() && remote.is_read_right(&cached),
+            "{length}"
+        );
         drop(store);
         let store = open(dir.path());
         let cached = remote.in_cache(&store);
@@ -138,7 +186,10 @@ fn a_file_of_one_block_needs_only_its_id() {
     let store = open(dir.path());
     let remote = Remote::new(100);
     let cached = store.cached(remote.file, None, 100).expect("opened");
-    assert!(matches!(cached.fill(0, &[7; 100]), Err(StoreError::Mismatch(_))));
+    assert!(matches!(
+        cached.fill(0, &[7; 100]),
+        Err(StoreError::Mismatch(_))
+    ));
     cached.fill(0, &remote.content).expect("valid");
     assert_eq!(store.seal(&cached).expect("complete").hash, remote.hash);
 }
@@ -154,15 +205,24 @@ fn blocks_are_unverified_after_a_restart() {
         for block in [1, 4] {
             cached.fill(block, remote.block(block)).expect("valid");
         }
-        let room = fs::metadata(part(dir.path(), &remote)).expect("found").blocks() * 512;
-        assert!(room < 3 * MIB as u64, "absent blocks take no disk space: {room}");
+        let room = fs::metadata(part(dir.path(), &remote))
+            .expect("found")
+            .blocks()
+            * 512;
+        assert!(
+            room < 3 * MIB as u64,
+            "absent blocks take no disk space: {room}"
+        );
     }
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
     let states: Vec<BlockState> = (0..5).map(|block| cached.state(block)).collect();
     use BlockState::{Absent, Held, Unverified};
     assert_eq!(states, [Absent, Unverified, Absent, Absent, Unverified]);
-    assert!(!cached.holds(MIB as u64, 1), "unverified blocks are not held");
+    assert!(
+        !cached.holds(MIB as u64, 1),
+        "unverified blocks are not held"
+    );
     assert!(cached.outline().is_some(), "the outline is stored");
     assert!(cached.recheck(1).expect("verified") && !cached.recheck(0).expect("absent"));
     assert_eq!(cached.state(1), Held);
@@ -190,7 +250,10 @@ fn damage_of_a_partial_file_is_detected_and_repaired() {
     assert!(cached.holds(0, 2 * MIB as u64));
     flip(&part(dir.path(), &remote), MIB as u64);
     assert!(!cached.is_sealed());
-    assert_eq!((cached.state(0), cached.state(1)), (BlockState::Unverified, BlockState::Unverified));
+    assert_eq!(
+        (cached.state(0), cached.state(1)),
+        (BlockState::Unverified, BlockState::Unverified)
+    );
     assert!(cached.recheck(0).expect("verified") && !cached.recheck(1).expect("verified"));
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
@@ -207,20 +270,34 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
     flip(&path, MIB as u64 + 9);
     assert!(!cached.is_sealed() && !cached.holds(0, 1));
     assert!(!cached.check().expect("verified"));
-    assert_eq!((cached.state(0), cached.state(1)), (BlockState::Held, BlockState::Absent));
+    assert_eq!(
+        (cached.state(0), cached.state(1)),
+        (BlockState::Held, BlockState::Absent)
+    );
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     let metadata = fs::metadata(&path).expect("found");
-    assert_eq!((metadata.ino(), metadata.permissions().mode() & 0o7777), (inode, 0o444));
+    assert_eq!(
+        (metadata.ino(), metadata.permissions().mode() & 0o7777),
+        (inode, 0o444)
+    );
     // Shortened.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
-    OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(10)).expect("cut");
+    OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .and_then(|file| file.set_len(10))
+        .expect("cut");
     assert!(!cached.is_sealed());
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     // Extended.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
-    OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(b"!")).expect("appended");
+    OpenOptions::new()
+        .append(true)
+        .open(&path)
+        .and_then(|mut file| file.write_all(b"!"))
+        .expect("appended");
     assert!(!cached.is_sealed() && !cached.check().expect("verified"));
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
@@ -244,12 +321,20 @@ fn blocks_with_extents_but_wrong_data_are_detected() {
     }
     // A power failure may leave a block of zeroes, or half a block.
     let path = part(dir.path(), &remote);
-    let file = OpenOptions::new().write(true).open(&path).expect("permitted");
-    file.write_all_at(&vec![0; MIB], MIB as u64).expect("written");
-    file.write_all_at(&remote.block(2)[..MIB / 2], 2 * MIB as u64).expect("written");
+    let file = OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .expect("permitted");
+    file.write_all_at(&vec![0; MIB], MIB as u64)
+        .expect("written");
+    file.write_all_at(&remote.block(2)[..MIB / 2], 2 * MIB as u64)
+        .expect("written");
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
-    assert_eq!((cached.state(1), cached.state(2)), (BlockState::Unverified, BlockState::Absent));
+    assert_eq!(
+        (cached.state(1), cached.state(2)),
+        (BlockState::Unverified, BlockState::Absent)
+    );
     assert!(cached.recheck(0).expect("verified") && !cached.recheck(1).expect("verified"));
     remote.complete(&store).expect("complete");
     assert!(remote.is_read_right(&cached));
@@ -286,8 +371,12 @@ fn an_evicted_file_frees_its_disk_space_and_can_be_fetched_again() {
     let cached = lazy.in_cache(&store);
     cached.take_outline(&lazy.outline).expect("valid");
     cached.fill(0, lazy.block(0)).expect("valid");
-    let used: Vec<(FileId, bool)> =
-        store.usage().expect("listed").into_iter().map(|(file, bytes)| (file, bytes >= MIB as u64)).collect();
+    let used: Vec<(FileId, bool)> = store
+        .usage()
+        .expect("listed")
+        .into_iter()
+        .map(|(file, bytes)| (file, bytes >= MIB as u64))
+        .collect();
     assert_eq!(used.len(), 2);
     assert!(used.contains(&(whole.file, true)) && used.contains(&(lazy.file, true)));
     for (remote, size) in [(&whole, 2 * MIB as u64), (&lazy, MIB as u64)] {
@@ -310,15 +399,28 @@ fn a_wrong_hash_or_length_is_refused_once_the_right_one_is_known() {
     assert!(remote.file.names(other));
     let length = remote.content.len() as u64;
     // A wrong hash or length before the first block must not affect later callers.
-    let wrong = store.cached(remote.file, Some(other), length).expect("not known to be wrong");
+    let wrong = store
+        .cached(remote.file, Some(other), length)
+        .expect("not known to be wrong");
     assert!(wrong.take_outline(&remote.outline).is_err());
-    let wrong = store.cached(remote.file, None, 5).expect("not known to be wrong");
+    let wrong = store
+        .cached(remote.file, None, 5)
+        .expect("not known to be wrong");
     assert!(wrong.fill(0, &remote.content[..5]).is_err());
     let cached = remote.in_cache(&store);
     cached.take_outline(&remote.outline).expect("valid");
-    assert!(matches!(store.cached(remote.file, Some(other), length), Err(StoreError::ExistsDifferent { .. })));
-    assert!(matches!(store.cached(remote.file, None, 5), Err(StoreError::Mismatch(_))));
-    assert!(Arc::ptr_eq(&cached, &store.cached(remote.file, None, length).expect("the same")));
+    assert!(matches!(
+        store.cached(remote.file, Some(other), length),
+        Err(StoreError::ExistsDifferent { .. })
+    ));
+    assert!(matches!(
+        store.cached(remote.file, None, 5),
+        Err(StoreError::Mismatch(_))
+    ));
+    assert!(Arc::ptr_eq(
+        &cached,
+        &store.cached(remote.file, None, length).expect("the same")
+    ));
 }
 
 #[test]
@@ -332,7 +434,10 @@ fn the_number_of_open_files_is_limited() {
             (remote, cached)
         })
         .collect();
-    assert!(all.iter().all(|(remote, cached)| remote.is_read_right(cached)));
+    assert!(
+        all.iter()
+            .all(|(remote, cached)| remote.is_read_right(cached))
+    );
     let open = fs::read_dir("/proc/self/fd").expect("listed").count();
     assert!(open < 350, "{open}");
 }
@@ -362,7 +467,12 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
     let cached = remote.complete(&store).expect("no fault any more");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     assert_eq!(store.list(), [(remote.file, remote.content.len() as u64)]);
-    assert_eq!(fs::read_dir(dir.path().join("partial")).expect("found").count(), 0);
+    assert_eq!(
+        fs::read_dir(dir.path().join("partial"))
+            .expect("found")
+            .count(),
+        0
+    );
     hit
 }
 
@@ -373,7 +483,15 @@ fn a_file_can_be_completed_after_a_crash_or_a_full_disk_at_any_step() {
     // Directory, outline (create, write, rename), open, size, 3 writes with a reservation between, hash, seal, 2
     // directories, 2 renames; nothing is synced.
     assert_eq!((0..).take_while(crash).count(), 16);
-    let refuse = |step: &usize| survives(&remote, Fault::Refuse { step: *step, errno: libc::ENOSPC });
+    let refuse = |step: &usize| {
+        survives(
+            &remote,
+            Fault::Refuse {
+                step: *step,
+                errno: libc::ENOSPC,
+            },
+        )
+    };
     assert_eq!((0..).take_while(refuse).count(), 16);
 }
 
@@ -383,7 +501,12 @@ fn a_new_link_leaves_a_file_sealed_and_a_write_through_it_does_not() {
     let store = open(dir.path());
     let remote = Remote::new(MIB + 1);
     let cached = remote.complete(&store).expect("complete");
-    let link = |name: &str| cached.place(|path| fs::hard_link(path, dir.path().join(name))).expect("linked").is_some();
+    let link = |name: &str| {
+        cached
+            .place(|path| fs::hard_link(path, dir.path().join(name)))
+            .expect("linked")
+            .is_some()
+    };
     assert!(link("a") && link("b"));
     assert!(cached.is_sealed());
     flip(&dir.path().join("a"), 9);
@@ -398,7 +521,11 @@ fn a_new_link_leaves_a_file_sealed_and_a_write_through_it_does_not() {
         flip(path, 3);
         Ok(())
     });
-    assert_eq!(copied.expect("copied"), None, "the file was modified while it was copied");
+    assert_eq!(
+        copied.expect("copied"),
+        None,
+        "the file was modified while it was copied"
+    );
 }
 
 #[test]
@@ -417,13 +544,19 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
     let path = store.path(remote.file).expect("found");
     fs::hard_link(&path, dir.path().join("a")).expect("linked");
     fs::remove_file(dir.path().join("a")).expect("removed");
-    assert!(![in_part, sealed].iter().any(|observation| cached.was_changed_since(observation)));
+    assert!(
+        ![in_part, sealed]
+            .iter()
+            .any(|observation| cached.was_changed_since(observation))
+    );
     flip(&path, 9);
     assert!(cached.was_changed_since(&sealed), "before any other check");
     assert!(!cached.check().expect("verified"));
     let cached = remote.complete(&store).expect("repaired");
     assert!(
-        [in_part, sealed].iter().all(|observation| cached.was_changed_since(observation)),
+        [in_part, sealed]
+            .iter()
+            .all(|observation| cached.was_changed_since(observation)),
         "programs may have read the wrong content"
     );
     let again = cached.observe();
@@ -438,7 +571,9 @@ fn lender(remote: &Remote) -> (tempfile::TempDir, PathBuf) {
     let store = Store::open(dir.path(), NodeId([2; 16])).expect("opened");
     store.begin(1, None).expect("begun");
     store.write(1, 0, &remote.content).expect("written");
-    store.commit(1, Expected::Hash(remote.hash), remote.content.len() as u64).expect("right");
+    store
+        .commit(1, Expected::Hash(remote.hash), remote.content.len() as u64)
+        .expect("right");
     let path = store.path(remote.file).expect("found");
     (dir, path)
 }
@@ -452,19 +587,41 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
     assert!(!cached.borrow().expect("no lender"), "there are no lenders");
     store.borrow_from(&[lender.path().to_owned()]);
     assert!(cached.borrow().expect("found"));
-    assert_eq!(cached.state(3), BlockState::Unverified, "it is not verified yet");
+    assert_eq!(
+        cached.state(3),
+        BlockState::Unverified,
+        "it is not verified yet"
+    );
     assert!(cached.outline().is_some(), "the lender has it");
     assert!(!cached.is_sealed() && store.borrowed(remote.file).is_none());
     let before = fs::metadata(&path).expect("found");
     let cached = remote.complete(&store).expect("valid");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     assert!(store.borrowed(remote.file).is_some());
-    let copied = cached.place(|from| fs::copy(from, dir.path().join("copy")).map(drop)).expect("read");
+    let copied = cached
+        .place(|from| fs::copy(from, dir.path().join("copy")).map(drop))
+        .expect("read");
     assert!(copied.is_some());
-    assert_eq!((store.size_on_disk(remote.file), store.list()), (0, vec![]), "it takes no space in the cache");
+    assert_eq!(
+        (store.size_on_disk(remote.file), store.list()),
+        (0, vec![]),
+        "it takes no space in the cache"
+    );
     let after = fs::metadata(&path).expect("found");
-    let look = |found: &fs::Metadata| (found.ino(), found.mtime(), found.ctime(), found.nlink(), found.mode());
-    assert_eq!(look(&before), look(&after), "the lender's file is unchanged");
+    let look = |found: &fs::Metadata| {
+        (
+            found.ino(),
+            found.mtime(),
+            found.ctime(),
+            found.nlink(),
+            found.mode(),
+        )
+    };
+    assert_eq!(
+        look(&before),
+        look(&after),
+        "the lender's file is unchanged"
+    );
     store.evict(remote.file).expect("evicted");
     assert_eq!(fs::read(&path).expect("found"), remote.content);
 }
@@ -481,12 +638,22 @@ fn a_damaged_borrowed_file_is_replaced_by_a_copy_and_never_written() {
     assert!(cached.borrow().expect("found"));
     assert!(cached.recheck(4).expect("read") && !cached.recheck(5).expect("read"));
     cached.fill(5, remote.block(5)).expect("valid");
-    assert_eq!((cached.state(5), cached.state(4)), (BlockState::Held, BlockState::Absent), "the cache starts a copy");
-    cached.read_at(&mut [0; 8], 4 * MIB as u64).expect_err("a reader that saw block 4 as held gets no zeros");
+    assert_eq!(
+        (cached.state(5), cached.state(4)),
+        (BlockState::Held, BlockState::Absent),
+        "the cache starts a copy"
+    );
+    cached
+        .read_at(&mut [0; 8], 4 * MIB as u64)
+        .expect_err("a reader that saw block 4 as held gets no zeros");
     assert!(part(dir.path(), &remote).exists() && !cached.borrow().expect("found"));
     let cached = remote.complete(&store).expect("valid");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
-    assert_eq!(fs::read(&path).expect("found"), rotten, "the lender's file is unchanged");
+    assert_eq!(
+        fs::read(&path).expect("found"),
+        rotten,
+        "the lender's file is unchanged"
+    );
 }
 
 #[test]

@@ -29,14 +29,28 @@ struct VerifiedFile {
 impl Store {
     /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload if the store has
     /// the expected file already. An upload whose content differs from `expected` is aborted.
-    pub fn commit(&self, upload: u64, expected: Expected, length: u64) -> Result<CommittedFile, StoreError> {
-        self.commit_each(&[Commit { upload, expected, length }]).pop().expect("one result for each")
+    pub fn commit(
+        &self,
+        upload: u64,
+        expected: Expected,
+        length: u64,
+    ) -> Result<CommittedFile, StoreError> {
+        self.commit_each(&[Commit {
+            upload,
+            expected,
+            length,
+        }])
+        .pop()
+        .expect("one result for each")
     }
 
     /// Like `commit`, for several uploads with one sync. Returns a result for each.
     pub fn commit_each(&self, commits: &[Commit]) -> Vec<Result<CommittedFile, StoreError>> {
         let mut ready = Vec::with_capacity(commits.len());
-        let found: Vec<_> = commits.iter().map(|commit| self.end(commit, &mut ready)).collect();
+        let found: Vec<_> = commits
+            .iter()
+            .map(|commit| self.end(commit, &mut ready))
+            .collect();
         let mut published = self.publish(&ready).into_iter();
         let mut answers = Vec::with_capacity(commits.len());
         for (commit, found) in commits.iter().zip(found) {
@@ -46,7 +60,10 @@ impl Store {
                 Err(error) => Err(error),
             };
             match &answer {
-                Ok(CommittedFile { already_there: false, .. }) => {
+                Ok(CommittedFile {
+                    already_there: false,
+                    ..
+                }) => {
                     lock(&self.uploads).remove(&commit.upload);
                 }
                 // Another thread may be committing it.
@@ -59,9 +76,17 @@ impl Store {
     }
 
     /// Returns the file if the store has it already, otherwise verifies the upload and adds it to `ready`.
-    fn end(&self, commit: &Commit, ready: &mut Vec<VerifiedFile>) -> Result<Option<CommittedFile>, StoreError> {
+    fn end(
+        &self,
+        commit: &Commit,
+        ready: &mut Vec<VerifiedFile>,
+    ) -> Result<Option<CommittedFile>, StoreError> {
         self.check_disk()?;
-        let Commit { upload, expected, length } = *commit;
+        let Commit {
+            upload,
+            expected,
+            length,
+        } = *commit;
         let found = match expected {
             Expected::Hash(hash) => self.find(hash)?,
             Expected::Id(file) if self.have(file) => self.find(self.stat(file)?.hash)?,
@@ -70,10 +95,17 @@ impl Store {
         if found.is_some() {
             return Ok(found);
         }
-        let shared = lock(&self.uploads).get(&upload).cloned().ok_or_else(|| match expected {
-            Expected::Hash(hash) if self.have(FileId::of(hash)) => StoreError::Unchecked(FileId::of(hash)),
-            Expected::Hash(_) | Expected::Id(_) | Expected::Anything => StoreError::UploadUnknown(upload),
-        })?;
+        let shared = lock(&self.uploads)
+            .get(&upload)
+            .cloned()
+            .ok_or_else(|| match expected {
+                Expected::Hash(hash) if self.have(FileId::of(hash)) => {
+                    StoreError::Unchecked(FileId::of(hash))
+                }
+                Expected::Hash(_) | Expected::Id(_) | Expected::Anything => {
+                    StoreError::UploadUnknown(upload)
+                }
+            })?;
         let mut state = lock(&shared);
         if state.is_ending {
             return Err(StoreError::UploadUnknown(upload));
@@ -83,13 +115,26 @@ impl Store {
             self.disk.truncate(&state.file, length)?;
         }
         state.is_ending = true;
-        ready.push(VerifiedFile { file: state.file.clone(), from: state.path.clone(), hash, outline });
+        ready.push(VerifiedFile {
+            file: state.file.clone(),
+            from: state.path.clone(),
+            hash,
+            outline,
+        });
         Ok(None)
     }
 
-    fn verify(&self, state: &StoreUpload, expected: Expected, length: u64) -> Result<(Hash, Outline), StoreError> {
+    fn verify(
+        &self,
+        state: &StoreUpload,
+        expected: Expected,
+        length: u64,
+    ) -> Result<(Hash, Outline), StoreError> {
         if state.held != length {
-            return Err(StoreError::Mismatch(format!("received {} of {length} bytes", state.held)));
+            return Err(StoreError::Mismatch(format!(
+                "received {} of {length} bytes",
+                state.held
+            )));
         }
         let hash = state.hasher.hash();
         if expected.is_met_by(hash) {
@@ -100,7 +145,9 @@ impl Store {
             Expected::Id(file) => file.to_string(),
             Expected::Anything => "anything".into(),
         };
-        Err(StoreError::Mismatch(format!("expected {expected}, found hash {hash}")))
+        Err(StoreError::Mismatch(format!(
+            "expected {expected}, found hash {hash}"
+        )))
     }
 
     /// Makes files durable and visible, and returns a result for each. The order matters: first the contents are
@@ -108,8 +155,12 @@ impl Store {
     /// only then do results report success.
     fn publish(&self, ready: &[VerifiedFile]) -> Vec<Result<CommittedFile, StoreError>> {
         let sealed: Vec<_> = ready.iter().map(|ready| self.seal_content(ready)).collect();
-        let contents: Vec<&File> =
-            ready.iter().zip(&sealed).filter(|(_, is)| is.is_ok()).map(|(it, _)| &*it.file).collect();
+        let contents: Vec<&File> = ready
+            .iter()
+            .zip(&sealed)
+            .filter(|(_, is)| is.is_ok())
+            .map(|(it, _)| &*it.file)
+            .collect();
         let is_durable = self.sync_contents(&contents).is_ok();
         let _publishing = lock(&self.publishing);
         let (mut placed, mut changed) = (BTreeMap::new(), BTreeSet::new());
@@ -123,9 +174,15 @@ impl Store {
         }
         // Sync even after a failure, because later commits expect existing directories to be durable.
         if self.sync_directories(&changed).is_err() {
-            answers.iter_mut().for_each(|answer| *answer = Err(StoreError::Bad));
+            answers
+                .iter_mut()
+                .for_each(|answer| *answer = Err(StoreError::Bad));
         }
-        for committed in answers.iter().flatten().filter(|committed| !committed.already_there) {
+        for committed in answers
+            .iter()
+            .flatten()
+            .filter(|committed| !committed.already_there)
+        {
             lock(&self.files).insert(committed.file, committed.length);
             // The file may have replaced a damaged one.
             lock(&self.maps).retain(|(id, _)| *id != committed.file);
@@ -146,15 +203,31 @@ impl Store {
         placed: &mut BTreeMap<FileId, CommittedFile>,
         changed: &mut BTreeSet<PathBuf>,
     ) -> Result<CommittedFile, StoreError> {
-        let VerifiedFile { from, hash, outline, .. } = ready;
+        let VerifiedFile {
+            from,
+            hash,
+            outline,
+            ..
+        } = ready;
         let (hash, id) = (*hash, FileId::of(*hash));
         if let Some(found) = self.find(hash)? {
             return Ok(found);
         }
         if let Some(twin) = placed.get(&id) {
             let (here, asked) = (twin.hash, hash);
-            let found = CommittedFile { already_there: true, ..*twin };
-            return if here == asked { Ok(found) } else { Err(StoreError::ExistsDifferent { file: id, here, asked }) };
+            let found = CommittedFile {
+                already_there: true,
+                ..*twin
+            };
+            return if here == asked {
+                Ok(found)
+            } else {
+                Err(StoreError::ExistsDifferent {
+                    file: id,
+                    here,
+                    asked,
+                })
+            };
         }
         let (directories, path) = self.layout.of(id);
         let mut parent = self.layout.files();
@@ -167,7 +240,12 @@ impl Store {
         self.keep_outline(id, outline);
         self.disk.rename(from, &path)?;
         changed.insert(parent);
-        let committed = CommittedFile { file: id, hash, length: outline.length(), already_there: false };
+        let committed = CommittedFile {
+            file: id,
+            hash,
+            length: outline.length(),
+            already_there: false,
+        };
         placed.insert(id, committed);
         Ok(committed)
     }
@@ -185,6 +263,8 @@ impl Store {
         if changed.len() > DIRECTORIES_SYNCED_MAX {
             return self.disk.sync_filesystem(&self.lock);
         }
-        changed.iter().try_for_each(|directory| self.disk.sync_directory(directory))
+        changed
+            .iter()
+            .try_for_each(|directory| self.disk.sync_directory(directory))
     }
 }

@@ -29,7 +29,10 @@ pub(super) struct Faults {
 
 impl Faults {
     pub(super) fn plan(fault: Fault) -> Self {
-        Self { planned: Some(fault), ..Self::default() }
+        Self {
+            planned: Some(fault),
+            ..Self::default()
+        }
     }
 
     pub(super) fn check(&mut self, step: Step) -> io::Result<()> {
@@ -52,22 +55,41 @@ fn open(dir: &Path) -> Store {
 }
 
 /// Stores `content` in pieces of `piece` bytes.
-fn put(store: &Store, upload: u64, content: &[u8], piece: usize) -> Result<CommittedFile, StoreError> {
+fn put(
+    store: &Store,
+    upload: u64,
+    content: &[u8],
+    piece: usize,
+) -> Result<CommittedFile, StoreError> {
     store.begin(upload, Some(content.len() as u64))?;
     for (number, bytes) in content.chunks(piece).enumerate() {
         store.write(upload, (number * piece) as u64, bytes)?;
     }
-    store.commit(upload, Expected::Hash(hash_bytes(content)), content.len() as u64)
+    store.commit(
+        upload,
+        Expected::Hash(hash_bytes(content)),
+        content.len() as u64,
+    )
 }
 
 /// Stores all `contents` with one commit, in uploads numbered from `upload`.
-fn put_each(store: &Store, upload: u64, contents: &[Vec<u8>]) -> Vec<Result<CommittedFile, StoreError>> {
+fn put_each(
+    store: &Store,
+    upload: u64,
+    contents: &[Vec<u8>],
+) -> Vec<Result<CommittedFile, StoreError>> {
     let mut commits = Vec::new();
     for (upload, content) in (upload..).zip(contents) {
         let length = content.len() as u64;
         // If this fails the upload is unknown at the commit.
-        let _ = store.begin(upload, Some(length)).and_then(|_| store.write(upload, 0, content));
-        commits.push(Commit { upload, expected: Expected::Hash(hash_bytes(content)), length });
+        let _ = store
+            .begin(upload, Some(length))
+            .and_then(|_| store.write(upload, 0, content));
+        commits.push(Commit {
+            upload,
+            expected: Expected::Hash(hash_bytes(content)),
+            length,
+        });
     }
     store.commit_each(&commits)
 }
@@ -76,7 +98,11 @@ fn is_whole(store: &Store, content: &[u8]) -> bool {
     let file = FileId::of(hash_bytes(content));
     match store.path(file) {
         Ok(path) => {
-            assert_eq!(std::fs::read(path).expect("found"), content, "a visible file is complete");
+            assert_eq!(
+                std::fs::read(path).expect("found"),
+                content,
+                "a visible file is complete"
+            );
             assert_eq!(store.stat(file).expect("found").hash, hash_bytes(content));
             true
         }
@@ -86,7 +112,10 @@ fn is_whole(store: &Store, content: &[u8]) -> bool {
 }
 
 fn staging_is_empty(dir: &Path) -> bool {
-    std::fs::read_dir(dir.join("staging")).expect("found").next().is_none()
+    std::fs::read_dir(dir.join("staging"))
+        .expect("found")
+        .next()
+        .is_none()
 }
 
 /// Stores a file with one fault, then restarts. Returns whether the fault was reached.
@@ -99,9 +128,15 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
         *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
         let result = put(&store, 2, content, piece);
         if store.disk.is_bad() {
-            assert!(matches!(store.begin(3, None), Err(StoreError::Bad)), "a bad store accepts no uploads");
             assert!(
-                matches!(store.stat(FileId::of(hash_bytes(before))), Err(StoreError::Bad)),
+                matches!(store.begin(3, None), Err(StoreError::Bad)),
+                "a bad store accepts no uploads"
+            );
+            assert!(
+                matches!(
+                    store.stat(FileId::of(hash_bytes(before))),
+                    Err(StoreError::Bad)
+                ),
                 "a bad store returns no files"
             );
         }
@@ -114,7 +149,10 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
     assert!(is_whole(&store, before), "an acknowledged file is missing");
     let there = is_whole(&store, content);
     assert!(there || result.is_err(), "an acknowledged file is missing");
-    assert!(!bad || result.is_err(), "a failed fsync is never acknowledged");
+    assert!(
+        !bad || result.is_err(),
+        "a failed fsync is never acknowledged"
+    );
     let again = put(&store, 4, content, piece).expect("no fault any more");
     assert_eq!(again.already_there, there);
     assert!(is_whole(&store, content));
@@ -123,14 +161,25 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
 
 #[test]
 fn a_crash_before_any_step_leaves_a_file_absent_or_complete() {
-    let steps = (0..).take_while(|step| survives(b"some bytes to keep", 7, Fault::Crash { step: *step })).count();
+    let steps = (0..)
+        .take_while(|step| survives(b"some bytes to keep", 7, Fault::Crash { step: *step }))
+        .count();
     // Create, reserve, 3 writes, hash, seal, sync, 2 directories with 2 syncs, rename, sync.
     assert_eq!(steps, 14);
 }
 
 #[test]
 fn a_full_disk_at_any_step_leaves_no_partial_file() {
-    let refuse = |step: &usize| survives(b"some bytes to keep", 7, Fault::Refuse { step: *step, errno: libc::ENOSPC });
+    let refuse = |step: &usize| {
+        survives(
+            b"some bytes to keep",
+            7,
+            Fault::Refuse {
+                step: *step,
+                errno: libc::ENOSPC,
+            },
+        )
+    };
     assert_eq!((0..).take_while(refuse).count(), 14);
 }
 
@@ -143,8 +192,15 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
         let answers = put_each(&store, 1, contents);
         for content in contents {
             let file = FileId::of(hash_bytes(content));
-            let is_acknowledged = answers.iter().flatten().any(|committed| committed.file == file);
-            assert_eq!(store.have(file), is_acknowledged, "only durable files are visible");
+            let is_acknowledged = answers
+                .iter()
+                .flatten()
+                .any(|committed| committed.file == file);
+            assert_eq!(
+                store.have(file),
+                is_acknowledged,
+                "only durable files are visible"
+            );
         }
         let hit = store.disk.faults.lock().expect("no panic").hit;
         (hit, answers, store.disk.is_bad())
@@ -152,8 +208,14 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
     let store = open(dir.path());
     assert!(staging_is_empty(dir.path()));
     for (content, answer) in contents.iter().zip(&answers) {
-        assert!(is_whole(&store, content) || answer.is_err(), "an acknowledged file is missing");
-        assert!(!bad || answer.is_err(), "a failed sync is never acknowledged");
+        assert!(
+            is_whole(&store, content) || answer.is_err(),
+            "an acknowledged file is missing"
+        );
+        assert!(
+            !bad || answer.is_err(),
+            "a failed sync is never acknowledged"
+        );
     }
     for answer in put_each(&store, 9, contents) {
         answer.expect("no fault any more");
@@ -163,12 +225,19 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
 }
 
 fn some_contents() -> [Vec<u8>; 4] {
-    [b"one".to_vec(), Vec::new(), b"three".to_vec(), b"one".to_vec()]
+    [
+        b"one".to_vec(),
+        Vec::new(),
+        b"three".to_vec(),
+        b"one".to_vec(),
+    ]
 }
 
 #[test]
 fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
-    let steps = (0..).take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step })).count();
+    let steps = (0..)
+        .take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step }))
+        .count();
     // Create and reserve 4, 3 writes, hash and seal 4, sync, 6 directories and 3 renames, sync, the duplicate
     // upload is deleted.
     assert_eq!(steps, 4 * 2 + 3 + 4 * 2 + 1 + 6 + 3 + 1 + 1);
@@ -177,7 +246,8 @@ fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
 #[test]
 fn a_disk_error_at_any_step_of_a_batch_commit_fails_the_affected_files() {
     for errno in [libc::ENOSPC, libc::EIO] {
-        let refuse = |step: &usize| survive_together(&some_contents(), Fault::Refuse { step: *step, errno });
+        let refuse =
+            |step: &usize| survive_together(&some_contents(), Fault::Refuse { step: *step, errno });
         assert_eq!((0..).take_while(refuse).count(), 31);
     }
 }
@@ -194,20 +264,58 @@ fn each_upload_of_a_batch_commit_gets_its_own_result() {
     }
     let commit = |upload, content: &[u8]| {
         let (expected, length) = (Expected::Hash(hash_bytes(content)), content.len() as u64);
-        Commit { upload, expected, length }
+        Commit {
+            upload,
+            expected,
+            length,
+        }
     };
-    let commits =
-        [commit(2, b"new"), commit(3, b"here"), commit(4, b"new"), commit(2, b"new"), commit(5, b"no"), commit(6, b"")];
+    let commits = [
+        commit(2, b"new"),
+        commit(3, b"here"),
+        commit(4, b"new"),
+        commit(2, b"new"),
+        commit(5, b"no"),
+        commit(6, b""),
+    ];
     store.begin(5, None).expect("begun");
     let answers = store.commit_each(&commits);
-    let [Ok(new), Ok(known), Ok(twin), Err(again), Err(wrong), Err(unknown)] = &answers[..] else {
+    let [
+        Ok(new),
+        Ok(known),
+        Ok(twin),
+        Err(again),
+        Err(wrong),
+        Err(unknown),
+    ] = &answers[..]
+    else {
         panic!("{answers:?}")
     };
-    assert_eq!((new.file, new.already_there), (FileId::of(hash_bytes(b"new")), false));
-    assert_eq!(*known, CommittedFile { already_there: true, ..here });
-    assert_eq!(*twin, CommittedFile { already_there: true, ..*new });
-    assert!(matches!(again, StoreError::UploadUnknown(2)), "it is in the same commit twice");
-    assert!(matches!(wrong, StoreError::Mismatch(_)) && matches!(unknown, StoreError::UploadUnknown(6)));
+    assert_eq!(
+        (new.file, new.already_there),
+        (FileId::of(hash_bytes(b"new")), false)
+    );
+    assert_eq!(
+        *known,
+        CommittedFile {
+            already_there: true,
+            ..here
+        }
+    );
+    assert_eq!(
+        *twin,
+        CommittedFile {
+            already_there: true,
+            ..*new
+        }
+    );
+    assert!(
+        matches!(again, StoreError::UploadUnknown(2)),
+        "it is in the same commit twice"
+    );
+    assert!(
+        matches!(wrong, StoreError::Mismatch(_)) && matches!(unknown, StoreError::UploadUnknown(6))
+    );
     assert_eq!(store.list().len(), 2);
     assert!(staging_is_empty(dir.path()));
 }
@@ -216,9 +324,15 @@ fn each_upload_of_a_batch_commit_gets_its_own_result() {
 fn a_full_disk_is_reported_and_the_reserved_space_is_released() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
-    let fault = Fault::Refuse { step: 1, errno: libc::ENOSPC };
+    let fault = Fault::Refuse {
+        step: 1,
+        errno: libc::ENOSPC,
+    };
     *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
-    assert!(matches!(store.begin(1, Some(10)), Err(StoreError::DiskFull)));
+    assert!(matches!(
+        store.begin(1, Some(10)),
+        Err(StoreError::DiskFull)
+    ));
     assert!(staging_is_empty(dir.path()));
     assert_eq!(store.begin(1, Some(10)).expect("there is room again"), 0);
 }

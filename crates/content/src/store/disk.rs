@@ -53,32 +53,53 @@ impl Disk {
 
     #[cfg_attr(
         not(test),
-        expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "only tests inject failures")
+        expect(
+            clippy::unused_self,
+            clippy::unnecessary_wraps,
+            reason = "only tests inject failures"
+        )
     )]
     fn step(&self, step: Step) -> io::Result<()> {
         #[cfg(test)]
-        self.faults.lock().expect("no test panics while it holds the faults").check(step)?;
+        self.faults
+            .lock()
+            .expect("no test panics while it holds the faults")
+            .check(step)?;
         let _ = step;
         Ok(())
     }
 
     pub(super) fn create(&self, path: &Path) -> io::Result<File> {
         self.step(Step::Create)?;
-        OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)
     }
 
     /// Opens a file for writing, or creates it.
     pub(super) fn open(&self, path: &Path) -> io::Result<File> {
         self.step(Step::Create)?;
-        OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(path)
     }
 
     /// Replaces a small file atomically. The new file is not durable.
     pub(super) fn replace(&self, temporary: &Path, to: &Path, bytes: &[u8]) -> io::Result<()> {
         let file = self.create(temporary)?;
-        self.write(&file, bytes, 0).and_then(|()| self.rename(temporary, to)).inspect_err(|_| {
-            let _ = self.remove(temporary);
-        })
+        self.write(&file, bytes, 0)
+            .and_then(|()| self.rename(temporary, to))
+            .inspect_err(|_| {
+                let _ = self.remove(temporary);
+            })
     }
 
     /// Reserves `length` bytes, so that a full disk is detected early and the file is contiguous.
@@ -132,7 +153,9 @@ impl Disk {
     }
 
     pub(super) fn sync_data(&self, file: &File) -> io::Result<()> {
-        self.step(Step::SyncData).and_then(|()| file.sync_data()).inspect_err(|error| self.mark_bad("fdatasync", error))
+        self.step(Step::SyncData)
+            .and_then(|()| file.sync_data())
+            .inspect_err(|error| self.mark_bad("fdatasync", error))
     }
 
     /// Creates a directory that need not be durable.
@@ -167,7 +190,9 @@ impl Disk {
     /// `file` was opened.
     pub(super) fn sync_filesystem(&self, file: &File) -> io::Result<()> {
         let sync = || Ok(rustix::fs::syncfs(file)?);
-        self.step(Step::SyncFilesystem).and_then(|()| sync()).inspect_err(|error| self.mark_bad("syncfs", error))
+        self.step(Step::SyncFilesystem)
+            .and_then(|()| sync())
+            .inspect_err(|error| self.mark_bad("syncfs", error))
     }
 
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
@@ -183,7 +208,9 @@ impl Disk {
 
 /// Whether the file's modification time is still `SEALED_AT`. Any write would have changed it.
 pub(super) fn is_sealed(metadata: &Metadata) -> bool {
-    metadata.is_file() && metadata.mtime() == SEALED_AT.as_secs() as i64 && metadata.mtime_nsec() == 0
+    metadata.is_file()
+        && metadata.mtime() == SEALED_AT.as_secs() as i64
+        && metadata.mtime_nsec() == 0
 }
 
 /// Free space for users other than root on the filesystem of `file`, in bytes.

@@ -21,8 +21,14 @@ pub enum StoreError {
     OutlineUnknown(FileId),
     #[error("unknown upload {0:016x}")]
     UploadUnknown(u64),
-    #[error("file {file} exists with hash {here}: content with hash {asked} cannot have the same id")]
-    ExistsDifferent { file: FileId, here: Hash, asked: Hash },
+    #[error(
+        "file {file} exists with hash {here}: content with hash {asked} cannot have the same id"
+    )]
+    ExistsDifferent {
+        file: FileId,
+        here: Hash,
+        asked: Hash,
+    },
     #[error("wrong content: {0}")]
     Mismatch(String),
     #[error(transparent)]
@@ -33,9 +39,11 @@ impl StoreError {
     /// The code that is sent to a peer.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Unusable { .. } | Self::Bad | Self::Unchecked(_) | Self::OutlineUnknown(_) | Self::Io(_) => {
-                ErrorCode::NotReady
-            }
+            Self::Unusable { .. }
+            | Self::Bad
+            | Self::Unchecked(_)
+            | Self::OutlineUnknown(_)
+            | Self::Io(_) => ErrorCode::NotReady,
             Self::DiskFull => ErrorCode::DiskFull,
             Self::FileUnknown(_) => ErrorCode::FileUnknown,
             Self::UploadUnknown(_) => ErrorCode::UploadUnknown,

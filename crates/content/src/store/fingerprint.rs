@@ -27,7 +27,10 @@ impl Fingerprint {
     /// Whether the content is unchanged; links and permissions may differ. A write goes unnoticed if the writer resets
     /// the modification time.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
-        Self { changed: other.changed, ..*self } == *other
+        Self {
+            changed: other.changed,
+            ..*self
+        } == *other
     }
 }
 

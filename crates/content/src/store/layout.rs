@@ -63,12 +63,23 @@ impl StoreLayout {
 
     /// Creates or checks the directory for `node`. The returned lock excludes other processes while it is open.
     pub(super) fn open(dir: &Path, node: NodeId) -> Result<(Self, File), StoreError> {
-        let layout = Self { dir: dir.to_path_buf() };
+        let layout = Self {
+            dir: dir.to_path_buf(),
+        };
         let fail = |path: &Path| {
             let path = path.to_path_buf();
-            move |error| StoreError::Unusable { path, why: io::Error::to_string(&error) }
+            move |error| StoreError::Unusable {
+                path,
+                why: io::Error::to_string(&error),
+            }
         };
-        for directory in [dir, &layout.staging(), &layout.files(), &layout.trash(), &dir.join("damaged")] {
+        for directory in [
+            dir,
+            &layout.staging(),
+            &layout.files(),
+            &layout.trash(),
+            &dir.join("damaged"),
+        ] {
             fs::create_dir_all(directory).map_err(fail(directory))?;
         }
         layout.check("VERSION", VERSION, "the format")?;
@@ -80,7 +91,8 @@ impl StoreLayout {
     fn lock(&self) -> io::Result<File> {
         // Lock VERSION and not LOCK: the node's identity uses LOCK, and may be in the same directory.
         let lock = File::open(self.dir.join("VERSION"))?;
-        lock.try_lock().map_err(|_| io::Error::other("another process has this store open"))?;
+        lock.try_lock()
+            .map_err(|_| io::Error::other("another process has this store open"))?;
         Ok(lock)
     }
 
@@ -90,13 +102,23 @@ impl StoreLayout {
         match fs::read_to_string(&path) {
             Ok(found) if found == expected => Ok(()),
             Ok(found) => {
-                let why = format!("{what} is {:?}, expected {:?}", found.trim(), expected.trim());
+                let why = format!(
+                    "{what} is {:?}, expected {:?}",
+                    found.trim(),
+                    expected.trim()
+                );
                 Err(StoreError::Unusable { path, why })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => self
                 .write_whole(&path, expected)
-                .map_err(|error| StoreError::Unusable { path: path.clone(), why: error.to_string() }),
-            Err(error) => Err(StoreError::Unusable { path, why: error.to_string() }),
+                .map_err(|error| StoreError::Unusable {
+                    path: path.clone(),
+                    why: error.to_string(),
+                }),
+            Err(error) => Err(StoreError::Unusable {
+                path,
+                why: error.to_string(),
+            }),
         }
     }
 
@@ -137,7 +159,9 @@ impl StoreLayout {
                             found.insert(id, entry.metadata()?.len());
                         }
                         Some((id, "out")) if entry.path() == self.outline(id) => outlines.push(id),
-                        Some(_) | None => tracing::warn!(path = %entry.path().display(), "not a file of the store"),
+                        Some(_) | None => {
+                            tracing::warn!(path = %entry.path().display(), "not a file of the store")
+                        }
                     }
                 }
             }

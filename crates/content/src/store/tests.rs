@@ -22,7 +22,11 @@ fn put(store: &Store, content: &[u8]) -> Result<CommittedFile, StoreError> {
     for (number, block) in content.chunks(MIB).enumerate() {
         store.write(upload, (number * MIB) as u64, block)?;
     }
-    store.commit(upload, Expected::Hash(hash_bytes(content)), content.len() as u64)
+    store.commit(
+        upload,
+        Expected::Hash(hash_bytes(content)),
+        content.len() as u64,
+    )
 }
 
 fn bytes(length: usize) -> Vec<u8> {
@@ -36,11 +40,20 @@ fn files_of_all_sizes_around_a_block_are_stored() {
         let content = bytes(length);
         let committed = put(&store, &content).expect("stored");
         assert_eq!(committed.file, FileId::of(hash_bytes(&content)));
-        assert_eq!((committed.length, committed.already_there), (length as u64, false));
-        assert_eq!(&store.map(committed.file).expect("mapped")[..], &content[..]);
+        assert_eq!(
+            (committed.length, committed.already_there),
+            (length as u64, false)
+        );
+        assert_eq!(
+            &store.map(committed.file).expect("mapped")[..],
+            &content[..]
+        );
         assert_eq!(
             store.stat(committed.file).expect("found"),
-            Stat { length: length as u64, hash: hash_bytes(&content) }
+            Stat {
+                length: length as u64,
+                hash: hash_bytes(&content)
+            }
         );
     }
     assert_eq!(store.list().len(), 5);
@@ -51,9 +64,17 @@ fn a_stored_file_is_read_only_at_the_path_of_its_id() {
     let (dir, store) = a_store();
     let file = put(&store, b"abc").expect("stored").file;
     let name = file.to_string();
-    let path = dir.path().join("files").join(&name[0..2]).join(&name[2..4]).join(format!("{name}.dat"));
+    let path = dir
+        .path()
+        .join("files")
+        .join(&name[0..2])
+        .join(&name[2..4])
+        .join(format!("{name}.dat"));
     assert_eq!(store.path(file).expect("found"), path);
-    assert_eq!(fs::metadata(path).expect("found").permissions().mode() & 0o7777, 0o444);
+    assert_eq!(
+        fs::metadata(path).expect("found").permissions().mode() & 0o7777,
+        0o444
+    );
 }
 
 #[test]
@@ -62,7 +83,9 @@ fn storing_the_same_content_again_succeeds() {
     assert!(!put(&store, b"abc").expect("stored").already_there);
     assert!(put(&store, b"abc").expect("stored").already_there);
     // The first response was lost, and the upload no longer exists.
-    let again = store.commit(99, Expected::Hash(hash_bytes(b"abc")), 3).expect("found");
+    let again = store
+        .commit(99, Expected::Hash(hash_bytes(b"abc")), 3)
+        .expect("found");
     assert!(again.already_there);
 }
 
@@ -71,15 +94,32 @@ fn unexpected_content_is_refused_and_deleted() {
     let (dir, store) = a_store();
     store.begin(1, Some(3)).expect("begun");
     store.write(1, 0, b"abc").expect("written");
-    assert!(matches!(store.commit(1, Expected::Hash(hash_bytes(b"abd")), 3), Err(StoreError::Mismatch(_))));
-    assert!(matches!(store.write(1, 0, b"abc"), Err(StoreError::UploadUnknown(1))));
+    assert!(matches!(
+        store.commit(1, Expected::Hash(hash_bytes(b"abd")), 3),
+        Err(StoreError::Mismatch(_))
+    ));
+    assert!(matches!(
+        store.write(1, 0, b"abc"),
+        Err(StoreError::UploadUnknown(1))
+    ));
     store.begin(2, Some(3)).expect("begun");
-    assert!(matches!(store.write(2, 0, b"abcd"), Err(StoreError::Mismatch(_))));
+    assert!(matches!(
+        store.write(2, 0, b"abcd"),
+        Err(StoreError::Mismatch(_))
+    ));
     store.begin(3, None).expect("begun");
     store.write(3, 0, b"ab").expect("written");
-    assert!(matches!(store.commit(3, Expected::Id(FileId::of(hash_bytes(b"abc"))), 3), Err(StoreError::Mismatch(_))));
+    assert!(matches!(
+        store.commit(3, Expected::Id(FileId::of(hash_bytes(b"abc"))), 3),
+        Err(StoreError::Mismatch(_))
+    ));
     assert!(store.list().is_empty());
-    assert_eq!(fs::read_dir(dir.path().join("staging")).expect("found").count(), 0);
+    assert_eq!(
+        fs::read_dir(dir.path().join("staging"))
+            .expect("found")
+            .count(),
+        0
+    );
 }
 
 #[test]
@@ -93,7 +133,10 @@ fn content_with_the_id_of_another_file_is_refused() {
     let mut other = hash_bytes(b"abc");
     other.0[31] ^= 1;
     assert!(here.names(other));
-    assert!(matches!(store.commit(5, Expected::Hash(other), 3), Err(StoreError::ExistsDifferent { .. })));
+    assert!(matches!(
+        store.commit(5, Expected::Hash(other), 3),
+        Err(StoreError::ExistsDifferent { .. })
+    ));
     assert_eq!(fs::read(path).expect("found"), b"abc");
 }
 
@@ -120,18 +163,38 @@ fn a_reopened_store_has_its_files_and_no_unfinished_uploads() {
     drop(store);
     let store = Store::open(dir.path(), NODE).expect("reopened");
     assert_eq!(store.list(), [(file, 3)]);
-    assert!(matches!(store.write(8, 4, b"more"), Err(StoreError::UploadUnknown(8))));
-    assert_eq!(fs::read_dir(dir.path().join("staging")).expect("found").count(), 0);
+    assert!(matches!(
+        store.write(8, 4, b"more"),
+        Err(StoreError::UploadUnknown(8))
+    ));
+    assert_eq!(
+        fs::read_dir(dir.path().join("staging"))
+            .expect("found")
+            .count(),
+        0
+    );
 }
 
 #[test]
 fn a_store_belongs_to_one_node_one_format_and_one_process() {
     let (dir, store) = a_store();
-    assert!(matches!(Store::open(dir.path(), NODE), Err(StoreError::Unusable { .. })), "the store is open already");
+    assert!(
+        matches!(
+            Store::open(dir.path(), NODE),
+            Err(StoreError::Unusable { .. })
+        ),
+        "the store is open already"
+    );
     drop(store);
-    assert!(matches!(Store::open(dir.path(), NodeId([2; 16])), Err(StoreError::Unusable { .. })));
+    assert!(matches!(
+        Store::open(dir.path(), NodeId([2; 16])),
+        Err(StoreError::Unusable { .. })
+    ));
     fs::write(dir.path().join("VERSION"), "2\n").expect("written");
-    assert!(matches!(Store::open(dir.path(), NODE), Err(StoreError::Unusable { .. })));
+    assert!(matches!(
+        Store::open(dir.path(), NODE),
+        Err(StoreError::Unusable { .. })
+    ));
 }
 
 #[test]
@@ -156,10 +219,15 @@ fn a_missing_or_wrong_outline_is_computed_again() {
     let kept = fs::read(&path).expect("found");
     assert_eq!(kept.len(), 96);
     let outline = store.outline(file).expect("found");
-    assert_eq!((outline.encode(), outline.root()), (kept.clone(), Some(hash_bytes(&content))));
+    assert_eq!(
+        (outline.encode(), outline.root()),
+        (kept.clone(), Some(hash_bytes(&content)))
+    );
     for wrong in [None, Some(b"torn".to_vec()), Some(vec![7; 96])] {
         fs::remove_file(&path).expect("found");
-        wrong.into_iter().for_each(|wrong| fs::write(&path, wrong).expect("written"));
+        wrong
+            .into_iter()
+            .for_each(|wrong| fs::write(&path, wrong).expect("written"));
         assert_eq!(store.outline(file).expect("computed"), outline);
         assert_eq!(fs::read(&path).expect("stored"), kept);
     }
@@ -167,10 +235,22 @@ fn a_missing_or_wrong_outline_is_computed_again() {
     fs::remove_file(path.with_extension("dat")).expect("found");
     let store = Store::open(dir.path(), NODE).expect("reopened");
     assert!(!path.exists(), "an outline without a file is deleted");
-    assert!(matches!(store.outline(file), Err(StoreError::FileUnknown(_))));
+    assert!(matches!(
+        store.outline(file),
+        Err(StoreError::FileUnknown(_))
+    ));
     let small = put(&store, b"abc").expect("stored").file;
-    assert_eq!(store.outline(small).expect("found").root(), Some(hash_bytes(b"abc")));
-    assert!(!store.path(small).expect("found").with_extension("out").exists());
+    assert_eq!(
+        store.outline(small).expect("found").root(),
+        Some(hash_bytes(b"abc"))
+    );
+    assert!(
+        !store
+            .path(small)
+            .expect("found")
+            .with_extension("out")
+            .exists()
+    );
 }
 
 #[test]
@@ -180,8 +260,15 @@ fn no_outline_is_computed_for_a_damaged_file() {
     let path = store.path(file).expect("found");
     fs::remove_file(path.with_extension("out")).expect("found");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("permitted");
-    fs::OpenOptions::new().write(true).open(&path).and_then(|to| to.write_all_at(b"x", 77)).expect("damaged");
-    assert!(matches!(store.outline(file), Err(StoreError::FileUnknown(_))));
+    fs::OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .and_then(|to| to.write_all_at(b"x", 77))
+        .expect("damaged");
+    assert!(matches!(
+        store.outline(file),
+        Err(StoreError::FileUnknown(_))
+    ));
     assert!(!store.have(file));
 }
 
@@ -198,7 +285,11 @@ fn a_check_detects_a_missing_file() {
 /// Changes one byte of a file.
 fn flip(path: &std::path::Path, at: u64) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o644)).expect("permitted");
-    let file = fs::OpenOptions::new().read(true).write(true).open(path).expect("found");
+    let file = fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("found");
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).expect("read");
     file.write_all_at(&[byte[0] ^ 1], at).expect("written");
@@ -212,8 +303,17 @@ fn forget_hash(path: &std::path::Path) {
 fn a_modified_file_is_unchecked_until_it_is_verified() {
     let (_dir, store) = a_store();
     let content = bytes(2 * MIB);
-    let (hash, file) = (hash_bytes(&content), put(&store, &content).expect("stored").file);
-    let (path, stat) = (store.path(file).expect("found"), Stat { length: content.len() as u64, hash });
+    let (hash, file) = (
+        hash_bytes(&content),
+        put(&store, &content).expect("stored").file,
+    );
+    let (path, stat) = (
+        store.path(file).expect("found"),
+        Stat {
+            length: content.len() as u64,
+            hash,
+        },
+    );
     let is_unchecked = || {
         !store.looks_sealed(file)
             && matches!(store.sealed(file), Err(StoreError::Unchecked(unchecked)) if unchecked == file)
@@ -224,18 +324,31 @@ fn a_modified_file_is_unchecked_until_it_is_verified() {
     let again = store.commit(99, Expected::Hash(hash), stat.length);
     assert!(matches!(again, Err(StoreError::Unchecked(_))), "{again:?}");
     flip(&path, 5);
-    assert!(is_unchecked(), "the content is right again, but not verified");
+    assert!(
+        is_unchecked(),
+        "the content is right again, but not verified"
+    );
     assert_eq!(store.check(file).expect("verified"), stat);
     assert_eq!(store.sealed(file).expect("verified"), stat);
-    assert_eq!(fs::metadata(&path).expect("found").permissions().mode() & 0o777, 0o444);
+    assert_eq!(
+        fs::metadata(&path).expect("found").permissions().mode() & 0o777,
+        0o444
+    );
     flip(&path, 5);
     assert!(matches!(store.check(file), Err(StoreError::FileUnknown(_))));
-    assert!(matches!(store.sealed(file), Err(StoreError::FileUnknown(_))));
+    assert!(matches!(
+        store.sealed(file),
+        Err(StoreError::FileUnknown(_))
+    ));
     assert_eq!(store.damaged(file).expect("set aside").1, stat.length);
     // A shortened file must not be sent from a mapping: reading beyond its end would kill the process.
     put(&store, &content).expect("stored again");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("permitted");
-    fs::OpenOptions::new().write(true).open(&path).and_then(|to| to.set_len(9)).expect("cut");
+    fs::OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .and_then(|to| to.set_len(9))
+        .expect("cut");
     assert!(is_unchecked());
 }
 
@@ -247,10 +360,22 @@ fn a_new_upload_replaces_a_modified_file() {
     assert_eq!(&store.map(file).expect("mapped")[..], &content[..]);
     flip(&store.path(file).expect("found"), 7);
     assert!(!put(&store, &content).expect("stored again").already_there);
-    assert_eq!(&store.map(file).expect("mapped")[..], &content[..], "the old mapping is not used any more");
-    assert_eq!(store.sealed(file).expect("valid").hash, hash_bytes(&content));
+    assert_eq!(
+        &store.map(file).expect("mapped")[..],
+        &content[..],
+        "the old mapping is not used any more"
+    );
+    assert_eq!(
+        store.sealed(file).expect("valid").hash,
+        hash_bytes(&content)
+    );
     assert!(put(&store, &content).expect("found").already_there);
-    assert_eq!(fs::read_dir(dir.path().join("staging")).expect("found").count(), 0);
+    assert_eq!(
+        fs::read_dir(dir.path().join("staging"))
+            .expect("found")
+            .count(),
+        0
+    );
 }
 
 #[test]
@@ -264,13 +389,22 @@ fn without_user_attributes_a_file_is_read_at_most_once() {
     forget_hash(&path);
     let store = Store::open(dir.path(), NODE).expect("reopened");
     forget_hash(&store.path(small).expect("found"));
-    assert_eq!(store.sealed(small).expect("verified").hash, hash_bytes(b"abc"));
-    let stat = Stat { length: content.len() as u64, hash: hash_bytes(&content) };
+    assert_eq!(
+        store.sealed(small).expect("verified").hash,
+        hash_bytes(b"abc")
+    );
+    let stat = Stat {
+        length: content.len() as u64,
+        hash: hash_bytes(&content),
+    };
     assert_eq!(store.sealed(file).expect("known from the outline"), stat);
     drop(store);
     fs::remove_file(path.with_extension("out")).expect("found");
     let store = Store::open(dir.path(), NODE).expect("reopened");
-    assert!(matches!(store.sealed(file), Err(StoreError::Unchecked(_))), "the whole file would have to be read");
+    assert!(
+        matches!(store.sealed(file), Err(StoreError::Unchecked(_))),
+        "the whole file would have to be read"
+    );
     store.check(file).expect("valid");
     forget_hash(&path);
     fs::remove_file(path.with_extension("out")).expect("found");

@@ -24,8 +24,12 @@ pub(super) struct StoreUpload {
 impl StoreUpload {
     /// The part of `bytes` that continues the upload; empty for a repetition or after a gap.
     pub(super) fn new_part<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
-        let Some(known) = self.held.checked_sub(offset) else { return &[] };
-        let known = usize::try_from(known).unwrap_or(usize::MAX).min(bytes.len());
+        let Some(known) = self.held.checked_sub(offset) else {
+            return &[];
+        };
+        let known = usize::try_from(known)
+            .unwrap_or(usize::MAX)
+            .min(bytes.len());
         &bytes[known..]
     }
 }

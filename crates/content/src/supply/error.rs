@@ -7,15 +7,25 @@ pub enum FetchError {
     #[error("file {0} not found")]
     FileUnknown(FileAddress),
     #[error("{address} is outside the file, which has {file_length} bytes")]
-    OutOfRange { address: FileAddress, file_length: u64 },
+    OutOfRange {
+        address: FileAddress,
+        file_length: u64,
+    },
     #[error("refused: {code}: {detail}")]
     Refused { code: ErrorCode, detail: String },
     #[error("invalid response for {address}: {what}")]
-    Protocol { address: FileAddress, what: &'static str },
+    Protocol {
+        address: FileAddress,
+        what: &'static str,
+    },
     #[error("the content of {address} does not match its hash, length or id")]
     Mismatch { address: FileAddress },
     #[error("wrong data for {address} from {}: {what}", holders.join(", "))]
-    Wrong { address: FileAddress, what: &'static str, holders: Vec<String> },
+    Wrong {
+        address: FileAddress,
+        what: &'static str,
+        holders: Vec<String>,
+    },
     #[error("timed out fetching {address}: {held} bytes received")]
     Deadline { address: FileAddress, held: u64 },
     #[error("{what}: {why}")]
@@ -28,8 +38,14 @@ impl FetchError {
         match ErrorCode::from_number(code) {
             Some(ErrorCode::Busy | ErrorCode::NotReady) => None,
             Some(ErrorCode::FileUnknown) => Some(Self::FileUnknown(address)),
-            Some(code) => Some(Self::Refused { code, detail: wire::bytes_text(detail) }),
-            None => Some(Self::Protocol { address, what: "unknown error code" }),
+            Some(code) => Some(Self::Refused {
+                code,
+                detail: wire::bytes_text(detail),
+            }),
+            None => Some(Self::Protocol {
+                address,
+                what: "unknown error code",
+            }),
         }
     }
 }

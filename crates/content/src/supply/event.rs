@@ -17,7 +17,11 @@ pub struct SupplySettings {
 
 impl Default for SupplySettings {
     fn default() -> Self {
-        Self { blocks_in_flight_max: 16, files_max: 16_384, spreads: false }
+        Self {
+            blocks_in_flight_max: 16,
+            files_max: 16_384,
+            spreads: false,
+        }
     }
 }
 
@@ -78,7 +82,10 @@ pub enum SupplyTask {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The file is open. `blocks` has the state of each block in the cache.
-    Opened { blocks: Vec<BlockState>, has_outline: bool },
+    Opened {
+        blocks: Vec<BlockState>,
+        has_outline: bool,
+    },
     /// The file is open, and the whole of it is verified and sealed already.
     Sealed,
     /// Success: the data is correct.
@@ -95,9 +102,18 @@ pub enum SupplyEvent<'a> {
     Holders(&'a [(PeerId, String)]),
     /// A request for data. It fails if it is not answered within `timeout`. If `timeout` is more than two seconds, it
     /// restarts as long as data keeps arriving.
-    Asked { ticket: SupplyTicket, wanted: Wanted, need: NeededData, timeout: Duration },
+    Asked {
+        ticket: SupplyTicket,
+        wanted: Wanted,
+        need: NeededData,
+        timeout: Duration,
+    },
     /// A program read these bytes from the cache, without a ticket.
-    Touched { file: FileId, offset: u64, length: u64 },
+    Touched {
+        file: FileId,
+        offset: u64,
+        length: u64,
+    },
     /// The file will be needed later.
     Wanted { wanted: Wanted, how: Fetching },
     /// The file is no longer needed.
@@ -109,11 +125,18 @@ pub enum SupplyEvent<'a> {
     /// The cache has dropped this block to make room. It is fetched again when it is needed.
     Dropped { file: FileId, block: u64 },
     /// A message from a holder.
-    Received { from: PeerId, message: &'a ToClient<'a>, payload_length: u64 },
+    Received {
+        from: PeerId,
+        message: &'a ToClient<'a>,
+        payload_length: u64,
+    },
     /// Data from a holder is arriving, but no message is complete yet.
     Moving { from: PeerId },
     /// A task has finished.
-    Done { work: SupplyTaskId, outcome: Outcome },
+    Done {
+        work: SupplyTaskId,
+        outcome: Outcome,
+    },
     /// The deadline returned by `next_deadline` has passed.
     Tick,
 }
@@ -123,15 +146,26 @@ pub enum SupplyAction {
     /// Send a request.
     Send { to: PeerId, request: FileRequest },
     /// Start a task.
-    Start { work: SupplyTaskId, file: FileId, task: SupplyTask },
+    Start {
+        work: SupplyTaskId,
+        file: FileId,
+        task: SupplyTask,
+    },
     /// Write the payload of the last received message at `offset` of the outline.
     Append { file: FileId, offset: u64 },
     /// The requested data is in the cache. The whole file has `length` bytes.
     Answer { ticket: SupplyTicket, length: u64 },
     /// The ticket failed.
-    Fail { ticket: SupplyTicket, why: FetchError },
+    Fail {
+        ticket: SupplyTicket,
+        why: FetchError,
+    },
     /// This holder sent wrong data for the file.
-    Distrust { holder: PeerId, file: FileId, what: &'static str },
+    Distrust {
+        holder: PeerId,
+        file: FileId,
+        what: &'static str,
+    },
     /// For the log: this holder sent wrong data for several files, and is now used only as a last resort.
     Rest { holder: PeerId },
     /// Close the file in the cache.

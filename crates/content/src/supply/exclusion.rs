@@ -61,12 +61,25 @@ impl Exclusions {
 
     /// Whether the holder has refused the file, however long ago.
     pub(super) fn has_refused(&self, holder: PeerId) -> bool {
-        matches!(self.reasons.get(&(holder, Part::File)), Some((_, Reason::Refused(_))))
+        matches!(
+            self.reasons.get(&(holder, Part::File)),
+            Some((_, Reason::Refused(_)))
+        )
     }
 
-    pub(super) fn reasons(&self, holder: PeerId, part: Part, now: Instant) -> impl Iterator<Item = &Reason> {
+    pub(super) fn reasons(
+        &self,
+        holder: PeerId,
+        part: Part,
+        now: Instant,
+    ) -> impl Iterator<Item = &Reason> {
         let whole = (part != Part::File).then_some(Part::File);
-        let found = whole.into_iter().chain([part]).filter_map(move |part| self.reasons.get(&(holder, part)));
-        found.filter(move |(until, _)| now < *until).map(|(_, reason)| reason)
+        let found = whole
+            .into_iter()
+            .chain([part])
+            .filter_map(move |part| self.reasons.get(&(holder, part)));
+        found
+            .filter(move |(until, _)| now < *until)
+            .map(|(_, reason)| reason)
     }
 }

@@ -6,13 +6,24 @@ use super::*;
 impl Supply {
     /// Excludes a holder that sent wrong data. If a wrong file length could be the cause, also excludes the holder that
     /// reported the length.
-    pub(super) fn on_wrong_data(&mut self, file: FileId, holder: PeerId, part: Part, what: &'static str) {
+    pub(super) fn on_wrong_data(
+        &mut self,
+        file: FileId,
+        holder: PeerId,
+        part: Part,
+        what: &'static str,
+    ) {
         self.exclude(file, holder, part, what);
-        let Some(entry) = self.files.get(&file) else { return };
-        let Some((_, reporter)) = entry.reported else { return };
+        let Some(entry) = self.files.get(&file) else {
+            return;
+        };
+        let Some((_, reporter)) = entry.reported else {
+            return;
+        };
         // The outline is verified and has a value for each block, so the length affects only the size of the last
         // block.
-        let is_length_right = matches!(part, Part::Block(block) if block + 1 < entry.blocks.len() as u64);
+        let is_length_right =
+            matches!(part, Part::Block(block) if block + 1 < entry.blocks.len() as u64);
         if !is_length_right {
             // With a wrong length the data of every holder looks wrong.
             self.exclude(file, reporter, Part::File, "the length may be wrong");
@@ -21,15 +32,34 @@ impl Supply {
     }
 
     fn exclude(&mut self, file: FileId, holder: PeerId, part: Part, what: &'static str) {
-        let Some(entry) = self.files.get_mut(&file).filter(|_| self.holders.is_known(holder)) else { return };
+        let Some(entry) = self
+            .files
+            .get_mut(&file)
+            .filter(|_| self.holders.is_known(holder))
+        else {
+            return;
+        };
         let is_first = !entry.exclusions.has_wrong(holder, self.now);
-        entry.exclusions.add(holder, part, Reason::Wrong(what), self.now + EXCLUSION_TIME);
+        entry
+            .exclusions
+            .add(holder, part, Reason::Wrong(what), self.now + EXCLUSION_TIME);
         if !is_first {
             return;
         }
-        self.actions.push(SupplyAction::Distrust { holder, file, what });
-        let wrong_files = self.files.values().filter(|entry| entry.exclusions.has_wrong(holder, self.now)).count();
-        if wrong_files >= FILES_MAX && self.holders.get_mut(holder).rests_until.replace(self.now + REST_TIME).is_none()
+        self.actions
+            .push(SupplyAction::Distrust { holder, file, what });
+        let wrong_files = self
+            .files
+            .values()
+            .filter(|entry| entry.exclusions.has_wrong(holder, self.now))
+            .count();
+        if wrong_files >= FILES_MAX
+            && self
+                .holders
+                .get_mut(holder)
+                .rests_until
+                .replace(self.now + REST_TIME)
+                .is_none()
         {
             self.actions.push(SupplyAction::Rest { holder });
         }
@@ -51,7 +81,9 @@ impl Supply {
                     }
                     // Prefer any other refusal over "file unknown": it is more informative.
                     Reason::Refused(error) => {
-                        refusal = refusal.filter(|first| !matches!(first, FetchError::FileUnknown(_))).or(Some(error));
+                        refusal = refusal
+                            .filter(|first| !matches!(first, FetchError::FileUnknown(_)))
+                            .or(Some(error));
                     }
                     Reason::NotReady => continue,
                 }
@@ -63,7 +95,12 @@ impl Supply {
         }
         // A holder is listed twice if it is excluded for both the whole file and this block.
         holders.dedup();
-        what.map(|what| FetchError::Wrong { address, what, holders }).or(refusal.cloned())
+        what.map(|what| FetchError::Wrong {
+            address,
+            what,
+            holders,
+        })
+        .or(refusal.cloned())
     }
 
     /// Fails the tickets that need a block which no holder can send. Other blocks are still fetched on demand.
@@ -72,7 +109,9 @@ impl Supply {
         entry.set(block, BlockProgress::Absent);
         entry.how = Fetching::Lazily;
         let tickets = entry.tickets_for(block);
-        tickets.into_iter().for_each(|ticket| self.fail(ticket, why.clone()));
+        tickets
+            .into_iter()
+            .for_each(|ticket| self.fail(ticket, why.clone()));
     }
 
     /// Fails all tickets, and makes further reads fail immediately for a while.

@@ -57,9 +57,17 @@ pub(super) struct HolderViews {
 impl HolderViews {
     /// Sets the list of holders and returns those that are no longer on it.
     pub(super) fn replace(&mut self, peers: &[(PeerId, String)]) -> Vec<PeerId> {
-        let before = std::mem::replace(&mut self.order, peers.iter().map(|(peer, _)| *peer).collect());
-        let removed: Vec<PeerId> = before.into_iter().filter(|peer| !self.order.contains(peer)).collect();
-        removed.iter().for_each(|peer| drop(self.by_peer.remove(peer)));
+        let before = std::mem::replace(
+            &mut self.order,
+            peers.iter().map(|(peer, _)| *peer).collect(),
+        );
+        let removed: Vec<PeerId> = before
+            .into_iter()
+            .filter(|peer| !self.order.contains(peer))
+            .collect();
+        removed
+            .iter()
+            .for_each(|peer| drop(self.by_peer.remove(peer)));
         for (peer, name) in peers {
             self.by_peer.entry(*peer).or_default().name.clone_from(name);
         }
@@ -89,13 +97,27 @@ impl HolderViews {
         part: Part,
         now: Instant,
     ) -> Option<PeerId> {
-        let may_be_asked =
-            |peer: &PeerId| self.get(*peer).pauses_until.is_none() && !exclusions.excludes(*peer, part, now);
-        self.order.iter().copied().filter(may_be_asked).min_by_key(|peer| {
-            let HolderView { slow_until, rests_until, .. } = self.get(*peer);
-            // Among slow holders, prefer the one whose last timeout is the oldest.
-            (*slow_until, rests_until.is_some(), exclusions.has_wrong(*peer, now), preferred != Some(*peer))
-        })
+        let may_be_asked = |peer: &PeerId| {
+            self.get(*peer).pauses_until.is_none() && !exclusions.excludes(*peer, part, now)
+        };
+        self.order
+            .iter()
+            .copied()
+            .filter(may_be_asked)
+            .min_by_key(|peer| {
+                let HolderView {
+                    slow_until,
+                    rests_until,
+                    ..
+                } = self.get(*peer);
+                // Among slow holders, prefer the one whose last timeout is the oldest.
+                (
+                    *slow_until,
+                    rests_until.is_some(),
+                    exclusions.has_wrong(*peer, now),
+                    preferred != Some(*peer),
+                )
+            })
     }
 
     /// Chooses the holder of a block so that all holders of the file share the work. They take turns, but a
@@ -108,15 +130,25 @@ impl HolderViews {
         now: Instant,
     ) -> Option<PeerId> {
         let is_sound = |peer: &PeerId| {
-            let HolderView { probe_at, rests_until, pauses_until, .. } = self.get(*peer);
+            let HolderView {
+                probe_at,
+                rests_until,
+                pauses_until,
+                ..
+            } = self.get(*peer);
             let is_avoided = probe_at.is_some() || rests_until.is_some() || pauses_until.is_some();
             !is_avoided && !exclusions.has_refused(*peer) && !exclusions.has_wrong(*peer, now)
         };
         let mut sound: Vec<PeerId> = self.order.iter().copied().filter(is_sound).collect();
         let first = turn.checked_rem(sound.len())?;
         sound.rotate_left(first);
-        let backlog =
-            |peer: &PeerId| if self.get(*peer).response_time < FAST_RESPONSE { 0 } else { open_requests(*peer) };
+        let backlog = |peer: &PeerId| {
+            if self.get(*peer).response_time < FAST_RESPONSE {
+                0
+            } else {
+                open_requests(*peer)
+            }
+        };
         sound.into_iter().min_by_key(backlog)
     }
 
@@ -138,7 +170,11 @@ impl HolderViews {
     /// Clears all expired states.
     pub(super) fn expire(&mut self, now: Instant) {
         for holder in self.by_peer.values_mut() {
-            for until in [&mut holder.rests_until, &mut holder.pauses_until, &mut holder.slow_until] {
+            for until in [
+                &mut holder.rests_until,
+                &mut holder.pauses_until,
+                &mut holder.slow_until,
+            ] {
                 until.take_if(|until| *until <= now);
             }
             holder.not_ready.retain(|_, until| now < *until);
@@ -148,6 +184,13 @@ impl HolderViews {
     /// When the next pause ends.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let all = self.by_peer.values();
-        all.flat_map(|holder| holder.not_ready.values().copied().chain(holder.pauses_until)).min()
+        all.flat_map(|holder| {
+            holder
+                .not_ready
+                .values()
+                .copied()
+                .chain(holder.pauses_until)
+        })
+        .min()
     }
 }

@@ -34,7 +34,10 @@ pub(super) enum BlockProgress {
     /// In the cache, but not verified.
     Unverified,
     /// Waiting to be requested, or to be verified if `is_unverified`.
-    Queued { priority: Priority, is_unverified: bool },
+    Queued {
+        priority: Priority,
+        is_unverified: bool,
+    },
     /// Requested from a holder.
     Requested,
     /// The driver is verifying it.
@@ -50,7 +53,11 @@ pub(super) enum FileStage {
     /// The driver is opening the file or verifying its outline.
     Working,
     /// A holder has to send the outline; `from` sent the bytes before `offset`.
-    Outline { from: Option<PeerId>, offset: u64, is_requested: bool },
+    Outline {
+        from: Option<PeerId>,
+        offset: u64,
+        is_requested: bool,
+    },
     /// Blocks can be fetched and verified.
     Ready,
     /// All blocks are held; the driver is sealing the file.
@@ -123,17 +130,25 @@ impl IncomingFile {
             BlockState::Held => BlockProgress::Held,
         };
         self.blocks = blocks.iter().map(block).collect();
-        self.held = blocks.iter().filter(|block| **block == BlockState::Held).count() as u64;
+        self.held = blocks
+            .iter()
+            .filter(|block| **block == BlockState::Held)
+            .count() as u64;
     }
 
     /// Length of the file in bytes, if it is known.
     pub(super) fn length(&self) -> Option<u64> {
-        self.wanted.length.or(self.reported.map(|(length, _)| length))
+        self.wanted
+            .length
+            .or(self.reported.map(|(length, _)| length))
     }
 
     pub(super) fn set(&mut self, block: u64, to: BlockProgress) {
         let slot = &mut self.blocks[block as usize];
-        assert!(*slot != BlockProgress::Held, "block {block} is held already");
+        assert!(
+            *slot != BlockProgress::Held,
+            "block {block} is held already"
+        );
         *slot = to;
         self.held += u64::from(to == BlockProgress::Held);
     }
@@ -144,12 +159,17 @@ impl IncomingFile {
 
     /// Whether the cache has all blocks, verified or not.
     pub(super) fn is_all_in_cache(&self) -> bool {
-        self.blocks.iter().all(|block| matches!(block, BlockProgress::Unverified | BlockProgress::Held))
+        self.blocks
+            .iter()
+            .all(|block| matches!(block, BlockProgress::Unverified | BlockProgress::Held))
     }
 
     /// Size of a block in bytes.
     pub(super) fn size_of(&self, block: u64) -> u64 {
-        self.length().unwrap_or(0).saturating_sub(block.saturating_mul(BLOCK)).min(BLOCK)
+        self.length()
+            .unwrap_or(0)
+            .saturating_sub(block.saturating_mul(BLOCK))
+            .min(BLOCK)
     }
 
     pub(super) fn is_met(&self, need: NeededData) -> bool {
@@ -173,7 +193,9 @@ impl IncomingFile {
         if self.stage != FileStage::Ready {
             return Vec::new();
         }
-        self.blocks_of(need).filter(|block| self.blocks[*block as usize] != BlockProgress::Held).collect()
+        self.blocks_of(need)
+            .filter(|block| self.blocks[*block as usize] != BlockProgress::Held)
+            .collect()
     }
 
     /// The blocks that `need` demands; none for `NeededData::Whole`, which is fetched with a lower priority.
@@ -190,13 +212,21 @@ impl IncomingFile {
     }
 
     pub(super) fn is_demanded(&self, block: u64) -> bool {
-        self.tickets.values().any(|need| self.blocks_of(*need).contains(&block))
+        self.tickets
+            .values()
+            .any(|need| self.blocks_of(*need).contains(&block))
     }
 
     /// The tickets that fail if the block cannot be fetched.
     pub(super) fn tickets_for(&self, block: u64) -> Vec<SupplyTicket> {
-        let needs_it = |need: &NeededData| *need == NeededData::Whole || self.blocks_of(*need).contains(&block);
-        self.tickets.iter().filter(|(_, need)| needs_it(need)).map(|(ticket, _)| *ticket).collect()
+        let needs_it = |need: &NeededData| {
+            *need == NeededData::Whole || self.blocks_of(*need).contains(&block)
+        };
+        self.tickets
+            .iter()
+            .filter(|(_, need)| needs_it(need))
+            .map(|(ticket, _)| *ticket)
+            .collect()
     }
 
     /// Marks a block as queued. Returns false if it is queued with this priority already, or needs no request.
@@ -204,26 +234,36 @@ impl IncomingFile {
         if self.stage != FileStage::Ready {
             return false;
         }
-        let Some(slot) = self.blocks.get_mut(block as usize) else { return false };
+        let Some(slot) = self.blocks.get_mut(block as usize) else {
+            return false;
+        };
         let is_unverified = match *slot {
             BlockProgress::Absent => false,
             BlockProgress::Unverified => true,
-            BlockProgress::Queued { priority: Priority::Ahead, is_unverified } if priority == Priority::Demand => {
-                is_unverified
-            }
+            BlockProgress::Queued {
+                priority: Priority::Ahead,
+                is_unverified,
+            } if priority == Priority::Demand => is_unverified,
             BlockProgress::Queued { .. }
             | BlockProgress::Requested
             | BlockProgress::Verifying
             | BlockProgress::Held => return false,
         };
-        *slot = BlockProgress::Queued { priority, is_unverified };
+        *slot = BlockProgress::Queued {
+            priority,
+            is_unverified,
+        };
         true
     }
 
     pub(super) fn dequeue_all(&mut self) {
         for block in &mut self.blocks {
             if let BlockProgress::Queued { is_unverified, .. } = *block {
-                *block = if is_unverified { BlockProgress::Unverified } else { BlockProgress::Absent };
+                *block = if is_unverified {
+                    BlockProgress::Unverified
+                } else {
+                    BlockProgress::Absent
+                };
             }
         }
     }
@@ -231,7 +271,9 @@ impl IncomingFile {
     /// Moves the cursor to the next block that has not been started, and returns it.
     pub(super) fn next_for_whole(&mut self) -> Option<u64> {
         let rest = &self.blocks[self.cursor as usize..];
-        let is_started = |block: &&BlockProgress| !matches!(block, BlockProgress::Absent | BlockProgress::Unverified);
+        let is_started = |block: &&BlockProgress| {
+            !matches!(block, BlockProgress::Absent | BlockProgress::Unverified)
+        };
         self.cursor += rest.iter().take_while(is_started).count() as u64;
         (self.cursor < self.blocks.len() as u64).then_some(self.cursor)
     }
@@ -240,7 +282,8 @@ impl IncomingFile {
     pub(super) fn on_read(&mut self, offset: u64, length: u64) -> Range<u64> {
         let first = offset / BLOCK;
         let last = offset.saturating_add(length.max(1)).div_ceil(BLOCK) - 1;
-        let continues = |stream: &Stream| first <= stream.last + STRIDE_MAX && last + STRIDE_MAX >= stream.last;
+        let continues =
+            |stream: &Stream| first <= stream.last + STRIDE_MAX && last + STRIDE_MAX >= stream.last;
         let Some(at) = self.streams.iter().rposition(continues) else {
             if self.streams.len() == STREAMS_MAX {
                 self.streams.remove(0);
@@ -251,9 +294,16 @@ impl IncomingFile {
         let mut stream = self.streams.remove(at);
         let has_advanced = last > stream.last;
         if has_advanced {
-            stream = Stream { last, window: (stream.window * 2).min(READ_AHEAD_MAX) };
+            stream = Stream {
+                last,
+                window: (stream.window * 2).min(READ_AHEAD_MAX),
+            };
         }
         self.streams.push(stream);
-        if has_advanced { last + 1..last + 1 + stream.window } else { 0..0 }
+        if has_advanced {
+            last + 1..last + 1 + stream.window
+        } else {
+            0..0
+        }
     }
 }

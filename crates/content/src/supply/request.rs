@@ -6,11 +6,23 @@ impl Supply {
     /// Requeues a part whose request failed, if the part is still needed. Read-ahead is not repeated: the next read
     /// queues it.
     pub(super) fn requeue(&mut self, file: FileId, part: Part) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
         match part {
-            Part::File => entry.stage = FileStage::Length { is_requested: false },
+            Part::File => {
+                entry.stage = FileStage::Length {
+                    is_requested: false,
+                }
+            }
             // Start over, because the next holder may send a different outline.
-            Part::Outline => entry.stage = FileStage::Outline { from: None, offset: 0, is_requested: false },
+            Part::Outline => {
+                entry.stage = FileStage::Outline {
+                    from: None,
+                    offset: 0,
+                    is_requested: false,
+                }
+            }
             Part::Block(block) => {
                 entry.set(block, BlockProgress::Absent);
                 if entry.is_demanded(block) {
@@ -30,10 +42,17 @@ impl Supply {
 
     /// Queues the request for the length or outline, if it is due and the file is needed.
     pub(super) fn queue_metadata(&mut self, file: FileId) {
-        let Some(entry) = self.files.get(&file) else { return };
+        let Some(entry) = self.files.get(&file) else {
+            return;
+        };
         let is_due = matches!(
             entry.stage,
-            FileStage::Length { is_requested: false } | FileStage::Outline { is_requested: false, .. }
+            FileStage::Length {
+                is_requested: false
+            } | FileStage::Outline {
+                is_requested: false,
+                ..
+            }
         );
         let is_needed = !entry.tickets.is_empty() || entry.how == Fetching::Whole;
         if is_due && is_needed && !self.metadata_queue.contains(&file) {
@@ -42,8 +61,11 @@ impl Supply {
     }
 
     pub(super) fn requeue_requests_to(&mut self, holder: PeerId) {
-        let requests: Vec<SentRequest> =
-            self.requests.extract_if(.., |_, request| request.to == holder).map(|(_, request)| request).collect();
+        let requests: Vec<SentRequest> = self
+            .requests
+            .extract_if(.., |_, request| request.to == holder)
+            .map(|(_, request)| request)
+            .collect();
         // In reverse, because each goes to the front of its queue.
         for request in requests.into_iter().rev() {
             self.requeue(request.file, request.part);
@@ -52,8 +74,12 @@ impl Supply {
 
     /// Counts the unanswered requests and the blocks that are being verified.
     pub(super) fn in_flight(&self) -> usize {
-        let is_block =
-            |pending: &&PendingWork| matches!(pending.task, SupplyTask::Fill { .. } | SupplyTask::Check { .. });
+        let is_block = |pending: &&PendingWork| {
+            matches!(
+                pending.task,
+                SupplyTask::Fill { .. } | SupplyTask::Check { .. }
+            )
+        };
         self.requests.len() + self.works.values().filter(is_block).count()
     }
 
@@ -61,7 +87,9 @@ impl Supply {
     pub(super) fn send_requests(&mut self) {
         self.holders.expire(self.now);
         for _ in 0..self.metadata_queue.len() {
-            let Some(file) = self.metadata_queue.pop_front() else { break };
+            let Some(file) = self.metadata_queue.pop_front() else {
+                break;
+            };
             if !self.request_metadata(file) {
                 self.metadata_queue.push_back(file);
             }
@@ -71,7 +99,11 @@ impl Supply {
         let mut next = self.whole.first().copied();
         while let Some(file) = next.filter(|_| self.in_flight() < self.window) {
             let is_started = self.start_whole(file.1);
-            next = self.whole.range((Bound::Excluded(file), Bound::Unbounded)).next().copied();
+            next = self
+                .whole
+                .range((Bound::Excluded(file), Bound::Unbounded))
+                .next()
+                .copied();
             if is_started {
                 self.whole.remove(&file);
             }
@@ -91,8 +123,14 @@ impl Supply {
     /// Starts blocks of a file that is fetched whole. Returns true once all are started.
     fn start_whole(&mut self, file: FileId) -> bool {
         while self.in_flight() < self.window {
-            let is_wanted = |entry: &&mut IncomingFile| entry.stage == FileStage::Ready && entry.how == Fetching::Whole;
-            let next = self.files.get_mut(&file).filter(is_wanted).and_then(IncomingFile::next_for_whole);
+            let is_wanted = |entry: &&mut IncomingFile| {
+                entry.stage == FileStage::Ready && entry.how == Fetching::Whole
+            };
+            let next = self
+                .files
+                .get_mut(&file)
+                .filter(is_wanted)
+                .and_then(IncomingFile::next_for_whole);
             let Some(block) = next else { return true };
             if !self.start_block(file, block) {
                 return false;
@@ -103,28 +141,57 @@ impl Supply {
 
     /// Requests the length or the next part of the outline. Returns false if no holder may be asked for it now.
     fn request_metadata(&mut self, file: FileId) -> bool {
-        let Some(entry) = self.files.get_mut(&file) else { return true };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return true;
+        };
         let (part, begun_by) = match entry.stage {
-            FileStage::Length { is_requested: false } => (Part::File, None),
-            FileStage::Outline { from, is_requested: false, .. } => (Part::Outline, from),
+            FileStage::Length {
+                is_requested: false,
+            } => (Part::File, None),
+            FileStage::Outline {
+                from,
+                is_requested: false,
+                ..
+            } => (Part::Outline, from),
             FileStage::Length { is_requested: true }
-            | FileStage::Outline { is_requested: true, .. }
+            | FileStage::Outline {
+                is_requested: true, ..
+            }
             | FileStage::Working
             | FileStage::Ready
             | FileStage::Sealing => return true,
         };
-        let in_turn = || self.holders.in_turn(file.0[0].into(), &entry.exclusions, |_| 0, self.now);
-        let preferred = begun_by.or(entry.preferred).or_else(|| self.settings.spreads.then(in_turn)?);
-        let Some(to) = self.holders.choose(preferred, &entry.exclusions, part, self.now) else {
-            let Some(why) = self.why_unavailable(file, part) else { return false };
+        let in_turn = || {
+            self.holders
+                .in_turn(file.0[0].into(), &entry.exclusions, |_| 0, self.now)
+        };
+        let preferred = begun_by
+            .or(entry.preferred)
+            .or_else(|| self.settings.spreads.then(in_turn)?);
+        let Some(to) = self
+            .holders
+            .choose(preferred, &entry.exclusions, part, self.now)
+        else {
+            let Some(why) = self.why_unavailable(file, part) else {
+                return false;
+            };
             self.fail_all(file, &why);
             return true;
         };
         let (mut offset, mut length) = (0, 0);
-        if let FileStage::Outline { from, offset: received, .. } = entry.stage {
+        if let FileStage::Outline {
+            from,
+            offset: received,
+            ..
+        } = entry.stage
+        {
             offset = if from == Some(to) { received } else { 0 };
             length = (outline_size(entry.length().unwrap_or(0)) - offset).min(BLOCK);
-            entry.stage = FileStage::Outline { from: Some(to), offset, is_requested: true };
+            entry.stage = FileStage::Outline {
+                from: Some(to),
+                offset,
+                is_requested: true,
+            };
         } else {
             entry.stage = FileStage::Length { is_requested: true };
         }
@@ -135,25 +202,45 @@ impl Supply {
     /// Verifies a block that is in the cache already, or requests it. Returns false if no holder may be asked for it
     /// now.
     fn start_block(&mut self, file: FileId, block: u64) -> bool {
-        let entry = self.files.get_mut(&file).expect("closing a file removes it from all queues");
+        let entry = self
+            .files
+            .get_mut(&file)
+            .expect("closing a file removes it from all queues");
         if matches!(
             entry.blocks[block as usize],
-            BlockProgress::Unverified | BlockProgress::Queued { is_unverified: true, .. }
+            BlockProgress::Unverified
+                | BlockProgress::Queued {
+                    is_unverified: true,
+                    ..
+                }
         ) {
             entry.set(block, BlockProgress::Verifying);
             self.start_task(file, SupplyTask::Check { block });
             return true;
         }
         let part = Part::Block(block);
-        let open_requests = |peer| self.requests.values().filter(|request| request.to == peer).count();
+        let open_requests = |peer| {
+            self.requests
+                .values()
+                .filter(|request| request.to == peer)
+                .count()
+        };
         // Files of one block take turns too.
         let turn = usize::from(file.0[0]) + block as usize;
         let preferred = match self.settings.spreads {
-            true => self.holders.in_turn(turn, &entry.exclusions, open_requests, self.now).or(entry.preferred),
+            true => self
+                .holders
+                .in_turn(turn, &entry.exclusions, open_requests, self.now)
+                .or(entry.preferred),
             false => entry.preferred,
         };
-        let Some(to) = self.holders.choose(preferred, &entry.exclusions, part, self.now) else {
-            let Some(why) = self.why_unavailable(file, part) else { return false };
+        let Some(to) = self
+            .holders
+            .choose(preferred, &entry.exclusions, part, self.now)
+        else {
+            let Some(why) = self.why_unavailable(file, part) else {
+                return false;
+            };
             self.fail_block(file, block, &why);
             return true;
         };
@@ -169,15 +256,33 @@ impl Supply {
     fn send_request(&mut self, file: FileId, part: Part, offset: u64, length: u64, to: PeerId) {
         let number = self.next_request;
         self.next_request += 1;
-        let sent = SentRequest { file, part, offset, length, to, at: self.now, overtaken_at: None };
+        let sent = SentRequest {
+            file,
+            part,
+            offset,
+            length,
+            to,
+            at: self.now,
+            overtaken_at: None,
+        };
         self.requests.insert(number, sent);
-        self.actions.push(SupplyAction::Send { to, request: sent.message(number) });
+        self.actions.push(SupplyAction::Send {
+            to,
+            request: sent.message(number),
+        });
     }
 
     /// Sends an empty request to a holder that has stopped answering. Nothing waits for the response.
     fn probe(&mut self, file: FileId) {
-        let Some(to) = self.holders.take_probe(self.now) else { return };
-        let request = FileRequest { file_uuid: file, length: 0, request: self.next_request, ..FileRequest::DEFAULT };
+        let Some(to) = self.holders.take_probe(self.now) else {
+            return;
+        };
+        let request = FileRequest {
+            file_uuid: file,
+            length: 0,
+            request: self.next_request,
+            ..FileRequest::DEFAULT
+        };
         self.next_request += 1;
         self.actions.push(SupplyAction::Send { to, request });
     }

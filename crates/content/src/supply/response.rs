@@ -3,24 +3,35 @@
 use super::*;
 
 impl Supply {
-    pub(super) fn on_received(&mut self, from: PeerId, message: &ToClient<'_>, payload_length: u64) {
+    pub(super) fn on_received(
+        &mut self,
+        from: PeerId,
+        message: &ToClient<'_>,
+        payload_length: u64,
+    ) {
         self.holders.on_message(from);
         if let ToClient::Error(error, detail) = message {
             return self.on_refused(from, error.request, error.code, detail);
         }
-        let ToClient::FileResponse(response, _) = message else { return };
+        let ToClient::FileResponse(response, _) = message else {
+            return;
+        };
         if response.status != 0 {
             let code = u16::try_from(response.status).unwrap_or(u16::MAX);
             return self.on_refused(from, response.request, code, b"");
         }
         let file = response.file_uuid;
         let sent = self.requests.get(&response.request).copied();
-        let Some(request) = sent.filter(|request| request.file == file && request.to == from) else {
+        let Some(request) = sent.filter(|request| request.file == file && request.to == from)
+        else {
             return self.on_late_response(from, response, payload_length);
         };
         self.requests.remove(&response.request);
         self.on_answer(response.request, &request);
-        let entry = self.files.get_mut(&file).expect("closing a file drops its requests");
+        let entry = self
+            .files
+            .get_mut(&file)
+            .expect("closing a file drops its requests");
         if request.part == Part::File {
             entry.reported = Some((response.file_length, from));
             return self.open(file);
@@ -33,7 +44,13 @@ impl Supply {
         }
         let is_outline = response.is_outline;
         let received = (is_outline, response.offset, payload_length);
-        if received != (request.part == Part::Outline, request.offset, request.length) {
+        if received
+            != (
+                request.part == Part::Outline,
+                request.offset,
+                request.length,
+            )
+        {
             self.requeue(file, request.part);
             return self.on_wrong_data(file, from, request.part, "wrong size");
         }
@@ -41,19 +58,29 @@ impl Supply {
             entry.preferred = Some(from);
             return self.fill(file, block, from);
         }
-        self.actions.push(SupplyAction::Append { file, offset: request.offset });
+        self.actions.push(SupplyAction::Append {
+            file,
+            offset: request.offset,
+        });
         let offset = request.offset + payload_length;
         if offset == outline_size(response.file_length) {
             entry.stage = FileStage::Working;
             self.start_task(file, SupplyTask::Outline { from });
         } else {
-            entry.stage = FileStage::Outline { from: Some(from), offset, is_requested: false };
+            entry.stage = FileStage::Outline {
+                from: Some(from),
+                offset,
+                is_requested: false,
+            };
             self.queue_metadata(file);
         }
     }
 
     fn fill(&mut self, file: FileId, block: u64, from: PeerId) {
-        self.files.get_mut(&file).expect("the caller has the file").set(block, BlockProgress::Verifying);
+        self.files
+            .get_mut(&file)
+            .expect("the caller has the file")
+            .set(block, BlockProgress::Verifying);
         self.start_task(file, SupplyTask::Fill { block, from });
     }
 
@@ -61,24 +88,36 @@ impl Supply {
     fn on_late_response(&mut self, from: PeerId, response: &FileResponse, payload_length: u64) {
         let (file, offset) = (response.file_uuid, response.offset);
         let is_usable = self.holders.is_known(from) && !response.is_outline;
-        let Some(entry) = self.files.get_mut(&file).filter(|_| is_usable) else { return };
+        let Some(entry) = self.files.get_mut(&file).filter(|_| is_usable) else {
+            return;
+        };
         let block = offset / BLOCK;
         let is_needed = entry.stage == FileStage::Ready
-            && !entry.exclusions.excludes(from, Part::Block(block), self.now)
+            && !entry
+                .exclusions
+                .excludes(from, Part::Block(block), self.now)
             && entry.length() == Some(response.file_length)
             && match entry.blocks.get(block as usize) {
                 Some(BlockProgress::Queued { .. } | BlockProgress::Requested) => true,
                 // A file that is fetched whole needs every block. A muted file can use any block too: once one arrives,
                 // its reads no longer fail at once.
-                Some(BlockProgress::Absent) => entry.how == Fetching::Whole || entry.muted.is_some(),
-                Some(BlockProgress::Unverified | BlockProgress::Verifying | BlockProgress::Held) | None => false,
+                Some(BlockProgress::Absent) => {
+                    entry.how == Fetching::Whole || entry.muted.is_some()
+                }
+                Some(
+                    BlockProgress::Unverified | BlockProgress::Verifying | BlockProgress::Held,
+                )
+                | None => false,
             };
         if !is_needed || !offset.is_multiple_of(BLOCK) || payload_length != entry.size_of(block) {
             return;
         }
-        self.requests.retain(|_, request| (request.file, request.part) != (file, Part::Block(block)));
+        self.requests
+            .retain(|_, request| (request.file, request.part) != (file, Part::Block(block)));
         // If the block is wrong it is queued again, and must not be queued twice.
-        self.block_queues.iter_mut().for_each(|queue| queue.retain(|queued| *queued != (file, block)));
+        self.block_queues
+            .iter_mut()
+            .for_each(|queue| queue.retain(|queued| *queued != (file, block)));
         if self.in_flight() < self.settings.blocks_in_flight_max + DEMAND_EXTRA {
             self.fill(file, block, from);
         } else {
@@ -92,13 +131,19 @@ impl Supply {
         let holder = self.holders.get_mut(request.to);
         holder.on_answer(self.now);
         holder.response_time = response_time;
-        for (_, earlier) in self.requests.range_mut(..number).filter(|(_, earlier)| earlier.to == request.to) {
+        for (_, earlier) in self
+            .requests
+            .range_mut(..number)
+            .filter(|(_, earlier)| earlier.to == request.to)
+        {
             earlier.overtaken_at.get_or_insert(self.now);
         }
         if response_time < FAST_RESPONSE {
             self.window = (self.window + 1).min(self.settings.blocks_in_flight_max);
         } else if response_time > SLOW_RESPONSE && number >= self.window_halved_before {
-            self.window = (self.window / 2).max(WINDOW_MIN).min(self.settings.blocks_in_flight_max);
+            self.window = (self.window / 2)
+                .max(WINDOW_MIN)
+                .min(self.settings.blocks_in_flight_max);
             self.window_halved_before = self.next_request;
         }
     }
@@ -109,10 +154,17 @@ impl Supply {
             return;
         }
         self.holders.get_mut(from).silent_since = self.now;
-        let is_arriving = |request: &SentRequest| request.to == from && request.overtaken_at.is_none();
-        let (here, elsewhere): (Vec<_>, Vec<_>) = self.requests.values().copied().partition(is_arriving);
-        let has = |requests: &[SentRequest], file| requests.iter().any(|request| request.file == file);
-        for pending in self.tickets.values_mut().filter(|pending| pending.timeout > ANSWER_TIMEOUT) {
+        let is_arriving =
+            |request: &SentRequest| request.to == from && request.overtaken_at.is_none();
+        let (here, elsewhere): (Vec<_>, Vec<_>) =
+            self.requests.values().copied().partition(is_arriving);
+        let has =
+            |requests: &[SentRequest], file| requests.iter().any(|request| request.file == file);
+        for pending in self
+            .tickets
+            .values_mut()
+            .filter(|pending| pending.timeout > ANSWER_TIMEOUT)
+        {
             if has(&here, pending.file) || !has(&elsewhere, pending.file) {
                 pending.deadline = pending.deadline.max(self.now + pending.timeout);
             }
@@ -120,7 +172,14 @@ impl Supply {
     }
 
     fn on_refused(&mut self, from: PeerId, number: u64, code: u16, detail: &[u8]) {
-        let Some(request) = self.requests.get(&number).copied().filter(|request| request.to == from) else { return };
+        let Some(request) = self
+            .requests
+            .get(&number)
+            .copied()
+            .filter(|request| request.to == from)
+        else {
+            return;
+        };
         self.requests.remove(&number);
         let file = request.file;
         self.requeue(file, request.part);
@@ -131,14 +190,18 @@ impl Supply {
             holder.pauses_until = Some(soon);
             return;
         }
-        let (reason, until) = match FetchError::of_refusal(FileAddress { file, piece: None }, code, detail) {
-            Some(error) => (Reason::Refused(error), self.now + EXCLUSION_TIME),
-            None => {
-                holder.on_not_ready(file, soon);
-                (Reason::NotReady, soon)
-            }
-        };
-        let entry = self.files.get_mut(&file).expect("closing a file drops its requests");
+        let (reason, until) =
+            match FetchError::of_refusal(FileAddress { file, piece: None }, code, detail) {
+                Some(error) => (Reason::Refused(error), self.now + EXCLUSION_TIME),
+                None => {
+                    holder.on_not_ready(file, soon);
+                    (Reason::NotReady, soon)
+                }
+            };
+        let entry = self
+            .files
+            .get_mut(&file)
+            .expect("closing a file drops its requests");
         entry.exclusions.add(from, Part::File, reason, until);
     }
 }

@@ -3,7 +3,13 @@
 use super::*;
 
 impl Supply {
-    pub(super) fn on_asked(&mut self, ticket: SupplyTicket, wanted: Wanted, need: NeededData, timeout: Duration) {
+    pub(super) fn on_asked(
+        &mut self,
+        ticket: SupplyTicket,
+        wanted: Wanted,
+        need: NeededData,
+        timeout: Duration,
+    ) {
         let file = wanted.file;
         assert!(!self.tickets.contains_key(&ticket), "{ticket:?} is in use");
         let added = if self.tickets.len() < TICKETS_MAX {
@@ -14,7 +20,15 @@ impl Supply {
         if let Err(why) = added {
             return self.actions.push(SupplyAction::Fail { ticket, why });
         }
-        self.tickets.insert(ticket, PendingTicket { file, need, timeout, deadline: self.now + timeout });
+        self.tickets.insert(
+            ticket,
+            PendingTicket {
+                file,
+                need,
+                timeout,
+                deadline: self.now + timeout,
+            },
+        );
         let entry = self.files.get_mut(&file).expect("added above");
         entry.tickets.insert(ticket, need);
         // The kernel repeats failed reads at once, so a read keeps the exclusions. Any other request is a fresh
@@ -32,7 +46,9 @@ impl Supply {
         // After a recent failure, fail the ticket at once, except for `NeededData::Whole`: its timeout is long enough
         // to wait for a storage node that is restarting.
         let entry = self.files.get(&file);
-        let muted = entry.and_then(|entry| entry.muted.as_ref()).filter(|(until, _)| self.now < *until);
+        let muted = entry
+            .and_then(|entry| entry.muted.as_ref())
+            .filter(|(until, _)| self.now < *until);
         if let Some((_, why)) = muted
             && need != NeededData::Whole
             && self.tickets.contains_key(&ticket)
@@ -45,7 +61,9 @@ impl Supply {
     /// Adds the file. If it was added before, fills in a hash or length that was unknown until now.
     pub(super) fn add_file(&mut self, wanted: Wanted, has_ticket: bool) -> Result<(), FetchError> {
         let file = wanted.file;
-        let mismatch = FetchError::Mismatch { address: FileAddress { file, piece: None } };
+        let mismatch = FetchError::Mismatch {
+            address: FileAddress { file, piece: None },
+        };
         if wanted.hash.is_some_and(|hash| !file.names(hash)) {
             return Err(mismatch);
         }
@@ -58,7 +76,11 @@ impl Supply {
             return Ok(());
         };
         let before = entry.wanted;
-        let known = Wanted { file, hash: before.hash.or(wanted.hash), length: before.length.or(wanted.length) };
+        let known = Wanted {
+            file,
+            hash: before.hash.or(wanted.hash),
+            length: before.length.or(wanted.length),
+        };
         if wanted.hash.is_some() && wanted.hash != known.hash
             || wanted.length.is_some() && wanted.length != known.length
         {
@@ -80,10 +102,15 @@ impl Supply {
         let length = entry.length();
         if length.is_some() {
             entry.stage = FileStage::Working;
-            let wanted = Wanted { length, ..entry.wanted };
+            let wanted = Wanted {
+                length,
+                ..entry.wanted
+            };
             self.start_task(file, SupplyTask::Open(wanted));
         } else {
-            entry.stage = FileStage::Length { is_requested: false };
+            entry.stage = FileStage::Length {
+                is_requested: false,
+            };
             self.queue_metadata(file);
         }
     }
@@ -91,7 +118,10 @@ impl Supply {
     /// Discards all progress of the file, but not its tickets, and starts again.
     pub(super) fn restart(&mut self, file: FileId) {
         self.cancel_work(file);
-        self.files.get_mut(&file).expect("the caller has the file").reset();
+        self.files
+            .get_mut(&file)
+            .expect("the caller has the file")
+            .reset();
         self.open(file);
     }
 
@@ -105,20 +135,28 @@ impl Supply {
 
     /// Has the driver close the file, and drops all requests and tasks for it.
     fn cancel_work(&mut self, file: FileId) {
-        let Some(entry) = self.files.get(&file) else { return };
+        let Some(entry) = self.files.get(&file) else {
+            return;
+        };
         if !matches!(entry.stage, FileStage::Length { .. }) {
             self.actions.push(SupplyAction::Close { file });
         }
         self.requests.retain(|_, request| request.file != file);
         self.remove_from_queues(file);
-        for pending in self.works.values_mut().filter(|pending| pending.file == Some(file)) {
+        for pending in self
+            .works
+            .values_mut()
+            .filter(|pending| pending.file == Some(file))
+        {
             pending.file = None;
         }
     }
 
     fn remove_from_queues(&mut self, file: FileId) {
         self.metadata_queue.retain(|queued| *queued != file);
-        self.block_queues.iter_mut().for_each(|queue| queue.retain(|(queued, _)| *queued != file));
+        self.block_queues
+            .iter_mut()
+            .for_each(|queue| queue.retain(|(queued, _)| *queued != file));
         if let Some(length) = self.files.get(&file).and_then(IncomingFile::length) {
             self.whole.remove(&(length, file));
         }
@@ -128,26 +166,41 @@ impl Supply {
     /// that are not muted (see `MUTE_TIME`). Files that are fetched whole are closed only if the new file has a ticket.
     fn make_room(&mut self, has_ticket: bool) -> bool {
         let now = self.now;
-        let is_muted = |entry: &IncomingFile| entry.muted.as_ref().is_some_and(|(until, _)| now < *until);
-        let is_idle = |entry: &IncomingFile| entry.tickets.is_empty() && entry.how == Fetching::Lazily;
+        let is_muted =
+            |entry: &IncomingFile| entry.muted.as_ref().is_some_and(|(until, _)| now < *until);
+        let is_idle =
+            |entry: &IncomingFile| entry.tickets.is_empty() && entry.how == Fetching::Lazily;
         for with_muted in [false, true] {
-            let found = self.files.iter().filter(|(_, entry)| is_idle(entry) && is_muted(entry) == with_muted);
+            let found = self
+                .files
+                .iter()
+                .filter(|(_, entry)| is_idle(entry) && is_muted(entry) == with_muted);
             let idle: Vec<FileId> = found.map(|(file, _)| *file).collect();
             if !idle.is_empty() {
                 idle.iter().for_each(|file| self.close(*file));
                 return true;
             }
         }
-        let found = self.files.iter().find(|(_, entry)| has_ticket && entry.tickets.is_empty()).map(|(file, _)| *file);
+        let found = self
+            .files
+            .iter()
+            .find(|(_, entry)| has_ticket && entry.tickets.is_empty())
+            .map(|(file, _)| *file);
         found.map(|file| self.close(file)).is_some()
     }
 
     /// Answers the ticket if its data is here, otherwise queues the missing blocks.
     fn answer_or_queue(&mut self, file: FileId, ticket: SupplyTicket) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
-        let Some(need) = entry.tickets.get(&ticket).copied() else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
+        let Some(need) = entry.tickets.get(&ticket).copied() else {
+            return;
+        };
         if entry.is_met(need) {
-            let length = entry.length().expect("the length is known before any need is met");
+            let length = entry
+                .length()
+                .expect("the length is known before any need is met");
             self.remove_ticket(ticket);
             return self.actions.push(SupplyAction::Answer { ticket, length });
         }
@@ -161,14 +214,20 @@ impl Supply {
     }
 
     pub(super) fn answer_or_queue_all(&mut self, file: FileId) {
-        let Some(entry) = self.files.get(&file) else { return };
+        let Some(entry) = self.files.get(&file) else {
+            return;
+        };
         let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
-        tickets.into_iter().for_each(|ticket| self.answer_or_queue(file, ticket));
+        tickets
+            .into_iter()
+            .for_each(|ticket| self.answer_or_queue(file, ticket));
     }
 
     /// Returns false if the ticket was answered or failed before.
     fn remove_ticket(&mut self, ticket: SupplyTicket) -> bool {
-        let Some(pending) = self.tickets.remove(&ticket) else { return false };
+        let Some(pending) = self.tickets.remove(&ticket) else {
+            return false;
+        };
         if let Some(entry) = self.files.get_mut(&pending.file) {
             entry.tickets.remove(&ticket);
         }
@@ -183,17 +242,23 @@ impl Supply {
 
     /// Fails all tickets of the file and stops fetching it.
     pub(super) fn fail_all(&mut self, file: FileId, why: &FetchError) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
         entry.dequeue_all();
         entry.how = Fetching::Lazily;
         let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
         self.remove_from_queues(file);
-        tickets.into_iter().for_each(|ticket| self.fail(ticket, why.clone()));
+        tickets
+            .into_iter()
+            .for_each(|ticket| self.fail(ticket, why.clone()));
     }
 
     /// Queues the blocks that a sequential reader will need next.
     pub(super) fn read_ahead(&mut self, file: FileId, offset: u64, length: u64) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
         for block in entry.on_read(offset, length) {
             if entry.enqueue(block, Priority::Ahead) {
                 self.block_queues[Priority::Ahead as usize].push_back((file, block));

@@ -6,18 +6,40 @@ impl Supply {
     pub(super) fn start_task(&mut self, file: FileId, task: SupplyTask) {
         self.next_work += 1;
         let work = SupplyTaskId(self.next_work);
-        self.works.insert(work, PendingWork { file: Some(file), task });
+        self.works.insert(
+            work,
+            PendingWork {
+                file: Some(file),
+                task,
+            },
+        );
         self.actions.push(SupplyAction::Start { work, file, task });
     }
 
     pub(super) fn on_done(&mut self, work: SupplyTaskId, outcome: Outcome) {
-        let pending = self.works.remove(&work).expect("the driver reports each task once");
+        let pending = self
+            .works
+            .remove(&work)
+            .expect("the driver reports each task once");
         let Some(file) = pending.file else { return };
-        let entry = self.files.get_mut(&file).expect("closing a file clears the file of its tasks");
+        let entry = self
+            .files
+            .get_mut(&file)
+            .expect("closing a file clears the file of its tasks");
         match (pending.task, outcome) {
-            (SupplyTask::Open(_), Outcome::Opened { blocks, has_outline }) => {
+            (
+                SupplyTask::Open(_),
+                Outcome::Opened {
+                    blocks,
+                    has_outline,
+                },
+            ) => {
                 let length = entry.length().expect("files are opened with a length");
-                assert_eq!(blocks.len() as u64, crate::blocks(length), "blocks of {file}");
+                assert_eq!(
+                    blocks.len() as u64,
+                    crate::blocks(length),
+                    "blocks of {file}"
+                );
                 entry.on_opened(&blocks);
                 if has_outline || outline_size(length) == 0 {
                     self.on_ready(file);
@@ -36,7 +58,12 @@ impl Supply {
             (SupplyTask::Outline { .. }, Outcome::Right) => self.on_ready(file),
             (SupplyTask::Outline { from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Outline);
-                self.on_wrong_data(file, from, Part::Outline, "the outline does not match the file");
+                self.on_wrong_data(
+                    file,
+                    from,
+                    Part::Outline,
+                    "the outline does not match the file",
+                );
             }
             (SupplyTask::Fill { block, .. } | SupplyTask::Check { block }, Outcome::Right) => {
                 entry.set(block, BlockProgress::Held);
@@ -46,11 +73,19 @@ impl Supply {
             }
             (SupplyTask::Fill { block, from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Block(block));
-                self.on_wrong_data(file, from, Part::Block(block), "a block does not match the file");
+                self.on_wrong_data(
+                    file,
+                    from,
+                    Part::Block(block),
+                    "a block does not match the file",
+                );
             }
             (SupplyTask::Check { block }, Outcome::Wrong) => self.requeue(file, Part::Block(block)),
             (SupplyTask::Seal, Outcome::Wrong) => self.restart(file),
-            (SupplyTask::Fill { block, .. } | SupplyTask::Check { block }, Outcome::Failed(why)) => {
+            (
+                SupplyTask::Fill { block, .. } | SupplyTask::Check { block },
+                Outcome::Failed(why),
+            ) => {
                 entry.set(block, BlockProgress::Absent);
                 self.on_local_failure(file, &why);
             }
@@ -63,20 +98,38 @@ impl Supply {
                 entry.is_unsealable = true;
                 self.on_local_failure(file, &why);
             }
-            (task, outcome @ (Outcome::Opened { .. } | Outcome::Sealed | Outcome::Right | Outcome::Wrong)) => {
+            (
+                task,
+                outcome @ (Outcome::Opened { .. }
+                | Outcome::Sealed
+                | Outcome::Right
+                | Outcome::Wrong),
+            ) => {
                 unreachable!("{task:?} ended with {outcome:?}")
             }
         }
     }
 
     pub(super) fn on_dropped(&mut self, file: FileId, block: u64) {
-        let Some(entry) = self.files.get_mut(&file).filter(|entry| entry.stage == FileStage::Ready) else { return };
-        let Some(progress @ BlockProgress::Held) = entry.blocks.get_mut(block as usize) else { return };
+        let Some(entry) = self
+            .files
+            .get_mut(&file)
+            .filter(|entry| entry.stage == FileStage::Ready)
+        else {
+            return;
+        };
+        let Some(progress @ BlockProgress::Held) = entry.blocks.get_mut(block as usize) else {
+            return;
+        };
         *progress = BlockProgress::Absent;
         entry.held -= 1;
         entry.cursor = entry.cursor.min(block);
         // The file does not fit, so fetching it in the background would never end.
-        if !entry.tickets.values().any(|need| *need == crate::NeededData::Whole) {
+        if !entry
+            .tickets
+            .values()
+            .any(|need| *need == crate::NeededData::Whole)
+        {
             entry.how = Fetching::Lazily;
         }
         self.requeue(file, Part::Block(block));
@@ -87,14 +140,20 @@ impl Supply {
         let entry = self.files.get_mut(&file).expect("the caller has the file");
         entry.stage = FileStage::Ready;
         // Verifying blocks that are in the cache needs no network, and afterwards the file can be sealed.
-        let how = if entry.is_all_in_cache() { Fetching::Whole } else { entry.how };
+        let how = if entry.is_all_in_cache() {
+            Fetching::Whole
+        } else {
+            entry.how
+        };
         self.raise_fetching(file, how);
         self.answer_or_queue_all(file);
         self.seal_if_complete(file);
     }
 
     pub(super) fn seal_if_complete(&mut self, file: FileId) {
-        let Some(entry) = self.files.get_mut(&file) else { return };
+        let Some(entry) = self.files.get_mut(&file) else {
+            return;
+        };
         if entry.stage == FileStage::Ready && entry.is_complete() && !entry.is_unsealable {
             entry.stage = FileStage::Sealing;
             self.start_task(file, SupplyTask::Seal);

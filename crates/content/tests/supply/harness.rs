@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use content::{
-    BlockState, FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, hash_bytes, outline_size,
+    BlockState, FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent,
+    SupplySettings, SupplyTask, SupplyTaskId, SupplyTicket, Wanted, hash_bytes, outline_size,
 };
 use wire::limit::BLOCK_SIZE;
-use wire::{Duration, ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, Kind, NodeId, PeerId, ToClient};
+use wire::{
+    Duration, ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, Kind, NodeId, PeerId,
+    ToClient,
+};
 
 pub const BLOCK: u64 = BLOCK_SIZE as u64;
 pub const A: PeerId = PeerId(1);
@@ -22,7 +25,12 @@ pub struct Builder {
 }
 
 pub fn a_supply() -> Builder {
-    Builder { length: BLOCK, is_length_known: true, holders: vec![A], settings: SupplySettings::default() }
+    Builder {
+        length: BLOCK,
+        is_length_known: true,
+        holders: vec![A],
+        settings: SupplySettings::default(),
+    }
 }
 
 impl Builder {
@@ -63,8 +71,11 @@ impl Builder {
 
     pub fn build(self) -> SupplyTest {
         let hash = hash_bytes(b"any content");
-        let wanted =
-            Wanted { file: FileId::of(hash), hash: Some(hash), length: self.is_length_known.then_some(self.length) };
+        let wanted = Wanted {
+            file: FileId::of(hash),
+            hash: Some(hash),
+            length: self.is_length_known.then_some(self.length),
+        };
         let supply = Supply::new(100, self.settings);
         let mut supply = SupplyTest {
             supply,
@@ -159,7 +170,9 @@ impl SupplyTest {
                 let why = match why {
                     FetchError::FileUnknown(_) => "FileUnknown",
                     FetchError::Mismatch { .. } => "Mismatch",
-                    FetchError::Wrong { holders, .. } => &format!("Wrong from {}", holders.join(" and ")),
+                    FetchError::Wrong { holders, .. } => {
+                        &format!("Wrong from {}", holders.join(" and "))
+                    }
                     FetchError::Deadline { .. } => "Deadline",
                     FetchError::Local { .. } => "Local",
                     other => panic!("{other}"),
@@ -178,12 +191,26 @@ impl SupplyTest {
     }
 
     pub fn holders(&mut self, holders: &[PeerId]) -> Vec<String> {
-        let named: Vec<(PeerId, String)> = holders.iter().map(|peer| (*peer, name(*peer).to_owned())).collect();
+        let named: Vec<(PeerId, String)> = holders
+            .iter()
+            .map(|peer| (*peer, name(*peer).to_owned()))
+            .collect();
         self.step(SupplyEvent::Holders(&named))
     }
 
-    pub fn asks_for(&mut self, ticket: u64, wanted: Wanted, need: NeededData, timeout: Duration) -> Vec<String> {
-        self.step(SupplyEvent::Asked { ticket: SupplyTicket(ticket), wanted, need, timeout })
+    pub fn asks_for(
+        &mut self,
+        ticket: u64,
+        wanted: Wanted,
+        need: NeededData,
+        timeout: Duration,
+    ) -> Vec<String> {
+        self.step(SupplyEvent::Asked {
+            ticket: SupplyTicket(ticket),
+            wanted,
+            need,
+            timeout,
+        })
     }
 
     pub fn asks(&mut self, ticket: u64, need: NeededData, timeout: Duration) -> Vec<String> {
@@ -192,7 +219,10 @@ impl SupplyTest {
 
     /// A program reads `count` blocks.
     pub fn reads(&mut self, ticket: u64, block: u64, count: u64) -> Vec<String> {
-        let need = NeededData::Range { offset: block * BLOCK + 1, length: count * BLOCK - 2 };
+        let need = NeededData::Range {
+            offset: block * BLOCK + 1,
+            length: count * BLOCK - 2,
+        };
         self.asks(ticket, need, READ_TIMEOUT)
     }
 
@@ -205,7 +235,11 @@ impl SupplyTest {
     }
 
     pub fn touches(&mut self, block: u64) -> Vec<String> {
-        self.step(SupplyEvent::Touched { file: self.wanted.file, offset: block * BLOCK, length: BLOCK })
+        self.step(SupplyEvent::Touched {
+            file: self.wanted.file,
+            offset: block * BLOCK,
+            length: BLOCK,
+        })
     }
 
     pub fn wants(&mut self, how: Fetching) -> Vec<String> {
@@ -217,7 +251,9 @@ impl SupplyTest {
     }
 
     pub fn forgets(&mut self) -> Vec<String> {
-        self.step(SupplyEvent::Forgotten { file: self.wanted.file })
+        self.step(SupplyEvent::Forgotten {
+            file: self.wanted.file,
+        })
     }
 
     /// Time passes while data from the holder arrives.
@@ -227,15 +263,26 @@ impl SupplyTest {
     }
 
     pub fn doubts(&mut self) -> Vec<String> {
-        self.step(SupplyEvent::Doubted { file: self.wanted.file })
+        self.step(SupplyEvent::Doubted {
+            file: self.wanted.file,
+        })
     }
 
     pub fn opened(&mut self, blocks: &[BlockState], has_outline: bool) -> Vec<String> {
-        self.done("open", Outcome::Opened { blocks: blocks.to_vec(), has_outline })
+        self.done(
+            "open",
+            Outcome::Opened {
+                blocks: blocks.to_vec(),
+                has_outline,
+            },
+        )
     }
 
     pub fn done(&mut self, work: &str, outcome: Outcome) -> Vec<String> {
-        let work = self.works.remove(work).unwrap_or_else(|| panic!("there is no task '{work}'"));
+        let work = self
+            .works
+            .remove(work)
+            .unwrap_or_else(|| panic!("there is no task '{work}'"));
         self.step(SupplyEvent::Done { work, outcome })
     }
 
@@ -259,7 +306,13 @@ impl SupplyTest {
     }
 
     pub fn sends_bytes(&mut self, from: PeerId, block: u64, length: u64) -> Vec<String> {
-        self.answers(from, &format!("block {block}"), block * BLOCK, false, length)
+        self.answers(
+            from,
+            &format!("block {block}"),
+            block * BLOCK,
+            false,
+            length,
+        )
     }
 
     pub fn sends_outline(&mut self, from: PeerId, offset: u64) -> Vec<String> {
@@ -272,7 +325,14 @@ impl SupplyTest {
         self.answers(from, "outline 0", 0, false, outline_size(self.length))
     }
 
-    fn answers(&mut self, from: PeerId, what: &str, offset: u64, is_outline: bool, length: u64) -> Vec<String> {
+    fn answers(
+        &mut self,
+        from: PeerId,
+        what: &str,
+        offset: u64,
+        is_outline: bool,
+        length: u64,
+    ) -> Vec<String> {
         let request = self.requests[&(from, what.to_owned())];
         let fixed = FileResponse {
             file_uuid: self.wanted.file,
@@ -284,7 +344,11 @@ impl SupplyTest {
         };
         let frame = fixed.frame(NodeId([9; 16]), &[]);
         let message = ToClient::decode(&frame).expect("valid");
-        self.step(SupplyEvent::Received { from, message: &message, payload_length: length })
+        self.step(SupplyEvent::Received {
+            from,
+            message: &message,
+            payload_length: length,
+        })
     }
 
     pub fn refuses(&mut self, from: PeerId, block: u64, code: ErrorCode) -> Vec<String> {
@@ -297,19 +361,36 @@ impl SupplyTest {
 
     fn refuses_what(&mut self, from: PeerId, what: &str, code: ErrorCode) -> Vec<String> {
         let request = self.requests[&(from, what.to_owned())];
-        let frame = wire::error_frame(NodeId([9; 16]), code, Some(Kind::FileRequest), request, wire::JobId::NIL, "no");
+        let frame = wire::error_frame(
+            NodeId([9; 16]),
+            code,
+            Some(Kind::FileRequest),
+            request,
+            wire::JobId::NIL,
+            "no",
+        );
         let message = ToClient::decode(&frame).expect("valid");
-        self.step(SupplyEvent::Received { from, message: &message, payload_length: 0 })
+        self.step(SupplyEvent::Received {
+            from,
+            message: &message,
+            payload_length: 0,
+        })
     }
 
     /// Delivers requested blocks until no more are requested.
     pub fn deliver_all(&mut self, from: PeerId) {
         loop {
             let asked: Vec<String> = self.requests.keys().map(|(_, what)| what.clone()).collect();
-            self.requests.iter().for_each(|(key, _)| assert_eq!(key.0, from));
+            self.requests
+                .iter()
+                .for_each(|(key, _)| assert_eq!(key.0, from));
             let mut is_any_new = false;
             for what in asked {
-                let block = what.strip_prefix("block ").expect("only blocks are out").parse().expect("a number");
+                let block = what
+                    .strip_prefix("block ")
+                    .expect("only blocks are out")
+                    .parse()
+                    .expect("a number");
                 if !self.sends(from, block).is_empty() {
                     is_any_new = true;
                     self.done(&format!("fill {block}"), Outcome::Right);
@@ -327,7 +408,11 @@ impl SupplyTest {
         asked
             .into_iter()
             .filter(|(from, what)| {
-                let block = what.strip_prefix("block ").expect("only blocks are out").parse().expect("a number");
+                let block = what
+                    .strip_prefix("block ")
+                    .expect("only blocks are out")
+                    .parse()
+                    .expect("a number");
                 !self.sends(*from, block).is_empty()
             })
             .count()
@@ -337,7 +422,11 @@ impl SupplyTest {
     pub fn switch_file(&mut self, number: u64, length: u64) {
         let hash = hash_bytes(&number.to_le_bytes());
         self.length = length;
-        self.wanted = Wanted { file: FileId::of(hash), hash: Some(hash), length: Some(length) };
+        self.wanted = Wanted {
+            file: FileId::of(hash),
+            hash: Some(hash),
+            length: Some(length),
+        };
         self.is_opened = false;
         self.works.clear();
         self.requests.clear();

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use content::{
-    BlockState, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
-    SupplyTaskId, SupplyTicket, Wanted, blocks, outline_size,
+    BlockState, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
+    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, blocks, outline_size,
 };
 use proptest::prelude::*;
 use wire::limit::BLOCK_SIZE;
 use wire::{
-    Duration, ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, Instant, Kind, NodeId, PeerId,
-    ToClient,
+    Duration, ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, Instant, Kind,
+    NodeId, PeerId, ToClient,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -114,10 +114,22 @@ impl World {
                 hash: knows_length.then_some(hash),
                 length: knows_length.then_some(length),
             };
-            File { wanted, length, blocks: vec![BlockState::Absent; blocks(length) as usize], has_outline: false }
+            File {
+                wanted,
+                length,
+                blocks: vec![BlockState::Absent; blocks(length) as usize],
+                has_outline: false,
+            }
         };
-        let files = [7, 5 * BLOCK + 1, 40 * BLOCK].into_iter().enumerate().map(file).collect();
-        let settings = SupplySettings { files_max, ..SupplySettings::default() };
+        let files = [7, 5 * BLOCK + 1, 40 * BLOCK]
+            .into_iter()
+            .enumerate()
+            .map(file)
+            .collect();
+        let settings = SupplySettings {
+            files_max,
+            ..SupplySettings::default()
+        };
         let mut world = Self {
             supply: Supply::new(1, settings),
             now: Instant(0),
@@ -130,7 +142,10 @@ impl World {
             outlines_right: vec![true; FILES],
             results: BTreeMap::new(),
         };
-        world.run(&Incident::Holders { first: 0, count: HOLDERS });
+        world.run(&Incident::Holders {
+            first: 0,
+            count: HOLDERS,
+        });
         world
     }
 
@@ -144,12 +159,18 @@ impl World {
         for (ticket, (_, _, deadline)) in &self.pending {
             assert!(self.now < *deadline, "{ticket:?} has waited too long");
             let next = self.supply.next_deadline().expect("a ticket is pending");
-            assert!(next <= *deadline, "the next deadline is too late for {ticket:?}");
+            assert!(
+                next <= *deadline,
+                "the next deadline is too late for {ticket:?}"
+            );
         }
     }
 
     fn index(&self, file: FileId) -> usize {
-        self.files.iter().position(|known| known.wanted.file == file).expect("a known file")
+        self.files
+            .iter()
+            .position(|known| known.wanted.file == file)
+            .expect("a known file")
     }
 
     fn perform(&mut self, action: SupplyAction) {
@@ -159,65 +180,106 @@ impl World {
                 let file = self.index(file);
                 let is_right = match task {
                     SupplyTask::Outline { .. } => self.outlines_right[file],
-                    SupplyTask::Open(_) | SupplyTask::Fill { .. } | SupplyTask::Check { .. } | SupplyTask::Seal => {
-                        self.is_payload_right
-                    }
+                    SupplyTask::Open(_)
+                    | SupplyTask::Fill { .. }
+                    | SupplyTask::Check { .. }
+                    | SupplyTask::Seal => self.is_payload_right,
                 };
-                self.tasks.push_back(Started { work, file, task, is_right });
+                self.tasks.push_back(Started {
+                    work,
+                    file,
+                    task,
+                    is_right,
+                });
             }
             SupplyAction::Append { file, offset } => {
                 let file = self.index(file);
-                self.outlines_right[file] = self.is_payload_right && (offset == 0 || self.outlines_right[file]);
+                self.outlines_right[file] =
+                    self.is_payload_right && (offset == 0 || self.outlines_right[file]);
             }
             SupplyAction::Answer { ticket, length } => {
-                let (file, need, _) = self.pending.remove(&ticket).expect("only pending tickets are answered");
+                let (file, need, _) = self
+                    .pending
+                    .remove(&ticket)
+                    .expect("only pending tickets are answered");
                 self.results.insert(ticket, true);
                 let file = &self.files[file];
                 let range = match need {
-                    NeededData::Range { offset, length } => offset / BLOCK..(offset + length).div_ceil(BLOCK),
+                    NeededData::Range { offset, length } => {
+                        offset / BLOCK..(offset + length).div_ceil(BLOCK)
+                    }
                     NeededData::Whole => 0..file.blocks.len() as u64,
                     NeededData::Length => 0..0,
                 };
                 for block in range {
                     let state = file.blocks.get(block as usize);
-                    assert!(state.is_none_or(|state| *state == BlockState::Held), "block {block} was not verified");
+                    assert!(
+                        state.is_none_or(|state| *state == BlockState::Held),
+                        "block {block} was not verified"
+                    );
                 }
                 // A wrong length within the last block is only detected when that block arrives.
                 assert_eq!(blocks(length), blocks(file.length));
-                assert!(need == NeededData::Length || file.wanted.length.is_none() || length == file.length);
+                assert!(
+                    need == NeededData::Length
+                        || file.wanted.length.is_none()
+                        || length == file.length
+                );
             }
             SupplyAction::Fail { ticket, .. } => {
-                self.pending.remove(&ticket).expect("only pending tickets fail");
+                self.pending
+                    .remove(&ticket)
+                    .expect("only pending tickets fail");
                 self.results.insert(ticket, false);
             }
-            SupplyAction::Distrust { .. } | SupplyAction::Rest { .. } | SupplyAction::Close { .. } => {}
+            SupplyAction::Distrust { .. }
+            | SupplyAction::Rest { .. }
+            | SupplyAction::Close { .. } => {}
         }
     }
 
     fn ask(&mut self, file: usize, need: NeededData, timeout: Duration) {
         let ticket = SupplyTicket(self.next_ticket);
         self.next_ticket += 1;
-        self.pending.insert(ticket, (file, need, self.now + timeout));
-        self.step(SupplyEvent::Asked { ticket, wanted: self.files[file].wanted, need, timeout });
+        self.pending
+            .insert(ticket, (file, need, self.now + timeout));
+        self.step(SupplyEvent::Asked {
+            ticket,
+            wanted: self.files[file].wanted,
+            need,
+            timeout,
+        });
     }
 
     fn run(&mut self, what: &Incident) {
         match *what {
             Incident::Read { file, block, count } => {
-                let need = NeededData::Range { offset: block * BLOCK, length: count * BLOCK };
+                let need = NeededData::Range {
+                    offset: block * BLOCK,
+                    length: count * BLOCK,
+                };
                 self.ask(file, need, Duration::from_secs(10));
             }
             Incident::Whole { file } => self.ask(file, NeededData::Whole, Duration::from_secs(60)),
             Incident::Length { file } => self.ask(file, NeededData::Length, Duration::from_secs(2)),
             Incident::Touch { file, block } => {
                 let file = self.files[file].wanted.file;
-                self.step(SupplyEvent::Touched { file, offset: block * BLOCK, length: BLOCK });
+                self.step(SupplyEvent::Touched {
+                    file,
+                    offset: block * BLOCK,
+                    length: BLOCK,
+                });
             }
             Incident::Prefetch { file } => {
-                self.step(SupplyEvent::Wanted { wanted: self.files[file].wanted, how: Fetching::Whole });
+                self.step(SupplyEvent::Wanted {
+                    wanted: self.files[file].wanted,
+                    how: Fetching::Whole,
+                });
             }
             Incident::Forget { file } => {
-                self.step(SupplyEvent::Forgotten { file: self.files[file].wanted.file });
+                self.step(SupplyEvent::Forgotten {
+                    file: self.files[file].wanted.file,
+                });
             }
             Incident::Doubt { file } => {
                 for block in &mut self.files[file].blocks {
@@ -225,7 +287,9 @@ impl World {
                         *block = BlockState::Unverified;
                     }
                 }
-                self.step(SupplyEvent::Doubted { file: self.files[file].wanted.file });
+                self.step(SupplyEvent::Doubted {
+                    file: self.files[file].wanted.file,
+                });
             }
             Incident::Holders { first, count } => {
                 let holder = |at| (PeerId((first + at) % HOLDERS), format!("holder {at}"));
@@ -242,18 +306,27 @@ impl World {
     fn pass(&mut self, duration: Duration) {
         let end = self.now + duration;
         while self.now < end {
-            let next = self.supply.next_deadline().map_or(end, |deadline| deadline.min(end));
+            let next = self
+                .supply
+                .next_deadline()
+                .map_or(end, |deadline| deadline.min(end));
             self.now = next.max(self.now + Duration::from_micros(1));
             self.step(SupplyEvent::Tick);
         }
     }
 
     fn reply(&mut self, behavior: Behavior) {
-        let Some((from, asked)) = self.requests.pop_front() else { return };
+        let Some((from, asked)) = self.requests.pop_front() else {
+            return;
+        };
         let file = self.index(asked.file_uuid);
         let (length, offset, request) = (self.files[file].length, asked.offset, asked.request);
         let is_outline = asked.part == FilePart::Outline as u32;
-        let size = if is_outline { outline_size(length) } else { length };
+        let size = if is_outline {
+            outline_size(length)
+        } else {
+            length
+        };
         let refusal = match behavior {
             Behavior::Silent => return,
             Behavior::Busy => Some(ErrorCode::Busy),
@@ -262,11 +335,20 @@ impl World {
             Behavior::Honest | Behavior::Wrong | Behavior::WrongLength | Behavior::Short => None,
         };
         let frame = match refusal {
-            Some(code) => {
-                wire::error_frame(NodeId([9; 16]), code, Some(Kind::FileRequest), request, wire::JobId::NIL, "no")
-            }
+            Some(code) => wire::error_frame(
+                NodeId([9; 16]),
+                code,
+                Some(Kind::FileRequest),
+                request,
+                wire::JobId::NIL,
+                "no",
+            ),
             None => {
-                let told = if matches!(behavior, Behavior::WrongLength) { length * 2 + 1 } else { length };
+                let told = if matches!(behavior, Behavior::WrongLength) {
+                    length * 2 + 1
+                } else {
+                    length
+                };
                 let fixed = FileResponse {
                     file_uuid: asked.file_uuid,
                     file_length: told,
@@ -279,26 +361,57 @@ impl World {
             }
         };
         let there = size.saturating_sub(offset).min(asked.length);
-        let payload_length = if matches!(behavior, Behavior::Short) { there / 2 } else { there };
+        let payload_length = if matches!(behavior, Behavior::Short) {
+            there / 2
+        } else {
+            there
+        };
         self.is_payload_right = matches!(behavior, Behavior::Honest);
         let message = ToClient::decode(&frame).expect("valid");
-        self.step(SupplyEvent::Received { from, message: &message, payload_length });
+        self.step(SupplyEvent::Received {
+            from,
+            message: &message,
+            payload_length,
+        });
     }
 
     fn work(&mut self, fails: bool) {
-        let Some(Started { work, file, task, is_right }) = self.tasks.pop_front() else { return };
+        let Some(Started {
+            work,
+            file,
+            task,
+            is_right,
+        }) = self.tasks.pop_front()
+        else {
+            return;
+        };
         if fails {
-            return self.step(SupplyEvent::Done { work, outcome: Outcome::Failed("no room on the disk".into()) });
+            return self.step(SupplyEvent::Done {
+                work,
+                outcome: Outcome::Failed("no room on the disk".into()),
+            });
         }
-        let right = |is_right| if is_right { Outcome::Right } else { Outcome::Wrong };
+        let right = |is_right| {
+            if is_right {
+                Outcome::Right
+            } else {
+                Outcome::Wrong
+            }
+        };
         let file = &mut self.files[file];
         let outcome = match task {
             SupplyTask::Open(wanted) => {
                 let length = wanted.length.expect("files are opened with a length");
                 let is_right = length == file.length;
-                let blocks =
-                    if is_right { file.blocks.clone() } else { vec![BlockState::Absent; blocks(length) as usize] };
-                Outcome::Opened { blocks, has_outline: is_right && file.has_outline }
+                let blocks = if is_right {
+                    file.blocks.clone()
+                } else {
+                    vec![BlockState::Absent; blocks(length) as usize]
+                };
+                Outcome::Opened {
+                    blocks,
+                    has_outline: is_right && file.has_outline,
+                }
             }
             SupplyTask::Fill { block, .. } => {
                 if is_right {
@@ -321,7 +434,10 @@ impl World {
 
     /// Checks that every file can be fetched once nothing fails any more.
     fn settle(&mut self, files_max: usize) {
-        self.run(&Incident::Holders { first: 0, count: HOLDERS });
+        self.run(&Incident::Holders {
+            first: 0,
+            count: HOLDERS,
+        });
         // All deadlines and exclusions have ended after this time.
         self.pass(Duration::from_secs(70));
         assert!(self.pending.is_empty());
@@ -340,8 +456,14 @@ impl World {
                 }
                 self.pass(Duration::from_millis(20));
             }
-            assert!(self.pending.is_empty(), "file {file} is not complete although nothing fails");
-            let all_held = self.files[file].blocks.iter().all(|block| *block == BlockState::Held);
+            assert!(
+                self.pending.is_empty(),
+                "file {file} is not complete although nothing fails"
+            );
+            let all_held = self.files[file]
+                .blocks
+                .iter()
+                .all(|block| *block == BlockState::Held);
             assert!(all_held, "file {file} failed although nothing fails");
         }
     }
@@ -381,11 +503,20 @@ type FileCopies = Vec<HolderCopy>;
 
 /// Whether the holders can satisfy a need; `None` if that depends on holders that do not answer.
 fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool> {
-    let has_outline = |copy: &HolderCopy| matches!(copy, HolderCopy::Here { is_outline_right: true, .. });
+    let has_outline = |copy: &HolderCopy| {
+        matches!(
+            copy,
+            HolderCopy::Here {
+                is_outline_right: true,
+                ..
+            }
+        )
+    };
     let blocks = match need {
-        NeededData::Range { offset, length: count } => {
-            offset / BLOCK..(offset + count).div_ceil(BLOCK).min(blocks(length))
-        }
+        NeededData::Range {
+            offset,
+            length: count,
+        } => offset / BLOCK..(offset + count).div_ceil(BLOCK).min(blocks(length)),
         NeededData::Whole => 0..blocks(length),
         NeededData::Length => 0..0,
     };
@@ -396,7 +527,10 @@ fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool
 }
 
 /// Runs the requests without advancing the time. Returns the actual and the expected result of each.
-fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Option<bool>, Option<bool>)> {
+fn all_at_once(
+    files: &[FileCopies],
+    asks: &[(usize, NeededData)],
+) -> Vec<(Option<bool>, Option<bool>)> {
     let mut world = World::new(true, FILES);
     let mut expected = Vec::new();
     for (file, need) in asks {
@@ -404,11 +538,16 @@ fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Optio
         world.ask(*file, *need, Duration::from_secs(60));
         while !world.requests.is_empty() || !world.tasks.is_empty() {
             if let Some((from, asked)) = world.requests.front() {
-                let (copy, block) = (&files[world.index(asked.file_uuid)][from.0 as usize], asked.offset / BLOCK);
+                let (copy, block) = (
+                    &files[world.index(asked.file_uuid)][from.0 as usize],
+                    asked.offset / BLOCK,
+                );
                 let behavior = match copy {
                     HolderCopy::Unknown => Behavior::Unknown,
                     HolderCopy::Away => Behavior::Silent,
-                    HolderCopy::Here { is_outline_right, .. } if asked.part == FilePart::Outline as u32 => {
+                    HolderCopy::Here {
+                        is_outline_right, ..
+                    } if asked.part == FilePart::Outline as u32 => {
                         if *is_outline_right {
                             Behavior::Honest
                         } else {
@@ -423,13 +562,20 @@ fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Optio
             world.work(false);
         }
     }
-    let fared = (0..asks.len() as u64).map(|ticket| world.results.get(&SupplyTicket(ticket)).copied());
+    let fared =
+        (0..asks.len() as u64).map(|ticket| world.results.get(&SupplyTicket(ticket)).copied());
     fared.zip(expected).collect()
 }
 
 fn ask() -> impl Strategy<Value = (usize, NeededData)> {
-    let range = |(block, count): (u64, u64)| NeededData::Range { offset: block * BLOCK, length: count * BLOCK };
-    (0..FILES, prop_oneof![Just(NeededData::Whole), (0..40u64, 1..3u64).prop_map(range)])
+    let range = |(block, count): (u64, u64)| NeededData::Range {
+        offset: block * BLOCK,
+        length: count * BLOCK,
+    };
+    (
+        0..FILES,
+        prop_oneof![Just(NeededData::Whole), (0..40u64, 1..3u64).prop_map(range)],
+    )
 }
 
 proptest! {

@@ -51,7 +51,10 @@ fn a_silent_holder_delays_no_further_read_and_is_used_again_once_it_answers_a_pr
     supply.sends(B, 0);
     supply.done("fill 0", Outcome::Right);
     supply.advance(S(60));
-    assert_eq!(supply.reads(2, 20, 2), ["B: block 20", "A: probe", "B: block 21"]);
+    assert_eq!(
+        supply.reads(2, 20, 2),
+        ["B: block 20", "A: probe", "B: block 21"]
+    );
     assert_eq!(supply.answers_probe(A), [""; 0]);
     assert_eq!(holders(&supply.reads(3, 40, 2)), "AB");
 }

@@ -2,7 +2,9 @@
 
 use fuzz::{Plan, sample};
 use master::core::entry::Cancel;
-use master::core::entry::{EpochGrant, Expiry, RunningRange, founding_frame, from_account, tick_frame};
+use master::core::entry::{
+    EpochGrant, Expiry, RunningRange, founding_frame, from_account, tick_frame,
+};
 use master::core::state::State;
 use wire::{ChunkRange, WallTime, log};
 
@@ -12,25 +14,63 @@ use crate::for_each_plan;
 pub(crate) fn requests() -> Vec<Vec<u8>> {
     let mut frames = sample::requests();
     for epoch in [sample::EPOCH, sample::EPOCH + 1] {
-        frames.push(EpochGrant { load_balancer: sample::BALANCER, boot: sample::BOOT, epoch }.frame());
+        frames.push(
+            EpochGrant {
+                load_balancer: sample::BALANCER,
+                boot: sample::BOOT,
+                epoch,
+            }
+            .frame(),
+        );
     }
     for age in [0, 50, 1 << 40] {
         let before = WallTime(sample::WALL + 100 - age);
-        frames.push(Expiry { jobs_before: before, remains_before: before, files_before: before }.frame());
+        frames.push(
+            Expiry {
+                jobs_before: before,
+                remains_before: before,
+                files_before: before,
+            }
+            .frame(),
+        );
     }
-    frames.extend([founding_frame(&sample::genesis()), tick_frame(&[sample::WORKER], &[wire::JobId([3; 16])])]);
+    frames.extend([
+        founding_frame(&sample::genesis()),
+        tick_frame(&[sample::WORKER], &[wire::JobId([3; 16])]),
+    ]);
     let running = |first, count, attempt, worker| {
         let (range, started_at) = (ChunkRange::new(first, count), Some(WallTime(sample::WALL)));
-        RunningRange { range, attempt, worker, started_at }
+        RunningRange {
+            range,
+            attempt,
+            worker,
+            started_at,
+        }
     };
     for job in sample::JOBS {
         for range in [ChunkRange::new(4, 3), ChunkRange::new(0, u32::MAX)] {
-            let running = vec![running(1, 4, 1, sample::WORKER), running(6, 3, 2, sample::OTHER_WORKER)];
-            frames.push(Cancel { job, range, running }.frame());
+            let running = vec![
+                running(1, 4, 1, sample::WORKER),
+                running(6, 3, 2, sample::OTHER_WORKER),
+            ];
+            frames.push(
+                Cancel {
+                    job,
+                    range,
+                    running,
+                }
+                .frame(),
+            );
         }
     }
-    let from_accounts: Vec<Vec<u8>> =
-        frames.iter().flat_map(|frame| sample::KEYS[1..].iter().map(|key| from_account(*key, frame))).collect();
+    let from_accounts: Vec<Vec<u8>> = frames
+        .iter()
+        .flat_map(|frame| {
+            sample::KEYS[1..]
+                .iter()
+                .map(|key| from_account(*key, frame))
+        })
+        .collect();
     frames.extend(from_accounts);
     frames
 }
@@ -40,14 +80,26 @@ pub(crate) fn a_state() -> State {
     let mut state = State::default();
     let samples = requests();
     let is_first = |frame: &&Vec<u8>| {
-        [wire::Kind::RecordFile, wire::Kind::SubmitJob, wire::Kind::NodeHello]
-            .iter()
-            .any(|kind| frame[0] == *kind as u8)
+        [
+            wire::Kind::RecordFile,
+            wire::Kind::SubmitJob,
+            wire::Kind::NodeHello,
+        ]
+        .iter()
+        .any(|kind| frame[0] == *kind as u8)
     };
-    let grant = EpochGrant { load_balancer: sample::BALANCER, boot: sample::BOOT, epoch: sample::EPOCH }.frame();
+    let grant = EpochGrant {
+        load_balancer: sample::BALANCER,
+        boot: sample::BOOT,
+        epoch: sample::EPOCH,
+    }
+    .frame();
     let first = samples.iter().filter(is_first).map(|frame| &frame[..]);
     let founding = founding_frame(&sample::genesis());
-    state.apply(1, &log::encode_entry(WallTime(sample::WALL), first.chain([&grant[..], &founding])));
+    state.apply(
+        1,
+        &log::encode_entry(WallTime(sample::WALL), first.chain([&grant[..], &founding])),
+    );
     state.check_invariants();
     assert_eq!(state.jobs.len(), 2, "both sample jobs are accepted");
     state
@@ -59,7 +111,11 @@ fn entry(plan: &mut Plan<'_>, samples: &[Vec<u8>]) -> Vec<u8> {
         return (0..plan.byte() % 40).map(|_| plan.byte()).collect();
     }
     let frames: Vec<Vec<u8>> = (0..=plan.byte() % 3).map(|_| plan.frame(samples)).collect();
-    let stamp = if plan.one_in(8) { plan.number() } else { sample::WALL + u64::from(plan.byte()) };
+    let stamp = if plan.one_in(8) {
+        plan.number()
+    } else {
+        sample::WALL + u64::from(plan.byte())
+    };
     let mut entry = log::encode_entry(WallTime(stamp), frames.iter().map(|frame| &frame[..]));
     if plan.one_in(16) {
         plan.damage(&mut entry, samples);
@@ -78,7 +134,10 @@ fn any_entries_leave_equal_valid_states_on_all_masters() {
             let entry = entry(plan, &samples);
             let index = state.index + 1;
             let (applied, same) = (state.apply(index, &entry), other.apply(index, &entry));
-            assert_eq!((&applied.outcomes, &applied.events), (&same.outcomes, &same.events));
+            assert_eq!(
+                (&applied.outcomes, &applied.events),
+                (&same.outcomes, &same.events)
+            );
             for event in &applied.events {
                 let mut to = wire::Writer::new();
                 event.encode(&mut to);

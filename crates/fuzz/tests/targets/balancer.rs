@@ -13,7 +13,10 @@ const MASTERS: [PeerId; 2] = [PeerId(1), PeerId(2)];
 const PEERS: [PeerId; 5] = [PeerId(1), PeerId(2), PeerId(11), PeerId(12), PeerId(13)];
 
 fn master(peer: PeerId) -> MasterAddress {
-    MasterAddress { endpoint: format!("tcp://127.0.0.1:{}", peer.0), key: ClientKey([9; 32]) }
+    MasterAddress {
+        endpoint: format!("tcp://127.0.0.1:{}", peer.0),
+        key: ClientKey([9; 32]),
+    }
 }
 
 fn a_load_balancer() -> LoadBalancer {
@@ -54,7 +57,11 @@ fn a_load_balancer_survives_any_message() {
         let (mut requests, mut after) = (vec![1], 0);
         while !plan.is_over() {
             let mut frame = plan.frame(&samples);
-            let from = if plan.one_in(16) { *plan.pick(&PEERS) } else { likely_sender(&frame) };
+            let from = if plan.one_in(16) {
+                *plan.pick(&PEERS)
+            } else {
+                likely_sender(&frame)
+            };
             if frame.first() != Some(&(Kind::NodeWelcome as u8)) && !plan.one_in(4) {
                 set_field(&mut frame, "request", *plan.pick(&requests));
                 if frame.first() == Some(&(Kind::WatchBatch as u8)) {
@@ -64,12 +71,25 @@ fn a_load_balancer_survives_any_message() {
                 }
             }
             match plan.byte() % 16 {
-                0 => load_balancer.step(Event::PeerGone { peer: *plan.pick(&PEERS) }, now, &mut actions),
+                0 => load_balancer.step(
+                    Event::PeerGone {
+                        peer: *plan.pick(&PEERS),
+                    },
+                    now,
+                    &mut actions,
+                ),
                 1..6 => {
                     now.0 += plan.number().min(6_000_000);
                     load_balancer.step(Event::Tick, now, &mut actions);
                 }
-                _ => load_balancer.step(Event::Received { from, frame: &frame }, now, &mut actions),
+                _ => load_balancer.step(
+                    Event::Received {
+                        from,
+                        frame: &frame,
+                    },
+                    now,
+                    &mut actions,
+                ),
             }
             if plan.one_in(3) {
                 load_balancer.step(Event::Tick, now, &mut actions);
@@ -80,10 +100,19 @@ fn a_load_balancer_survives_any_message() {
                     Action::Send { frame, .. } => frame,
                     Action::Connect { address } => {
                         let peer = MASTERS[1];
-                        load_balancer.step(Event::Connecting { peer, address: &address }, now, &mut actions);
+                        load_balancer.step(
+                            Event::Connecting {
+                                peer,
+                                address: &address,
+                            },
+                            now,
+                            &mut actions,
+                        );
                         continue;
                     }
-                    Action::Disconnect { .. } | Action::Remember { .. } | Action::Note(_) => continue,
+                    Action::Disconnect { .. } | Action::Remember { .. } | Action::Note(_) => {
+                        continue;
+                    }
                 };
                 assert_valid(&frame);
                 if let Ok(Message::WorkerRequest(request, _)) = Message::decode(&frame) {
@@ -97,5 +126,8 @@ fn a_load_balancer_survives_any_message() {
             }
         }
     });
-    assert!(has_reserved.into_inner(), "the opening did not lead to a busy state");
+    assert!(
+        has_reserved.into_inner(),
+        "the opening did not lead to a busy state"
+    );
 }

@@ -1,6 +1,9 @@
 //! Both sides of a file transfer, and outlines.
 
-use content::{Download, Expected, Outline, OutlineHasher, Put, PutAction, PutContent, outline_size, verify_receipt};
+use content::{
+    Download, Expected, Outline, OutlineHasher, Put, PutAction, PutContent, outline_size,
+    verify_receipt,
+};
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, memory, sample};
 use wire::limit::{BLOCK_SIZE, MIB};
@@ -13,7 +16,11 @@ fn a_download_survives_any_message() {
     let samples = sample::frames();
     let file = sample::stored_file(b"input");
     for_each_plan!(|plan: &mut Plan<'_>| {
-        let length = if plan.one_in(2) { file.length } else { plan.number().min(1 << 34) };
+        let length = if plan.one_in(2) {
+            file.length
+        } else {
+            plan.number().min(1 << 34)
+        };
         let mut download = match plan.one_in(2) {
             true => Download::of_piece(sample::WORKER, 1, file.file, (plan.number(), length)),
             false => Download::of_file(sample::WORKER, 1, file.hash, length),
@@ -40,9 +47,20 @@ fn a_download_survives_any_message() {
                 let (to, request, offset, length) = *plan.pick(&asked);
                 set_field(&mut frame, "request", request);
                 set_field(&mut frame, "offset", offset);
-                (from, payload) = (to, if plan.one_in(2) { length } else { plan.number().min(1_000) });
+                (from, payload) = (
+                    to,
+                    if plan.one_in(2) {
+                        length
+                    } else {
+                        plan.number().min(1_000)
+                    },
+                );
             }
-            download.receive(from, vec![frame.into(), vec![0; payload as usize].into()], now);
+            download.receive(
+                from,
+                vec![frame.into(), vec![0; payload as usize].into()],
+                now,
+            );
         }
     });
 }
@@ -52,7 +70,11 @@ fn a_put_survives_any_message() {
     let samples = sample::frames();
     let file = sample::stored_file(b"input");
     for_each_plan!(|plan: &mut Plan<'_>| {
-        let length = if plan.one_in(2) { file.length } else { plan.number().min(1 << 50) };
+        let length = if plan.one_in(2) {
+            file.length
+        } else {
+            plan.number().min(1 << 50)
+        };
         let content = PutContent {
             hash: file.hash,
             length,
@@ -66,9 +88,16 @@ fn a_put_survives_any_message() {
             for action in memory::bounded(4 * MIB, || put.actions(now)) {
                 match action {
                     PutAction::Send { frame } => assert_valid(&frame),
-                    PutAction::SendBlock { frame, offset, length: size } => {
+                    PutAction::SendBlock {
+                        frame,
+                        offset,
+                        length: size,
+                    } => {
                         assert_valid(&frame);
-                        assert!(size <= BLOCK_SIZE && offset + size as u64 <= length, "{offset} {size} {length}");
+                        assert!(
+                            size <= BLOCK_SIZE && offset + size as u64 <= length,
+                            "{offset} {size} {length}"
+                        );
                     }
                 }
             }
@@ -77,11 +106,17 @@ fn a_put_survives_any_message() {
             if !plan.one_in(4) {
                 set_field(&mut frame, "upload", 6);
             }
-            let Ok(message) = ToClient::decode(&frame) else { continue };
+            let Ok(message) = ToClient::decode(&frame) else {
+                continue;
+            };
             if put.receive(&message, now).is_err() {
                 return;
             }
-            assert!(put.held() <= length, "{} of {length} bytes are acknowledged", put.held());
+            assert!(
+                put.held() <= length,
+                "{} of {length} bytes are acknowledged",
+                put.held()
+            );
         }
     });
 }
@@ -97,11 +132,20 @@ fn an_outline_of_another_file_is_refused() {
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut bytes = samples[0].clone();
         plan.damage(&mut bytes, &samples);
-        let claimed = if plan.one_in(2) { length } else { plan.number() };
+        let claimed = if plan.one_in(2) {
+            length
+        } else {
+            plan.number()
+        };
         let read = Outline::decode(&bytes, claimed, Expected::Id(FileId::of(hash)));
         // A file of one block has an empty outline, and is identified by that block.
-        let Some(outline) = read.ok().filter(|_| claimed > BLOCK_SIZE as u64) else { return };
-        assert_eq!((&outline.encode(), outline.root()), (&samples[0], Some(hash)));
+        let Some(outline) = read.ok().filter(|_| claimed > BLOCK_SIZE as u64) else {
+            return;
+        };
+        assert_eq!(
+            (&outline.encode(), outline.root()),
+            (&samples[0], Some(hash))
+        );
         assert!(outline.holds(1, &content[MIB..2 * MIB]) && !outline.holds(1, &content[..MIB]));
     });
 }
@@ -114,11 +158,24 @@ fn a_receipt_is_valid_only_for_its_file() {
         let mut bytes = [&file.hash.0[..], &file.length.to_le_bytes(), &mac].concat();
         let before = bytes.clone();
         plan.damage(&mut bytes, std::slice::from_ref(&before));
-        let Some((hash, rest)) = bytes.split_first_chunk::<32>() else { return };
-        let Some((length, rest)) = rest.split_first_chunk::<8>() else { return };
-        let Ok(claimed) = <&[u8; 32]>::try_from(rest) else { return };
+        let Some((hash, rest)) = bytes.split_first_chunk::<32>() else {
+            return;
+        };
+        let Some((length, rest)) = rest.split_first_chunk::<8>() else {
+            return;
+        };
+        let Ok(claimed) = <&[u8; 32]>::try_from(rest) else {
+            return;
+        };
         let (hash, length) = (wire::Hash(*hash), u64::from_le_bytes(*length));
-        let is_valid = verify_receipt(&sample::RECEIPT_KEY, sample::STORAGE, file.file, hash, length, claimed);
+        let is_valid = verify_receipt(
+            &sample::RECEIPT_KEY,
+            sample::STORAGE,
+            file.file,
+            hash,
+            length,
+            claimed,
+        );
         assert_eq!(is_valid, bytes == before);
     });
 }

@@ -49,7 +49,13 @@ impl Group {
             Core::new(config, Recovered::default(), now).expect("an empty disk is valid")
         };
         let cores = NODES.map(core).into();
-        let mut group = Self { cores, now, in_flight: VecDeque::new(), sent: Vec::new(), is_halted: false };
+        let mut group = Self {
+            cores,
+            now,
+            in_flight: VecDeque::new(),
+            sent: Vec::new(),
+            is_halted: false,
+        };
         let leader = loop {
             group.pass();
             if let Some(leader) = group.cores.iter().position(Core::is_ready) {
@@ -57,7 +63,15 @@ impl Group {
             }
         };
         for frame in sample::requests().iter().take(7) {
-            group.step(leader, Event::Received { from: PeerId(1), role: None, key: ClientKey::default(), frame });
+            group.step(
+                leader,
+                Event::Received {
+                    from: PeerId(1),
+                    role: None,
+                    key: ClientKey::default(),
+                    frame,
+                },
+            );
             group.pass();
         }
         group
@@ -75,14 +89,24 @@ impl Group {
 
     fn deliver(&mut self, envelope: &Envelope) {
         let (peer, from) = (PeerId(10 + envelope.from as u64), NODES[envelope.from]);
-        let event = Event::FromMaster { peer, from, frame: &envelope.frame, payload: &envelope.payload };
+        let event = Event::FromMaster {
+            peer,
+            from,
+            frame: &envelope.frame,
+            payload: &envelope.payload,
+        };
         self.step(envelope.to, event);
     }
 
     fn step(&mut self, n: usize, event: Event<'_>) {
         let mut actions = Vec::new();
         let core = &mut self.cores[n];
-        core.step(event, self.now, WallTime(sample::WALL + self.now.0), &mut actions);
+        core.step(
+            event,
+            self.now,
+            WallTime(sample::WALL + self.now.0),
+            &mut actions,
+        );
         core.check_invariants(&mut None);
         for action in actions {
             match action {
@@ -90,14 +114,28 @@ impl Group {
                 Action::ToMaster { to, frame, payload } => {
                     assert_valid(&frame);
                     if let Some(to) = NODES.iter().position(|node| *node == to) {
-                        let envelope = Envelope { from: n, to, frame, payload };
+                        let envelope = Envelope {
+                            from: n,
+                            to,
+                            frame,
+                            payload,
+                        };
                         self.in_flight.push_back(envelope.clone());
                         self.sent.push(envelope);
                     }
                 }
-                Action::Persist(persist) => self.step(n, Event::Persisted { ticket: persist.ticket }),
-                Action::SaveSnapshot { ticket, .. } => self.step(n, Event::SnapshotSaved { ticket }),
-                Action::Halt { .. } | Action::RunBuild { .. } | Action::RefuseEntry { .. } => self.is_halted = true,
+                Action::Persist(persist) => self.step(
+                    n,
+                    Event::Persisted {
+                        ticket: persist.ticket,
+                    },
+                ),
+                Action::SaveSnapshot { ticket, .. } => {
+                    self.step(n, Event::SnapshotSaved { ticket })
+                }
+                Action::Halt { .. } | Action::RunBuild { .. } | Action::RefuseEntry { .. } => {
+                    self.is_halted = true
+                }
                 _ => {}
             }
         }
@@ -106,8 +144,15 @@ impl Group {
 
 #[test]
 fn a_master_survives_any_message_of_another_master() {
-    let samples: Vec<Vec<u8>> = Group::new().sent.into_iter().map(|envelope| envelope.frame).collect();
-    assert!(samples.len() > 10, "the masters have exchanged few messages");
+    let samples: Vec<Vec<u8>> = Group::new()
+        .sent
+        .into_iter()
+        .map(|envelope| envelope.frame)
+        .collect();
+    assert!(
+        samples.len() > 10,
+        "the masters have exchanged few messages"
+    );
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut group = Group::new();
         // A master may halt after a damaged message: its state may differ from the others'.
@@ -130,7 +175,14 @@ fn a_master_survives_any_message_of_another_master() {
 fn impossible_raft_numbers_are_ignored() {
     let mut group = Group::new();
     for envelope in group.sent.clone() {
-        for name in ["term", "log_term", "index", "commit", "reject_hint", "request_snapshot"] {
+        for name in [
+            "term",
+            "log_term",
+            "index",
+            "commit",
+            "reject_hint",
+            "request_snapshot",
+        ] {
             for number in [u64::MAX, u64::MAX - 1, 1 << 63] {
                 let mut damaged = envelope.clone();
                 set_field(&mut damaged.frame, name, number);

@@ -22,9 +22,12 @@ static ALLOCATOR: fuzz::memory::RecordingAllocator = fuzz::memory::RecordingAllo
 /// Runs `$test` with many plans.
 macro_rules! for_each_plan {
     ($test:expr) => {
-        bolero::check!().with_test_time(fuzz::TEST_TIME).with_max_len(fuzz::PLAN_SIZE_MAX).for_each(|bytes: &[u8]| {
-            $test(&mut fuzz::Plan::new(bytes));
-        })
+        bolero::check!()
+            .with_test_time(fuzz::TEST_TIME)
+            .with_max_len(fuzz::PLAN_SIZE_MAX)
+            .for_each(|bytes: &[u8]| {
+                $test(&mut fuzz::Plan::new(bytes));
+            })
     };
 }
 pub(crate) use for_each_plan;

@@ -33,7 +33,11 @@ fn check_usable(mut state: State, samples: &[Vec<u8>]) {
     }
     state.check_invariants();
     for job in state.jobs.values() {
-        let _ = (job.counts(), job.results.read(job.range()).len(), job.canceled.of(3));
+        let _ = (
+            job.counts(),
+            job.results.read(job.range()).len(),
+            job.canceled.of(3),
+        );
     }
 }
 
@@ -42,7 +46,11 @@ fn a_state_with_two_jobs_of_one_number_is_refused() {
     let mut state = a_state();
     let [first, second] = fuzz::sample::JOBS.map(|job| state.jobs[&job].number);
     assert_ne!(first, second);
-    state.jobs.get_mut(&fuzz::sample::JOBS[1]).expect("the job is in the state").number = first;
+    state
+        .jobs
+        .get_mut(&fuzz::sample::JOBS[1])
+        .expect("the job is in the state")
+        .number = first;
     assert!(State::decode(&state.encode()).is_err());
 }
 
@@ -64,9 +72,15 @@ fn a_damaged_state_is_refused_or_usable() {
 fn a_damaged_snapshot_is_refused_or_usable() {
     let states = states();
     let build = master::config::compiled_build();
-    let encoded: Vec<Vec<u8>> = states.iter().map(|state| encode_snapshot(3, state, &build, &build)).collect();
+    let encoded: Vec<Vec<u8>> = states
+        .iter()
+        .map(|state| encode_snapshot(3, state, &build, &build))
+        .collect();
     for (bytes, state) in encoded.iter().zip(&states) {
-        assert_eq!(decode_snapshot(bytes).map(|(state, header)| (state, header.term)), Ok((state.clone(), 3)));
+        assert_eq!(
+            decode_snapshot(bytes).map(|(state, header)| (state, header.term)),
+            Ok((state.clone(), 3))
+        );
     }
     let samples = requests();
     for_each_plan!(|plan: &mut Plan<'_>| {

@@ -4,7 +4,8 @@ use content::{AskRange, ServeRefusal, hash_bytes};
 use fuzz::plan::set_field;
 use fuzz::{Plan, sample};
 use storage::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed,
+    Storage, StorageLimits,
 };
 use wire::limit::MIB;
 use wire::{ClientKey, Duration, ErrorCode, FileId, Instant, MasterAddress, PeerId};
@@ -14,7 +15,10 @@ use crate::{assert_valid, for_each_plan};
 const PEERS: [PeerId; 4] = [PeerId(1), PeerId(2), PeerId(101), PeerId(102)];
 
 fn master(endpoint: &str) -> MasterAddress {
-    MasterAddress { endpoint: endpoint.into(), key: ClientKey([9; 32]) }
+    MasterAddress {
+        endpoint: endpoint.into(),
+        key: ClientKey([9; 32]),
+    }
 }
 
 fn a_storage_node() -> Storage {
@@ -31,7 +35,10 @@ fn a_storage_node() -> Storage {
         memory: 1 << 30,
         placement: wire::record::Placement::default(),
         receipt_key: sample::RECEIPT_KEY,
-        masters: vec![(PEERS[2], master("tcp://m1:1")), (PEERS[3], master("tcp://m2:1"))],
+        masters: vec![
+            (PEERS[2], master("tcp://m1:1")),
+            (PEERS[3], master("tcp://m2:1")),
+        ],
         limits: StorageLimits {
             uploads_max: 2,
             blocks_per_upload_max: 4,
@@ -52,7 +59,10 @@ fn a_storage_node() -> Storage {
 fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
     let may_fail = matches!(
         order,
-        DiskOrder::Begin { .. } | DiskOrder::Write { .. } | DiskOrder::Commit { .. } | DiskOrder::Read { .. }
+        DiskOrder::Begin { .. }
+            | DiskOrder::Write { .. }
+            | DiskOrder::Commit { .. }
+            | DiskOrder::Read { .. }
     );
     if may_fail && plan.one_in(6) {
         return Err(refused(ErrorCode::DiskFull));
@@ -61,42 +71,84 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
         DiskOrder::Read { ask } if matches!(ask.range, AskRange::Unknown { .. }) => {
             return Err(refused(ErrorCode::InvalidRequest));
         }
-        DiskOrder::Begin { length, .. } if plan.one_in(4) => DiskOutput::Exists { length: length.unwrap_or(9) },
-        DiskOrder::Begin { hash, is_checked: true, .. } if plan.one_in(3) => {
+        DiskOrder::Begin { length, .. } if plan.one_in(4) => DiskOutput::Exists {
+            length: length.unwrap_or(9),
+        },
+        DiskOrder::Begin {
+            hash,
+            is_checked: true,
+            ..
+        } if plan.one_in(3) => {
             return Err(DiskError::Unchecked(FileId::of(*hash)));
         }
         DiskOrder::Begin { .. } => DiskOutput::Begun,
-        DiskOrder::Write { offset, length, .. } => DiskOutput::Written { contiguous: offset.saturating_add(*length) },
+        DiskOrder::Write { offset, length, .. } => DiskOutput::Written {
+            contiguous: offset.saturating_add(*length),
+        },
         DiskOrder::Commit { length, .. } => {
             let hash = hash_bytes(b"input");
-            DiskOutput::Committed(Sealed { file: FileId::of(hash), hash, length: *length })
+            DiskOutput::Committed(Sealed {
+                file: FileId::of(hash),
+                hash,
+                length: *length,
+            })
         }
         DiskOrder::Abort { .. } => DiskOutput::Aborted,
-        DiskOrder::Read { .. } => DiskOutput::Read { file_length: plan.number() },
+        DiskOrder::Read { .. } => DiskOutput::Read {
+            file_length: plan.number(),
+        },
         DiskOrder::Have { files, is_read } => {
-            let damaged = files.iter().filter(|_| *is_read && plan.one_in(3)).copied().collect();
-            DiskOutput::Had { bits: vec![plan.byte(); files.len().div_ceil(8)], damaged }
+            let damaged = files
+                .iter()
+                .filter(|_| *is_read && plan.one_in(3))
+                .copied()
+                .collect();
+            DiskOutput::Had {
+                bits: vec![plan.byte(); files.len().div_ceil(8)],
+                damaged,
+            }
         }
-        DiskOrder::Check { .. } => DiskOutput::Checked { is_right: plan.one_in(2) },
+        DiskOrder::Check { .. } => DiskOutput::Checked {
+            is_right: plan.one_in(2),
+        },
         DiskOrder::Compare { files, last, .. } => {
             let missing = files.iter().filter(|_| plan.one_in(3)).copied().collect();
-            DiskOutput::Compared { missing, unlisted: if plan.one_in(3) { vec![*last] } else { Vec::new() } }
+            DiskOutput::Compared {
+                missing,
+                unlisted: if plan.one_in(3) {
+                    vec![*last]
+                } else {
+                    Vec::new()
+                },
+            }
         }
         DiskOrder::Discard { .. } => DiskOutput::Discarded,
         DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
-        DiskOrder::Scrub { after } => {
-            DiskOutput::Scrubbed { file: *after, length: plan.number() >> 16, is_right: plan.one_in(2) }
-        }
+        DiskOrder::Scrub { after } => DiskOutput::Scrubbed {
+            file: *after,
+            length: plan.number() >> 16,
+            is_right: plan.one_in(2),
+        },
         DiskOrder::Copy { files, .. } => {
             let hash = hash_bytes(b"input");
-            let copied = files.iter().filter(|_| !plan.one_in(3)).map(|file| Sealed { file: *file, hash, length: 5 });
-            DiskOutput::Copied { files: copied.collect(), is_unavailable: plan.one_in(3) }
+            let copied = files.iter().filter(|_| !plan.one_in(3)).map(|file| Sealed {
+                file: *file,
+                hash,
+                length: 5,
+            });
+            DiskOutput::Copied {
+                files: copied.collect(),
+                is_unavailable: plan.one_in(3),
+            }
         }
     })
 }
 
 fn refused(code: ErrorCode) -> DiskError {
-    DiskError::Refused(ServeRefusal { code, detail: "refused".into() })
+    DiskError::Refused(ServeRefusal {
+        code,
+        detail: "refused".into(),
+    })
 }
 
 #[test]
@@ -129,7 +181,11 @@ fn a_storage_node_survives_any_message() {
                     storage.step(
                         Event::Received {
                             from,
-                            key: if plan.one_in(8) { sample::KEYS[2] } else { ClientKey::default() },
+                            key: if plan.one_in(8) {
+                                sample::KEYS[2]
+                            } else {
+                                ClientKey::default()
+                            },
                             frame: &frame,
                             payload,
                         },
@@ -142,14 +198,23 @@ fn a_storage_node_survives_any_message() {
             let mut connecting = Vec::new();
             for action in actions.drain(..) {
                 match action {
-                    Action::Send { frame, .. } | Action::SendContent { frame, .. } => assert_valid(&frame),
+                    Action::Send { frame, .. } | Action::SendContent { frame, .. } => {
+                        assert_valid(&frame)
+                    }
                     Action::Order { ticket, order } => ordered.push((ticket, order)),
                     Action::Connect { address } => connecting.push(address),
                     Action::Disconnect { .. } | Action::Remember { .. } => {}
                 }
             }
             for address in connecting {
-                storage.step(Event::Connecting { peer: PEERS[3], address }, now, &mut actions);
+                storage.step(
+                    Event::Connecting {
+                        peer: PEERS[3],
+                        address,
+                    },
+                    now,
+                    &mut actions,
+                );
             }
         }
     });

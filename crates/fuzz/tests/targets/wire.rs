@@ -5,16 +5,19 @@ use std::fmt::Debug;
 use fuzz::{Plan, memory, sample};
 use wire::change::AccessChange;
 use wire::event::LogEvent;
-use wire::job::{ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace};
+use wire::job::{
+    ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace,
+};
 use wire::query::AnyQuestion;
 use wire::record::{
-    self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StatusRecord, StoredFile,
+    self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StatusRecord,
+    StoredFile,
 };
 use wire::result::{OutputEntry, OutputIndex};
 use wire::tree::{EntryKind, Tree, TreeWriter};
 use wire::{
-    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, Hash, Message, NodeId, Reader, Record, WallTime,
-    Writer, log, run, running,
+    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, Hash, Message, NodeId, Reader,
+    Record, WallTime, Writer, log, run, running,
 };
 
 use crate::for_each_plan;
@@ -30,7 +33,9 @@ fn check_encoding<T: PartialEq + Debug>(
     decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
     encode: impl Fn(&T, &mut Writer),
 ) -> bool {
-    let Ok(read) = decode(&mut Reader::new(bytes)) else { return false };
+    let Ok(read) = decode(&mut Reader::new(bytes)) else {
+        return false;
+    };
     let mut to = Writer::new();
     encode(&read, &mut to);
     let mut from = Reader::new(&to.bytes);
@@ -41,7 +46,9 @@ fn check_encoding<T: PartialEq + Debug>(
 
 /// Like `check_encoding`, for a record with numbered fields.
 fn check_record<T: for<'a> Record<'a> + PartialEq + Debug>(bytes: &[u8]) {
-    let Ok(read) = T::from_record_lenient(bytes) else { return };
+    let Ok(read) = T::from_record_lenient(bytes) else {
+        return;
+    };
     assert_eq!(T::from_record(&read.to_record()), Ok(read));
 }
 
@@ -78,10 +85,15 @@ fn decode_as_every_type(bytes: &[u8]) {
 }
 
 fn read_job(body: &[u8], program_length: u64, num_input_files: u64, chunk_count: u32) {
-    let Ok(parts) = JobBody::decode(body, program_length, num_input_files) else { return };
-    let Ok(spec) = parts.submitted_spec() else { return };
+    let Ok(parts) = JobBody::decode(body, program_length, num_input_files) else {
+        return;
+    };
+    let Ok(spec) = parts.submitted_spec() else {
+        return;
+    };
     let whole = JobBody::encode(parts.program, parts.inputs, &spec);
-    let again = JobBody::decode(&whole, program_length, num_input_files).expect("encoded jobs are valid");
+    let again =
+        JobBody::decode(&whole, program_length, num_input_files).expect("encoded jobs are valid");
     assert_eq!(again.submitted_spec().as_ref(), Ok(&spec));
     let is_valid = spec.check(&parts, chunk_count).is_ok();
     for chunk in [0, 1, chunk_count.wrapping_sub(1)] {
@@ -107,7 +119,10 @@ fn read_body(message: &Message<'_>) {
             let (num_files, num_runs) = (fixed.num_files, fixed.num_runs);
             if let Ok((files, runs)) = run::decode_results(body, num_files, num_runs) {
                 let whole = run::encode_results(&files, &runs);
-                assert_eq!(run::decode_results(&whole, num_files, num_runs), Ok((files, runs)));
+                assert_eq!(
+                    run::decode_results(&whole, num_files, num_runs),
+                    Ok((files, runs))
+                );
             }
             if let Ok(chunks) = running::decode_running(body, fixed.num_items) {
                 // Each age takes at least one byte.
@@ -115,7 +130,8 @@ fn read_body(message: &Message<'_>) {
             }
         }
         Message::Inventory(ref fixed, body) => {
-            if let Ok((report, rest)) = wire::credit::CreditReport::split(body, fixed.credit_length) {
+            if let Ok((report, rest)) = wire::credit::CreditReport::split(body, fixed.credit_length)
+            {
                 let _ = report.map(|report| report.read(wire::Instant(1)));
                 let _ = record::records_of::<ChunkItem>(rest, fixed.num_items);
             }
@@ -131,7 +147,11 @@ fn read_body(message: &Message<'_>) {
 fn every_kind_of_message_has_a_sample() {
     let samples = sample::frames();
     for row in wire::KINDS {
-        assert!(samples.iter().any(|frame| frame[0] == row.kind as u8), "{} has no sample", row.name);
+        assert!(
+            samples.iter().any(|frame| frame[0] == row.kind as u8),
+            "{} has no sample",
+            row.name
+        );
     }
     assert!(samples.iter().all(|frame| Message::decode(frame).is_ok()));
 }
@@ -143,7 +163,9 @@ fn messages_are_decoded_or_refused() {
         let mut frame = plan.pick(&samples).clone();
         plan.damage(&mut frame, &samples);
         memory::bounded(room_for(&frame), || {
-            let Ok(message) = Message::decode(&frame) else { return };
+            let Ok(message) = Message::decode(&frame) else {
+                return;
+            };
             assert_eq!(message.kind() as u8, frame[0]);
             read_body(&message);
         });
@@ -160,24 +182,51 @@ fn bodies() -> Vec<Vec<u8>> {
     };
     put(&|to| _ = to.raw(&sample::node(sample::WORKER, wire::Role::Worker).to_record()));
     put(&|to| sample::stored_file(b"bytes").encode(to));
-    put(&|to| _ = to.raw(&StatusRecord { term: 3, ..StatusRecord::default() }.to_record()));
-    put(&|to| _ = to.raw(&NodeInputs { node: sample::WORKER, counts: Default::default() }.to_record()));
+    put(&|to| {
+        _ = to.raw(
+            &StatusRecord {
+                term: 3,
+                ..StatusRecord::default()
+            }
+            .to_record(),
+        )
+    });
+    put(&|to| {
+        _ = to.raw(
+            &NodeInputs {
+                node: sample::WORKER,
+                counts: Default::default(),
+            }
+            .to_record(),
+        )
+    });
     let submits = [(); 2].map(|()| sample::submit(1, sample::JOBS[0], &sample::spec()));
     for event in sample::events(&submits) {
         put(&|to| event.encode(to));
     }
-    let counts = record::ChunkCounts { waiting: 3, finished: 9, ..Default::default() };
+    let counts = record::ChunkCounts {
+        waiting: 3,
+        finished: 9,
+        ..Default::default()
+    };
     let job = JobRecord {
         owner: "ann".parse().unwrap(),
         submitted_at: WallTime(sample::WALL),
         started_at: Some(WallTime(sample::WALL)),
         name: b"name".to_vec(),
         command: b"true".to_vec(),
-        control: JobControl { priority: -3, ..JobControl::default() },
+        control: JobControl {
+            priority: -3,
+            ..JobControl::default()
+        },
         blocked: 2,
         waits_for: vec![4, 9],
         unmet: Some(4),
-        after: vec![wire::record::Awaited { kind: DependencyKind::Any, job: 4, chunk: Some(2) }],
+        after: vec![wire::record::Awaited {
+            kind: DependencyKind::Any,
+            job: 4,
+            chunk: Some(2),
+        }],
         graph: Some(5),
         ..JobRecord::new(sample::JOBS[0], 1, counts)
     };
@@ -194,10 +243,26 @@ fn bodies() -> Vec<Vec<u8>> {
         holes: vec![(1, 2)],
     };
     let stdout = Some(entry.hash);
-    bodies.push(OutputIndex { outputs: vec![entry.clone(), entry], stdout }.encode());
-    bodies.push(log::encode_entry(WallTime(7), sample::requests().iter().map(|frame| &frame[..])));
-    for ranges in [vec![(0, 70_000)], vec![(1, 3), (9, 1), (65_530, 20)], (0..5_000).map(|n| (2 * n, 1)).collect()] {
-        let set: ChunkSet = ranges.into_iter().map(|(first, count)| wire::ChunkRange::new(first, count)).collect();
+    bodies.push(
+        OutputIndex {
+            outputs: vec![entry.clone(), entry],
+            stdout,
+        }
+        .encode(),
+    );
+    bodies.push(log::encode_entry(
+        WallTime(7),
+        sample::requests().iter().map(|frame| &frame[..]),
+    ));
+    for ranges in [
+        vec![(0, 70_000)],
+        vec![(1, 3), (9, 1), (65_530, 20)],
+        (0..5_000).map(|n| (2 * n, 1)).collect(),
+    ] {
+        let set: ChunkSet = ranges
+            .into_iter()
+            .map(|(first, count)| wire::ChunkRange::new(first, count))
+            .collect();
         bodies.push(set.to_bytes());
     }
     bodies
@@ -210,7 +275,9 @@ fn records_are_decoded_or_refused() {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
         // A compressed chunk set has up to 65,536 parts, and each may expand to 8 KiB.
-        memory::bounded(room_for(&bytes) + 4 * wire::limit::MIB, || decode_as_every_type(&bytes));
+        memory::bounded(room_for(&bytes) + 4 * wire::limit::MIB, || {
+            decode_as_every_type(&bytes)
+        });
     });
 }
 
@@ -239,7 +306,9 @@ fn trees_are_decoded_or_refused() {
         let mut bytes = samples[0].clone();
         plan.damage(&mut bytes, &samples);
         memory::bounded(room_for(&bytes), || {
-            let Ok(tree) = Tree::decode(&bytes[..]) else { return };
+            let Ok(tree) = Tree::decode(&bytes[..]) else {
+                return;
+            };
             // Each entry can be reached from the root once, by its name.
             let (mut left, mut seen) = (vec![0], 0);
             while let Some(at) = left.pop() {
@@ -256,7 +325,11 @@ fn trees_are_decoded_or_refused() {
                     EntryKind::File => {
                         if let Some((file, offset)) = entry.place() {
                             let length = tree.files()[file as usize].length.get();
-                            assert!(offset.checked_add(entry.length()).is_some_and(|end| end <= length));
+                            assert!(
+                                offset
+                                    .checked_add(entry.length())
+                                    .is_some_and(|end| end <= length)
+                            );
                         }
                     }
                     // A symlink may lead anywhere.
@@ -302,7 +375,11 @@ fn texts_are_parsed_or_refused() {
         let _ = ChunkState::from_number(plan.byte());
         let row = TableRow(vec![("file".into(), bytes.clone())]);
         let replace_text = bytes.get(..1);
-        let values = ChunkValues { row: &row, replace: replace_text, placeholders: PlaceholderValues::default() };
+        let values = ChunkValues {
+            row: &row,
+            replace: replace_text,
+            placeholders: PlaceholderValues::default(),
+        };
         let _ = (values.with_placeholders(&bytes), values.script(&bytes));
         let _ = replace(&bytes, &bytes[..bytes.len().min(2)], b"3");
     });

@@ -4,7 +4,9 @@ use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
 use wire::result::Bundle;
 use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTime};
-use worker::core::{Action, CoreConfig, Disturbance, Event, Parcel, RunEnd, ServerAddress, Usage, Worker};
+use worker::core::{
+    Action, CoreConfig, Disturbance, Event, Parcel, RunEnd, ServerAddress, Usage, Worker,
+};
 use worker::core::{DiskUsage, StartTrouble};
 
 use crate::{assert_valid, for_each_plan};
@@ -14,19 +16,35 @@ const BALANCERS: [PeerId; 2] = [PeerId(11), PeerId(12)];
 const PEERS: [PeerId; 4] = [MASTER, BALANCERS[0], BALANCERS[1], PeerId(30)];
 
 fn server(endpoint: &str) -> ServerAddress {
-    ServerAddress { endpoint: endpoint.into(), key: None }
+    ServerAddress {
+        endpoint: endpoint.into(),
+        key: None,
+    }
 }
 
 fn a_worker(node: NodeId) -> Worker {
     let mut settings = CoreConfig::new(node, sample::BOOT, 2);
-    let address = MasterAddress { endpoint: "master".into(), key: ClientKey([1; 32]) };
+    let address = MasterAddress {
+        endpoint: "master".into(),
+        key: ClientKey([1; 32]),
+    };
     settings.masters = vec![(MASTER, address)];
     settings.load_balancers = vec![server("lb1"), server("lb2")];
     let mut worker = Worker::new(settings, Instant(0));
     let mut actions = Vec::new();
-    worker.step(Event::Tick { at: WallTime(sample::WALL) }, Instant(0), &mut actions);
+    worker.step(
+        Event::Tick {
+            at: WallTime(sample::WALL),
+        },
+        Instant(0),
+        &mut actions,
+    );
     for (peer, endpoint) in BALANCERS.into_iter().zip(["lb1", "lb2"]) {
-        worker.step(Event::Connected { peer, endpoint }, Instant(0), &mut actions);
+        worker.step(
+            Event::Connected { peer, endpoint },
+            Instant(0),
+            &mut actions,
+        );
     }
     worker
 }
@@ -40,20 +58,41 @@ fn likely_sender(frame: &[u8]) -> PeerId {
 }
 
 /// Completes an action with one of its possible results. Does nothing for actions that have no result.
-fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instant, actions: &mut Vec<Action>) {
+fn perform(
+    worker: &mut Worker,
+    order: &Action,
+    plan: &mut Plan<'_>,
+    now: Instant,
+    actions: &mut Vec<Action>,
+) {
     let file = sample::stored_file(b"outputs");
-    let bundle = Bundle { file: file.file, stdout_length: 7, ..Bundle::default() };
+    let bundle = Bundle {
+        file: file.file,
+        stdout_length: 7,
+        ..Bundle::default()
+    };
     let parcel;
     let event = match *order {
-        Action::Stage { job } if plan.one_in(5) => Event::StageFailed { job, is_temporary: plan.one_in(3) },
+        Action::Stage { job } if plan.one_in(5) => Event::StageFailed {
+            job,
+            is_temporary: plan.one_in(3),
+        },
         Action::Stage { job } => Event::Staged { job },
         Action::Start { run, .. } | Action::StartAgain { run, .. } if plan.one_in(5) => {
             use StartTrouble::{EngineAway, NoMount, NoResources, SlotNotReady};
             let trouble = *plan.pick(&[NoResources, EngineAway, NoMount, SlotNotReady]);
-            Event::StartFailed { run, trouble, at: WallTime(sample::WALL) }
+            Event::StartFailed {
+                run,
+                trouble,
+                at: WallTime(sample::WALL),
+            }
         }
         Action::Start { run, .. } | Action::StartAgain { run, .. } => {
-            let usage = Usage { duration_us: plan.number(), cpu_us: plan.number(), max_rss_kib: plan.number() };
+            let usage = Usage {
+                duration_us: plan.number(),
+                cpu_us: plan.number(),
+                max_rss_kib: plan.number(),
+            };
             let end = match plan.byte() % 6 {
                 0 => RunEnd::Code(plan.byte()),
                 1 => RunEnd::Signal(9),
@@ -61,16 +100,34 @@ fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instan
                 3 => RunEnd::NotStarted { exit_code: 127 },
                 _ => RunEnd::Code(0),
             };
-            Event::Exited { run, end, usage, at: WallTime(sample::WALL) }
+            Event::Exited {
+                run,
+                end,
+                usage,
+                at: WallTime(sample::WALL),
+            }
         }
-        Action::Collect { run, .. } if plan.one_in(9) => Event::CleanFailed { run, is_kept: plan.one_in(2) },
+        Action::Collect { run, .. } if plan.one_in(9) => Event::CleanFailed {
+            run,
+            is_kept: plan.one_in(2),
+        },
         Action::Clean { run, is_kept, .. } => Event::Collected { run, is_kept },
-        Action::Collect { run, .. } => Event::Collected { run, is_kept: plan.one_in(2) },
+        Action::Collect { run, .. } => Event::Collected {
+            run,
+            is_kept: plan.one_in(2),
+        },
         Action::Upload { run, .. } => {
             let is_refused = plan.one_in(5);
-            parcel = Parcel { run, bundle: (!is_refused).then_some(bundle), is_refused };
+            parcel = Parcel {
+                run,
+                bundle: (!is_refused).then_some(bundle),
+                is_refused,
+            };
             let file = (!is_refused).then_some(&file);
-            Event::Uploaded { file, parcels: std::slice::from_ref(&parcel) }
+            Event::Uploaded {
+                file,
+                parcels: std::slice::from_ref(&parcel),
+            }
         }
         _ => return,
     };
@@ -89,14 +146,26 @@ fn a_worker_survives_any_message() {
             match plan.byte() % 16 {
                 0..3 => {
                     now.0 += plan.number().min(6_000_000);
-                    worker.step(Event::Tick { at: WallTime(sample::WALL + now.0) }, now, &mut actions);
+                    worker.step(
+                        Event::Tick {
+                            at: WallTime(sample::WALL + now.0),
+                        },
+                        now,
+                        &mut actions,
+                    );
                 }
                 3..8 if !ordered.is_empty() => {
                     let order = ordered.remove(plan.below(ordered.len()));
                     perform(&mut worker, &order, plan, now, &mut actions);
                 }
                 8 => match plan.byte() % 3 {
-                    0 => worker.step(Event::DiskLow { is_low: plan.one_in(2) }, now, &mut actions),
+                    0 => worker.step(
+                        Event::DiskLow {
+                            is_low: plan.one_in(2),
+                        },
+                        now,
+                        &mut actions,
+                    ),
                     1 => {
                         let usage = DiskUsage {
                             free_bytes: plan.number(),
@@ -107,7 +176,10 @@ fn a_worker_survives_any_message() {
                         worker.step(Event::DiskMeasured { usage: &usage }, now, &mut actions);
                     }
                     _ => worker.step(
-                        Event::Disturbed { run: u64::from(plan.byte() % 8), by: Disturbance::Temporary },
+                        Event::Disturbed {
+                            run: u64::from(plan.byte() % 8),
+                            by: Disturbance::Temporary,
+                        },
                         now,
                         &mut actions,
                     ),
@@ -118,8 +190,19 @@ fn a_worker_survives_any_message() {
                         set_field(&mut frame, "request", *plan.pick(&requests));
                         set_field(&mut frame, "batch", *plan.pick(&batches));
                     }
-                    let from = if plan.one_in(16) { *plan.pick(&PEERS) } else { likely_sender(&frame) };
-                    worker.step(Event::Received { from, frame: &frame }, now, &mut actions);
+                    let from = if plan.one_in(16) {
+                        *plan.pick(&PEERS)
+                    } else {
+                        likely_sender(&frame)
+                    };
+                    worker.step(
+                        Event::Received {
+                            from,
+                            frame: &frame,
+                        },
+                        now,
+                        &mut actions,
+                    );
                 }
             }
             worker.check_invariants();

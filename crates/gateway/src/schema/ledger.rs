@@ -3,7 +3,9 @@
 use ledger::action::ROLES;
 use ledger::{Category, NextAction, ResultState};
 
-use crate::field::FieldType::{self, AnyObject, Either, Flag, Integer, List, Map, Nullable, Pattern, Text, Word};
+use crate::field::FieldType::{
+    self, AnyObject, Either, Flag, Integer, List, Map, Nullable, Pattern, Text, Word,
+};
 use crate::field::objects;
 
 /// An integer, sent as a string if it exceeds 2^53, where many JSON parsers lose precision.

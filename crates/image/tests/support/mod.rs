@@ -9,14 +9,24 @@ use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
 use tempfile::TempDir;
 
-pub const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 64 << 20, entries_max: 10_000 };
+pub const LIMITS: UnpackLimits = UnpackLimits {
+    bytes_max: 64 << 20,
+    entries_max: 10_000,
+};
 
 /// Builds a layer. Names are written unchecked; the builder of the `tar` package would refuse some.
 #[derive(Clone, Default)]
 pub struct Layer(pub Vec<u8>);
 
 impl Layer {
-    pub fn add(mut self, kind: EntryType, name: &str, mode: u32, link: &str, content: &[u8]) -> Self {
+    pub fn add(
+        mut self,
+        kind: EntryType,
+        name: &str,
+        mode: u32,
+        link: &str,
+        content: &[u8],
+    ) -> Self {
         let mut header = Header::new_gnu();
         {
             let old = header.as_old_mut();
@@ -60,15 +70,23 @@ impl Layer {
 }
 
 pub fn digest(bytes: &[u8]) -> String {
-    let hex: String = Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex: String = Sha256::digest(bytes)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     format!("sha256:{hex}")
 }
 
 /// The configuration of an image with these uncompressed layers.
 pub fn config(layers: &[Vec<u8>], settings: &str) -> String {
-    let ids: Vec<String> = layers.iter().map(|layer| format!("\"{}\"", digest(layer))).collect();
+    let ids: Vec<String> = layers
+        .iter()
+        .map(|layer| format!("\"{}\"", digest(layer)))
+        .collect();
     let ids = ids.join(",");
-    format!(r#"{{"os":"linux","config":{settings},"rootfs":{{"type":"layers","diff_ids":[{ids}]}}}}"#)
+    format!(
+        r#"{{"os":"linux","config":{settings},"rootfs":{{"type":"layers","diff_ids":[{ids}]}}}}"#
+    )
 }
 
 /// An archive in the format of `docker save`. `stored` holds the layers, possibly compressed.
@@ -77,10 +95,22 @@ pub fn saved(config: &str, stored: &[Vec<u8>]) -> Vec<u8> {
     let mut names = Vec::new();
     for (number, layer) in stored.iter().enumerate() {
         names.push(format!("\"{number}/layer.tar\""));
-        archive = archive.add(EntryType::Regular, &format!("{number}/layer.tar"), 0o644, "", layer);
+        archive = archive.add(
+            EntryType::Regular,
+            &format!("{number}/layer.tar"),
+            0o644,
+            "",
+            layer,
+        );
     }
-    let manifest = format!(r#"[{{"Config":"c.json","RepoTags":null,"Layers":[{}]}}]"#, names.join(","));
-    archive.file("c.json", config).file("manifest.json", &manifest).end()
+    let manifest = format!(
+        r#"[{{"Config":"c.json","RepoTags":null,"Layers":[{}]}}]"#,
+        names.join(",")
+    );
+    archive
+        .file("c.json", config)
+        .file("manifest.json", &manifest)
+        .end()
 }
 
 /// An image with one layer and these settings.
@@ -113,8 +143,14 @@ impl Site {
 
     pub fn unpack_within(&self, archive: &[u8], limits: UnpackLimits) -> Result<Image, ImageError> {
         let path = self.dir.path().join("archive");
-        File::create(&path).and_then(|mut file| file.write_all(archive)).expect("written");
-        let unpacked = unpack(&File::open(&path).expect("it is there"), &self.dir.path().join("image"), limits);
+        File::create(&path)
+            .and_then(|mut file| file.write_all(archive))
+            .expect("written");
+        let unpacked = unpack(
+            &File::open(&path).expect("it is there"),
+            &self.dir.path().join("image"),
+            limits,
+        );
         // Nothing outside the target directory has changed.
         let mut names: Vec<_> = fs::read_dir(self.dir.path())
             .expect("it reads")
@@ -123,7 +159,10 @@ impl Site {
         names.retain(|name| name != "image");
         names.sort();
         assert_eq!(names, ["archive", "outside"]);
-        assert_eq!(fs::read_to_string(self.dir.path().join("outside")).expect("it reads"), "untouched");
+        assert_eq!(
+            fs::read_to_string(self.dir.path().join("outside")).expect("it reads"),
+            "untouched"
+        );
         unpacked
     }
 

@@ -16,9 +16,14 @@ use crate::{Name, NodeUuid, Offer, Result};
 impl Ledger {
     /// The nodes that run the jobs of a protocol now, each with its number of admitted CPUs.
     pub fn admitted_nodes(&self, owner: Name, researcher: Name) -> BTreeMap<NodeUuid, u32> {
-        let Some(protocol) = self.protocol(owner, researcher) else { return BTreeMap::new() };
+        let Some(protocol) = self.protocol(owner, researcher) else {
+            return BTreeMap::new();
+        };
         let admitted = protocol.admitted.iter();
-        let working = admitted.filter(|(node, _)| self.admission_obstacle(protocol, researcher, **node).is_none());
+        let working = admitted.filter(|(node, _)| {
+            self.admission_obstacle(protocol, researcher, **node)
+                .is_none()
+        });
         working.map(|(node, worker)| (*node, worker.cpus)).collect()
     }
 
@@ -41,7 +46,8 @@ impl Ledger {
     fn meets_price(&self, protocol: &Protocol, offer: &Offer) -> bool {
         let (price, pay) = (offer.cpu_price().hourly(), protocol.pay.hourly());
         price.amount == 0
-            || (protocol.tokencontract, pay.symbol) == self.market.rules.token && pay.amount >= price.amount
+            || (protocol.tokencontract, pay.symbol) == self.market.rules.token
+                && pay.amount >= price.amount
     }
 
     /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the jobs contract.
@@ -55,17 +61,34 @@ impl Ledger {
 
     /// Registers a worker for a researcher, and admits its node if it has offered one.
     pub(crate) fn register_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (worker, researcher, cpus, node) =
-            unpack(body, |from| (from.name(), from.name(), from.appended(|from| from.u32()), from.node()))?;
+        let (worker, researcher, cpus, node) = unpack(body, |from| {
+            (
+                from.name(),
+                from.name(),
+                from.appended(|from| from.u32()),
+                from.node(),
+            )
+        })?;
         let key = self.protocol_of_sender(sender, researcher)?;
         self.accounts.expect(worker)?;
-        let is_selling = self.market.offers.values().any(|offer| offer.seller == worker && offer.serves(researcher));
+        let is_selling = self
+            .market
+            .offers
+            .values()
+            .any(|offer| offer.seller == worker && offer.serves(researcher));
         if !is_selling && cpus.is_none() && node.is_empty() {
             return self.add_contributor(ContributorRole::Worker, worker, researcher);
         }
-        let (offer, protocol) = (self.market.offer_of(worker, &node)?, &self.registry.protocols[&key]);
+        let (offer, protocol) = (
+            self.market.offer_of(worker, &node)?,
+            &self.registry.protocols[&key],
+        );
         let (name, offered) = (&offer.machine.name, offer.machine.cpus);
-        ensure!(offer.serves(researcher), "not_offered", "'{worker}' has not offered {name} to '{researcher}'");
+        ensure!(
+            offer.serves(researcher),
+            "not_offered",
+            "'{worker}' has not offered {name} to '{researcher}'"
+        );
         let (price, pay) = (offer.cpu_price(), protocol.pay);
         ensure!(
             self.meets_price(protocol, offer),
@@ -80,25 +103,59 @@ impl Ledger {
         );
 
         let (node, name, now) = (offer.machine.uuid, name.clone(), self.epoch_us);
-        let admitted = &mut self.registry.protocols.get_mut(&key).expect("found above").admitted;
+        let admitted = &mut self
+            .registry
+            .protocols
+            .get_mut(&key)
+            .expect("found above")
+            .admitted;
         // Time that has passed stays at the number of CPUs that was admitted then.
-        let unused = admitted.get(&node).filter(|known| known.end.is_none()).map_or(0, |known| known.allowance(0, now));
+        let unused = admitted
+            .get(&node)
+            .filter(|known| known.end.is_none())
+            .map_or(0, |known| known.allowance(0, now));
         let counted_until_us = now.saturating_sub(unused / u64::from(cpus));
-        admitted.insert(node, AdmittedWorker { seller: worker, name, cpus, counted_until_us, end: None });
-        self.jobs.contributions.entry((ContributorRole::Worker, worker, researcher)).or_default();
-        emit!(self, "jobs.worker_registered", worker, researcher, cpus = u64::from(cpus));
+        admitted.insert(
+            node,
+            AdmittedWorker {
+                seller: worker,
+                name,
+                cpus,
+                counted_until_us,
+                end: None,
+            },
+        );
+        self.jobs
+            .contributions
+            .entry((ContributorRole::Worker, worker, researcher))
+            .or_default();
+        emit!(
+            self,
+            "jobs.worker_registered",
+            worker,
+            researcher,
+            cpus = u64::from(cpus)
+        );
         Ok(())
     }
 
     /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while something is owed.
     pub(crate) fn delete_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (worker, researcher, node) = unpack(body, |from| (from.name(), from.name(), from.node()))?;
+        let (worker, researcher, node) =
+            unpack(body, |from| (from.name(), from.name(), from.node()))?;
         let has_protocol = self.registry.main_of(researcher).is_ok();
         let mut dismissed = 0;
         if has_protocol {
             let (key, now) = (self.protocol_of_sender(sender, researcher)?, self.epoch_us);
-            for (uuid, admitted) in &mut self.registry.protocols.get_mut(&key).expect("found above").admitted {
-                let is_named = node.is_empty() || admitted.name == node || crate::node_id(uuid) == node;
+            for (uuid, admitted) in &mut self
+                .registry
+                .protocols
+                .get_mut(&key)
+                .expect("found above")
+                .admitted
+            {
+                let is_named =
+                    node.is_empty() || admitted.name == node || crate::node_id(uuid) == node;
                 if admitted.seller == worker && is_named && admitted.end.is_none() {
                     admitted.end = Some((AdmissionEnd::Dismissed, now));
                     dismissed += 1;
@@ -108,10 +165,20 @@ impl Ledger {
             self.expect_jobs_authority(sender)?;
         }
         if dismissed > 0 {
-            emit!(self, "jobs.worker_dismissed", worker, researcher, nodes = dismissed);
+            emit!(
+                self,
+                "jobs.worker_dismissed",
+                worker,
+                researcher,
+                nodes = dismissed
+            );
             return Ok(());
         }
-        ensure!(node.is_empty(), "not_registered", "'{researcher}' has not admitted a node '{node}' of '{worker}'");
+        ensure!(
+            node.is_empty(),
+            "not_registered",
+            "'{researcher}' has not admitted a node '{node}' of '{worker}'"
+        );
         self.remove_contributor(ContributorRole::Worker, worker, researcher)
     }
 
@@ -121,7 +188,11 @@ impl Ledger {
         let mut suspended = Vec::new();
         for ((_, researcher), protocol) in &mut self.registry.protocols {
             for node in nodes {
-                if let Some(admitted) = protocol.admitted.get_mut(node).filter(|admitted| admitted.end.is_none()) {
+                if let Some(admitted) = protocol
+                    .admitted
+                    .get_mut(node)
+                    .filter(|admitted| admitted.end.is_none())
+                {
                     admitted.end = Some((AdmissionEnd::Suspect, now));
                     suspended.push((admitted.seller, *researcher));
                 }

@@ -19,9 +19,14 @@ impl Ledger {
 
     /// The agreements that have a job, and whose first check has ended.
     pub fn served_agreements(&self) -> impl Iterator<Item = (Address, [u8; 16], &Agreement)> {
-        let open = self.market.open.values().map(|address| (*address, &self.market.agreements[address]));
+        let open = self
+            .market
+            .open
+            .values()
+            .map(|address| (*address, &self.market.agreements[address]));
         let active = open.filter(|(_, agreement)| {
-            agreement.state == AgreementState::Active && (agreement.check.is_none() || agreement.checks > 0)
+            agreement.state == AgreementState::Active
+                && (agreement.check.is_none() || agreement.checks > 0)
         });
         active.filter_map(|(address, agreement)| Some((address, agreement.job?, agreement)))
     }
@@ -30,7 +35,9 @@ impl Ledger {
     pub fn attached_job(command: &[u8]) -> Option<[u8; 16]> {
         let command = SignedCommand::decode(command).ok()?;
         let attached = unpack(command.body, |from| (from.array::<20>(), from.uuid())).ok();
-        attached.filter(|_| command.kind == Kind::AttachJob as u16).map(|(_, job)| job)
+        attached
+            .filter(|_| command.kind == Kind::AttachJob as u16)
+            .map(|(_, job)| job)
     }
 
     /// Settles an agreement whose job has ended.
@@ -44,7 +51,11 @@ impl Ledger {
     }
 
     fn expect_agreement(&mut self, address: Address) -> Result<&mut Agreement> {
-        Ok(require!(self.market.agreements.get_mut(&address), "agreement_unknown", "there is no such agreement"))
+        Ok(require!(
+            self.market.agreements.get_mut(&address),
+            "agreement_unknown",
+            "there is no such agreement"
+        ))
     }
 
     /// Returns the sender's worker entry, if the sender can still serve the agreement.
@@ -52,19 +63,33 @@ impl Ledger {
         let agreement = self.expect_agreement(address)?;
         let is_open = agreement.is_open();
         let worker = agreement.worker(sender);
-        let worker = require!(worker, "not_authorized", "'{sender}' is not a worker of this agreement");
-        ensure!(is_open && !worker.has_left, "state_invalid", "the agreement has ended for '{sender}'");
+        let worker = require!(
+            worker,
+            "not_authorized",
+            "'{sender}' is not a worker of this agreement"
+        );
+        ensure!(
+            is_open && !worker.has_left,
+            "state_invalid",
+            "the agreement has ended for '{sender}'"
+        );
         Ok(worker)
     }
 
     pub(crate) fn acknowledge(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (address, endpoint, dtport, port) =
-            unpack(body, |from| (from.array(), from.text(1..=128), from.u16(), from.u16()))?;
+        let (address, endpoint, dtport, port) = unpack(body, |from| {
+            (from.array(), from.text(1..=128), from.u16(), from.u16())
+        })?;
         let height = self.height();
         let worker = self.expect_serving(address, sender)?;
         worker.acked_at.get_or_insert(height);
         (worker.endpoint, worker.dtport, worker.port) = (endpoint, dtport, port);
-        emit!(self, "market.acknowledged", agreement = address, worker = sender);
+        emit!(
+            self,
+            "market.acknowledged",
+            agreement = address,
+            worker = sender
+        );
         self.activate(address);
         Ok(())
     }
@@ -83,9 +108,18 @@ impl Ledger {
     pub(crate) fn set_ports(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (address, dtport, port) = unpack(body, |from| (from.array(), from.u16(), from.u16()))?;
         let worker = self.expect_serving(address, sender)?;
-        ensure!(worker.acked_at.is_some(), "state_invalid", "'{sender}' has not acknowledged yet");
+        ensure!(
+            worker.acked_at.is_some(),
+            "state_invalid",
+            "'{sender}' has not acknowledged yet"
+        );
         (worker.dtport, worker.port) = (dtport, port);
-        emit!(self, "market.ports_set", agreement = address, worker = sender);
+        emit!(
+            self,
+            "market.ports_set",
+            agreement = address,
+            worker = sender
+        );
         Ok(())
     }
 
@@ -93,7 +127,9 @@ impl Ledger {
     pub(super) fn on_worker_up(&mut self, address: Address, lease: LeaseId) {
         let height = self.height();
         let mut workers = self.market.agreement(address).workers.iter_mut();
-        if let Some(worker) = workers.find(|worker| worker.lease == lease && worker.acked_at.is_none()) {
+        if let Some(worker) =
+            workers.find(|worker| worker.lease == lease && worker.acked_at.is_none())
+        {
             worker.acked_at = Some(height);
             let worker = worker.account;
             emit!(self, "market.acknowledged", agreement = address, worker);
@@ -105,9 +141,21 @@ impl Ledger {
     pub(crate) fn attach_job(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (address, job) = unpack(body, |from| (from.array(), from.uuid()))?;
         let agreement = self.expect_agreement(address)?;
-        ensure!(agreement.client == sender, "not_authorized", "'{sender}' is not the client of this agreement");
-        ensure!(agreement.is_open(), "state_invalid", "the agreement has ended");
-        ensure!(agreement.job.is_none(), "job_attached", "the agreement already has a job");
+        ensure!(
+            agreement.client == sender,
+            "not_authorized",
+            "'{sender}' is not the client of this agreement"
+        );
+        ensure!(
+            agreement.is_open(),
+            "state_invalid",
+            "the agreement has ended"
+        );
+        ensure!(
+            agreement.job.is_none(),
+            "job_attached",
+            "the agreement already has a job"
+        );
         agreement.job = Some(job);
         emit!(self, "market.job_attached", agreement = address);
         Ok(())
@@ -115,9 +163,17 @@ impl Ledger {
 
     pub(crate) fn end_agreement_early(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let address = unpack(body, |from| from.array())?;
-        ensure!(self.expect_agreement(address)?.is_open(), "state_invalid", "the agreement has ended");
+        ensure!(
+            self.expect_agreement(address)?.is_open(),
+            "state_invalid",
+            "the agreement has ended"
+        );
         let has_left = self.leave_agreement(address, sender);
-        ensure!(has_left, "not_authorized", "'{sender}' neither holds nor sells a lease of this agreement");
+        ensure!(
+            has_left,
+            "not_authorized",
+            "'{sender}' neither holds nor sells a lease of this agreement"
+        );
         Ok(())
     }
 
@@ -129,8 +185,12 @@ impl Ledger {
             self.settle(address);
             return true;
         }
-        let is_own = |lease: &LeaseId| self.leases.open.contains(lease) && self.leases.all[lease].seller == account;
-        let Some(lease) = agreement.leases().find(is_own) else { return false };
+        let is_own = |lease: &LeaseId| {
+            self.leases.open.contains(lease) && self.leases.all[lease].seller == account
+        };
+        let Some(lease) = agreement.leases().find(is_own) else {
+            return false;
+        };
         self.close_lease(lease);
         emit!(self, "market.lease_ended", agreement = address, account);
         let agreement = self.market.agreement(address);
@@ -152,14 +212,25 @@ impl Ledger {
         let (height, rules) = (self.height(), self.market.rules.clone());
         let open: Vec<Address> = self.market.open.values().copied().collect();
         for address in &open {
-            let Agreement { start, end, state, .. } = *self.market.agreement(*address);
-            if state == AgreementState::Created && height >= end.min(start.saturating_add(rules.ack_blocks)) {
+            let Agreement {
+                start, end, state, ..
+            } = *self.market.agreement(*address);
+            if state == AgreementState::Created
+                && height >= end.min(start.saturating_add(rules.ack_blocks))
+            {
                 self.drop_no_shows(*address);
             }
         }
         for address in open.iter().filter(|_| rules.rotate_testers_every > 0) {
-            let Agreement { start, end, state, check, .. } = *self.market.agreement(*address);
-            let is_due = height < end && (height - start).is_multiple_of(rules.rotate_testers_every);
+            let Agreement {
+                start,
+                end,
+                state,
+                check,
+                ..
+            } = *self.market.agreement(*address);
+            let is_due =
+                height < end && (height - start).is_multiple_of(rules.rotate_testers_every);
             if is_due && state == AgreementState::Active && check.is_none() {
                 self.rotate_testers(*address);
                 self.start_check(*address);
@@ -185,7 +256,13 @@ impl Ledger {
         for (worker, lease) in &missing {
             self.market.reputation.entry(*worker).or_default().no_show += 1;
             let refunded = self.market.money(self.leases.all[lease].escrow);
-            emit!(self, "market.no_show", agreement = address, worker = *worker, refunded);
+            emit!(
+                self,
+                "market.no_show",
+                agreement = address,
+                worker = *worker,
+                refunded
+            );
         }
         for (worker, _) in missing {
             self.leave_agreement(address, worker);
@@ -208,23 +285,47 @@ impl Ledger {
             let blocks = self.leases.all[&worker.lease].held_us / BLOCK_US;
             // A client who ends an agreement at once must not cost the worker its reputation.
             let is_judged = !worker.is_no_show && (blocks > 0 || has_expired && !worker.has_left);
-            worker.has_passed = if worker.has_failed_check { Some(false) } else { is_judged.then_some(blocks > 0) };
+            worker.has_passed = if worker.has_failed_check {
+                Some(false)
+            } else {
+                is_judged.then_some(blocks > 0)
+            };
             worker.has_left = true;
-            let Some(has_passed) = worker.has_passed else { continue };
+            let Some(has_passed) = worker.has_passed else {
+                continue;
+            };
             let reputation = self.market.reputation.entry(worker.account).or_default();
             reputation.passed += u64::from(has_passed);
             reputation.failed += u64::from(!has_passed);
             reputation.blocks_served += blocks;
-            verdicts.push(format!("{} {}", worker.account, if has_passed { "pass" } else { "fail" }));
+            verdicts.push(format!(
+                "{} {}",
+                worker.account,
+                if has_passed { "pass" } else { "fail" }
+            ));
         }
         for tester in &agreement.testers {
             let reputation = self.market.reputation.entry(tester.account).or_default();
             reputation.reports += tester.reports;
             reputation.agreed_with_majority += tester.agreed;
         }
-        self.market.agreements.insert(address, Agreement { state: AgreementState::Settled, check: None, ..agreement });
+        self.market.agreements.insert(
+            address,
+            Agreement {
+                state: AgreementState::Settled,
+                check: None,
+                ..agreement
+            },
+        );
         self.market.open.retain(|_, open| *open != address);
         let (paid, refunded) = (self.market.money(paid), self.market.money(refunded));
-        emit!(self, "market.settled", agreement = address, verdicts = &*verdicts.join(", "), paid, refunded);
+        emit!(
+            self,
+            "market.settled",
+            agreement = address,
+            verdicts = &*verdicts.join(", "),
+            paid,
+            refunded
+        );
     }
 }

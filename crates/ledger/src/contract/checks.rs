@@ -24,8 +24,7 @@ const CHECK_BLOCKS: u64 = 30;
 /// could make every purchase too dear.
 const PRICE_FACTOR_MAX: i128 = 10;
 /// The script of the built-in check.
-const BUILT_IN_CHECK: &str =
-    r#"x=$CHECK_SEED; for i in $(seq 20); do x=$({ echo "$x"; seq 20000; } | sha256sum) || exit; done; echo "$x""#;
+const BUILT_IN_CHECK: &str = r#"x=$CHECK_SEED; for i in $(seq 20); do x=$({ echo "$x"; seq 20000; } | sha256sum) || exit; done; echo "$x""#;
 
 impl Ledger {
     /// The command of check jobs. It finds its input in `$CHECK_SEED`.
@@ -37,10 +36,20 @@ impl Ledger {
     }
 
     pub(crate) fn set_check(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let command = unpack(body, |from| from.list(4, |from| from.long_text(4096).to_owned()))?;
+        let command = unpack(body, |from| {
+            from.list(4, |from| from.long_text(4096).to_owned())
+        })?;
         self.expect_operator(sender)?;
-        ensure!(command.len() <= 64, "field_too_long", "a check has at most 64 arguments");
-        ensure!(command.first().is_none_or(|program| !program.is_empty()), "field_invalid", "the program has no name");
+        ensure!(
+            command.len() <= 64,
+            "field_too_long",
+            "a check has at most 64 arguments"
+        );
+        ensure!(
+            command.first().is_none_or(|program| !program.is_empty()),
+            "field_invalid",
+            "the program has no name"
+        );
         emit!(self, "market.check_set", arguments = command.len() as u64);
         self.market.check = command;
         Ok(())
@@ -48,8 +57,16 @@ impl Ledger {
 
     /// The offers that may test these workers for a client, in the order of their registration.
     pub(crate) fn tester_candidates(&self, client: Name, workers: &[Offer]) -> Vec<&Offer> {
-        let dearest = workers.iter().map(|worker| worker.whole_price().hourly().amount).max().unwrap_or(0);
-        let parties = workers.iter().map(|worker| worker.seller).chain([client]).collect();
+        let dearest = workers
+            .iter()
+            .map(|worker| worker.whole_price().hourly().amount)
+            .max()
+            .unwrap_or(0);
+        let parties = workers
+            .iter()
+            .map(|worker| worker.seller)
+            .chain([client])
+            .collect();
         self.testers_without(&parties, i128::from(dearest) * PRICE_FACTOR_MAX)
     }
 
@@ -70,56 +87,103 @@ impl Ledger {
     }
 
     pub(super) fn draw_testers(&self, address: Address, candidates: Vec<&Offer>) -> Vec<Offer> {
-        draw(self.chance(), address, candidates, self.market.rules.tester_count).into_iter().cloned().collect()
+        draw(
+            self.chance(),
+            address,
+            candidates,
+            self.market.rules.tester_count,
+        )
+        .into_iter()
+        .cloned()
+        .collect()
     }
 
     /// The blocks for which a tester is held in an agreement that lasts `length` more blocks.
     fn testing_blocks(&self, length: u64) -> u64 {
         match self.market.rules.rotate_testers_every {
             0 => CHECK_BLOCKS,
-            every => length.div_ceil(every).saturating_mul(CHECK_BLOCKS).min(length),
+            every => length
+                .div_ceil(every)
+                .saturating_mul(CHECK_BLOCKS)
+                .min(length),
         }
     }
 
     /// The most that these testers can cost. `None` if nobody can pay it.
     pub(crate) fn testing_cost(&self, testers: &[Offer], length: u64) -> Option<u64> {
-        total(testers.iter().map(|tester| cost_of_blocks(tester.cpu_price(), self.testing_blocks(length))))
+        total(
+            testers
+                .iter()
+                .map(|tester| cost_of_blocks(tester.cpu_price(), self.testing_blocks(length))),
+        )
     }
 
     /// Leases a tester. The caller has checked the client's balance.
     pub(super) fn add_tester(&mut self, address: Address, offer: &Offer) {
         let Agreement { end, .. } = *self.market.agreement(address);
-        let escrow =
-            self.testing_cost(std::slice::from_ref(offer), end - self.height()).expect("the caller has checked it");
+        let escrow = self
+            .testing_cost(std::slice::from_ref(offer), end - self.height())
+            .expect("the caller has checked it");
         self.lease_tester(address, offer, escrow);
     }
 
     fn lease_tester(&mut self, address: Address, offer: &Offer, escrow: u64) {
         let buyer = self.market.agreement(address).client;
-        let lease = self
-            .open_lease(offer, NewLease { buyer, usage: LeaseUse::Testing(address), price: offer.cpu_price(), escrow });
+        let lease = self.open_lease(
+            offer,
+            NewLease {
+                buyer,
+                usage: LeaseUse::Testing(address),
+                price: offer.cpu_price(),
+                escrow,
+            },
+        );
         self.leases.existing(lease).held_since = None;
         let (account, node, since) = (offer.seller, offer.machine.uuid, self.height());
-        self.market.agreement(address).testers.push(Tester { account, node, lease, since, reports: 0, agreed: 0 });
+        self.market.agreement(address).testers.push(Tester {
+            account,
+            node,
+            lease,
+            since,
+            reports: 0,
+            agreed: 0,
+        });
     }
 
     /// The testers of an agreement whose leases have not ended.
-    pub fn current_testers<'a>(&'a self, agreement: &'a Agreement) -> impl Iterator<Item = &'a Tester> {
-        agreement.testers.iter().filter(|tester| self.leases.open.contains(&tester.lease))
+    pub fn current_testers<'a>(
+        &'a self,
+        agreement: &'a Agreement,
+    ) -> impl Iterator<Item = &'a Tester> {
+        agreement
+            .testers
+            .iter()
+            .filter(|tester| self.leases.open.contains(&tester.lease))
     }
 
     /// Replaces each tester with one that is not dearer, if there is one. The new one gets the escrow of the old one, so
     /// the client never pays more than at the purchase.
     pub(super) fn rotate_testers(&mut self, address: Address) {
-        let current: Vec<Tester> = self.current_testers(&self.market.agreements[&address]).copied().collect();
+        let current: Vec<Tester> = self
+            .current_testers(&self.market.agreements[&address])
+            .copied()
+            .collect();
         for tester in current {
             self.settle_lease(tester.lease);
-            let (agreement, lease) = (&self.market.agreements[&address], &self.leases.all[&tester.lease]);
+            let (agreement, lease) = (
+                &self.market.agreements[&address],
+                &self.leases.all[&tester.lease],
+            );
             let escrow = lease.escrow;
             let testers = self.current_testers(agreement).map(|tester| tester.account);
-            let parties =
-                agreement.workers.iter().map(|worker| worker.account).chain(testers).chain([agreement.client]);
-            let candidates = self.testers_without(&parties.collect(), lease.price.hourly().amount.into());
+            let parties = agreement
+                .workers
+                .iter()
+                .map(|worker| worker.account)
+                .chain(testers)
+                .chain([agreement.client]);
+            let candidates =
+                self.testers_without(&parties.collect(), lease.price.hourly().amount.into());
             if let Some(next) = draw(self.chance(), address, candidates, 1).pop().cloned() {
                 self.close_lease(tester.lease);
                 self.lease_tester(address, &next, escrow);
@@ -129,7 +193,10 @@ impl Ledger {
 
     /// Starts a check with the testers whose escrow still pays for one.
     pub(super) fn start_check(&mut self, address: Address) {
-        let current: Vec<Tester> = self.current_testers(&self.market.agreements[&address]).copied().collect();
+        let current: Vec<Tester> = self
+            .current_testers(&self.market.agreements[&address])
+            .copied()
+            .collect();
         let mut has_tester = false;
         for tester in current {
             self.settle_lease(tester.lease);
@@ -141,7 +208,10 @@ impl Ledger {
                 self.close_lease(tester.lease);
             }
         }
-        let check = AgreementCheck { seed: sha256(&[b"ZGK1", &self.chance(), &address]), start: self.height() };
+        let check = AgreementCheck {
+            seed: sha256(&[b"ZGK1", &self.chance(), &address]),
+            start: self.height(),
+        };
         self.market.agreement(address).check = has_tester.then_some(check);
     }
 
@@ -150,37 +220,74 @@ impl Ledger {
         self.market.open.values().filter_map(|address| {
             let agreement = &self.market.agreements[address];
             let testers = self.current_testers(agreement).map(|tester| tester.node);
-            Some((*address, agreement.check?, agreement.serving().map(|worker| worker.node).chain(testers).collect()))
+            Some((
+                *address,
+                agreement.check?,
+                agreement
+                    .serving()
+                    .map(|worker| worker.node)
+                    .chain(testers)
+                    .collect(),
+            ))
         })
     }
 
     /// Ends a check if nothing more can be learned from it: all nodes have answered, a majority that has all workers
     /// agrees, or its time is over. Otherwise changes nothing.
-    pub fn end_check(&mut self, address: Address, results: &[(NodeUuid, CheckResult)], epoch_us: u64) -> Applied {
-        let found = self.agreement(address).and_then(|agreement| Some((agreement, agreement.check?)));
-        let Some((agreement, check)) = found else { return self.unchanged(Ok(())) };
+    pub fn end_check(
+        &mut self,
+        address: Address,
+        results: &[(NodeUuid, CheckResult)],
+        epoch_us: u64,
+    ) -> Applied {
+        let found = self
+            .agreement(address)
+            .and_then(|agreement| Some((agreement, agreement.check?)));
+        let Some((agreement, check)) = found else {
+            return self.unchanged(Ok(()));
+        };
         let result_of = |node: NodeUuid| {
-            results.iter().find(|(known, _)| *known == node).map_or(CheckResult::Missing, |(_, result)| *result)
+            results
+                .iter()
+                .find(|(known, _)| *known == node)
+                .map_or(CheckResult::Missing, |(_, result)| *result)
         };
         let testers: Vec<Tester> = self.current_testers(agreement).copied().collect();
-        let of_testers: Vec<CheckResult> = testers.iter().map(|tester| result_of(tester.node)).collect();
-        let of_workers: Vec<CheckResult> = agreement.serving().map(|worker| result_of(worker.node)).collect();
+        let of_testers: Vec<CheckResult> = testers
+            .iter()
+            .map(|tester| result_of(tester.node))
+            .collect();
+        let of_workers: Vec<CheckResult> = agreement
+            .serving()
+            .map(|worker| result_of(worker.node))
+            .collect();
         let all = [&of_workers[..], &of_testers].concat();
         let is_output = |result: &CheckResult| matches!(result, CheckResult::Output(_));
         let outputs: Vec<CheckResult> = all.iter().copied().filter(is_output).collect();
         // The right output is that of most nodes that have one, and a tester must be among them.
-        let right = majority(&outputs, outputs.len()).copied().filter(|right| of_testers.contains(right));
-        let is_confirmed = majority(&outputs, all.len()).is_some() && of_workers.iter().all(|it| Some(*it) == right);
-        if !is_confirmed && all.contains(&CheckResult::Missing) && self.height() < check.start + CHECK_BLOCKS {
+        let right = majority(&outputs, outputs.len())
+            .copied()
+            .filter(|right| of_testers.contains(right));
+        let is_confirmed = majority(&outputs, all.len()).is_some()
+            && of_workers.iter().all(|it| Some(*it) == right);
+        if !is_confirmed
+            && all.contains(&CheckResult::Missing)
+            && self.height() < check.start + CHECK_BLOCKS
+        {
             return self.unchanged(Ok(()));
         }
 
-        let (is_first, workers) = (agreement.checks == 0, agreement.serving().map(|it| it.account).collect::<Vec<_>>());
+        let (is_first, workers) = (
+            agreement.checks == 0,
+            agreement.serving().map(|it| it.account).collect::<Vec<_>>(),
+        );
         self.advance_time(epoch_us);
         for (tester, result) in testers.iter().zip(of_testers) {
             self.leases.existing(tester.lease).held_since = None;
             let mut known = self.market.agreement(address).testers.iter_mut();
-            let known = known.find(|known| known.lease == tester.lease).expect("it was listed above");
+            let known = known
+                .find(|known| known.lease == tester.lease)
+                .expect("it was listed above");
             known.reports += u64::from(result != CheckResult::Missing);
             known.agreed += u64::from(Some(result) == right);
             if self.market.rules.rotate_testers_every == 0 {
@@ -190,17 +297,32 @@ impl Ledger {
         let agreement = self.market.agreement(address);
         agreement.check = None;
         agreement.checks += 1;
-        for (account, result) in workers.into_iter().zip(of_workers).filter(|_| right.is_some()) {
-            let worker = self.market.agreement(address).worker(account).expect("it was listed above");
+        for (account, result) in workers
+            .into_iter()
+            .zip(of_workers)
+            .filter(|_| right.is_some())
+        {
+            let worker = self
+                .market
+                .agreement(address)
+                .worker(account)
+                .expect("it was listed above");
             if Some(result) == right {
                 worker.checks_passed += 1;
             // Later checks run beside the client's job, which can keep them from starting or ending.
             } else if is_first || is_output(&result) {
                 worker.has_failed_check = true;
-                emit!(self, "market.check_failed", agreement = address, worker = account);
+                emit!(
+                    self,
+                    "market.check_failed",
+                    agreement = address,
+                    worker = account
+                );
             }
         }
-        let failed = self.market.agreements[&address].serving().filter(|worker| worker.has_failed_check);
+        let failed = self.market.agreements[&address]
+            .serving()
+            .filter(|worker| worker.has_failed_check);
         for account in failed.map(|worker| worker.account).collect::<Vec<_>>() {
             self.leave_agreement(address, account);
         }
@@ -227,11 +349,19 @@ mod tests {
     #[test]
     fn h8_testers_are_drawn_by_the_block() {
         let bytes = |text| crate::text::from_hex(text).unwrap();
-        let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
+        let names = |texts: &[&str]| {
+            texts
+                .iter()
+                .map(|text| text.parse().unwrap())
+                .collect::<Vec<Name>>()
+        };
         let candidates = names(&["carol", "dave", "erin", "frank", "gina", "hank"]);
         let block = bytes("1b1cc336b0d67b05d047aae9c06e4535d533ad4b341c8b459744c4dfa8521ff6");
         let address = crate::text::from_hex("e703775d0ecd2094821d47f4859c7a92ec7b4009").unwrap();
-        assert_eq!(draw(block, address, candidates.clone(), 3), names(&["erin", "gina", "carol"]));
+        assert_eq!(
+            draw(block, address, candidates.clone(), 3),
+            names(&["erin", "gina", "carol"])
+        );
         assert_eq!(draw(block, address, candidates, 9).len(), 6);
     }
 }

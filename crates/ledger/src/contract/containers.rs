@@ -62,22 +62,34 @@ impl Ledger {
     pub(super) fn reserved_images(body: &[u8]) -> Vec<String> {
         let (order, _) = order_in(body);
         let containers = order["containers"].as_array().into_iter().flatten();
-        containers.map(|container| text(&container["flist"]).to_owned()).collect()
+        containers
+            .map(|container| text(&container["flist"]).to_owned())
+            .collect()
     }
 
     /// If a command registers a reservation: its customer, unless the sender may not order for that one, and the fields
     /// that must hold names of the customer's secrets, each with its value.
     pub fn secrets_in(&self, command: &[u8]) -> (Option<Name>, Vec<(String, String)>) {
-        let command = SignedCommand::decode(command).ok().filter(|it| it.kind == Kind::RegisterReservation as u16);
-        let (order, customer) = command.map(|command| order_in(command.body)).unwrap_or_default();
-        let may_order =
-            |customer: &Name| command.is_some_and(|it| it.account == *customer || self.is_of_operators(it.account));
-        (self.accounts.name_of(customer).filter(may_order), secret_fields(&order))
+        let command = SignedCommand::decode(command)
+            .ok()
+            .filter(|it| it.kind == Kind::RegisterReservation as u16);
+        let (order, customer) = command
+            .map(|command| order_in(command.body))
+            .unwrap_or_default();
+        let may_order = |customer: &Name| {
+            command.is_some_and(|it| it.account == *customer || self.is_of_operators(it.account))
+        };
+        (
+            self.accounts.name_of(customer).filter(may_order),
+            secret_fields(&order),
+        )
     }
 
     /// The workloads that nodes have to provide or delete now.
     pub fn active_workloads(&self) -> impl Iterator<Item = ActiveWorkload> {
-        let active = self.reservations_from(0).filter(|(_, reservation)| reservation.is_active());
+        let active = self
+            .reservations_from(0)
+            .filter(|(_, reservation)| reservation.is_active());
         active.flat_map(|(id, reservation)| {
             let is_ending = reservation.next_action == NextAction::Delete;
             let workloads = reservation.data.workloads.iter();
@@ -93,23 +105,49 @@ impl Ledger {
     /// The settings of a container, or the reason why its node cannot run it.
     pub fn reserved_container(&self, (id, number): WorkloadId) -> Result<ReservedContainer> {
         let (reservation, workload) = self.reservations.find_workload((id, number))?;
-        let content = reservation.contents(|workload| workload.id == number).remove(0).1;
+        let content = reservation
+            .contents(|workload| workload.id == number)
+            .remove(0)
+            .1;
         let node = reservation.nodes[&workload.nodes[0]].uuid;
         let customer = self.accounts.name_of(reservation.customer_tid);
-        let volumes = content["volumes"].as_array().into_iter().flatten().map(|mount| {
-            let own = text(&mount["volume_id"]).strip_prefix('-').and_then(|own| own.parse::<u32>().ok());
-            let own = require!(own, "volume_unknown", "cannot mount a volume of another reservation");
-            let is_it = |volume: &Workload| {
-                (volume.id, volume.category, &volume.nodes) == (own, Category::Volume, &workload.nodes)
-            };
-            let volume = reservation.contents(is_it);
-            let size = volume.first().and_then(|(_, volume)| volume["size"].as_u64());
-            let size = require!(size, "volume_unknown", "{own} is not a volume on the container's node");
-            Ok(ReservedVolume { id: (id, own), size, path: text(&mount["mountpoint"]).to_owned() })
-        });
+        let volumes = content["volumes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|mount| {
+                let own = text(&mount["volume_id"])
+                    .strip_prefix('-')
+                    .and_then(|own| own.parse::<u32>().ok());
+                let own = require!(
+                    own,
+                    "volume_unknown",
+                    "cannot mount a volume of another reservation"
+                );
+                let is_it = |volume: &Workload| {
+                    (volume.id, volume.category, &volume.nodes)
+                        == (own, Category::Volume, &workload.nodes)
+                };
+                let volume = reservation.contents(is_it);
+                let size = volume
+                    .first()
+                    .and_then(|(_, volume)| volume["size"].as_u64());
+                let size = require!(
+                    size,
+                    "volume_unknown",
+                    "{own} is not a volume on the container's node"
+                );
+                Ok(ReservedVolume {
+                    id: (id, own),
+                    size,
+                    path: text(&mount["mountpoint"]).to_owned(),
+                })
+            });
         let pairs = |field: &str| {
             let members = content[field].as_object().into_iter().flatten();
-            members.map(|(name, value)| (name.clone(), text(value).to_owned())).collect()
+            members
+                .map(|(name, value)| (name.clone(), text(value).to_owned()))
+                .collect()
         };
         Ok(ReservedContainer {
             customer: customer.unwrap_or_default(),
@@ -134,7 +172,9 @@ impl Ledger {
         data_json: &str,
         epoch_us: u64,
     ) -> Applied {
-        let Ok((_, workload)) = self.reservations.find_workload(at) else { return self.unchanged(Ok(())) };
+        let Ok((_, workload)) = self.reservations.find_workload(at) else {
+            return self.unchanged(Ok(()));
+        };
         let (category, nodes) = (workload.category, workload.nodes.clone());
         let results = &self.reservations.existing(at.0).results;
         let is_known = |node: &String| {
@@ -149,25 +189,52 @@ impl Ledger {
         let reservation = self.reservations.existing(at.0);
         for node in nodes {
             let (message, data_json) = (message.to_owned(), data_json.to_owned());
-            let result = WorkloadResult { category, state, message, data_json, signature: [0; 64], epoch };
+            let result = WorkloadResult {
+                category,
+                state,
+                message,
+                data_json,
+                signature: [0; 64],
+                epoch,
+            };
             reservation.results.insert((at.1, node), result);
         }
         let gwid = format!("{}-{}", at.0, at.1);
-        emit!(self, "reservation.result", workload = &*gwid, is_ok = state == ResultState::Ok);
+        emit!(
+            self,
+            "reservation.result",
+            workload = &*gwid,
+            is_ok = state == ResultState::Ok
+        );
         self.advance(at.0, false);
-        self.finish(LedgerInput::WorkloadReported(at, state, message.into(), data_json.into()))
+        self.finish(LedgerInput::WorkloadReported(
+            at,
+            state,
+            message.into(),
+            data_json.into(),
+        ))
     }
 }
 
 /// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is malformed.
 fn order_in(body: &[u8]) -> (Value, u32) {
-    let fields = unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array::<64>())));
-    fields.ok().and_then(|(json, tid, _)| Some((serde_json::from_str(json).ok()?, tid))).unwrap_or_default()
+    let fields = unpack(body, |from| {
+        (
+            from.long_text(256 << 10),
+            from.u32(),
+            from.optional(|from| from.array::<64>()),
+        )
+    });
+    fields
+        .ok()
+        .and_then(|(json, tid, _)| Some((serde_json::from_str(json).ok()?, tid)))
+        .unwrap_or_default()
 }
 
 /// The words of an entry point: a list in JSON, as in a Dockerfile, or else a text with spaces between them.
 fn words_of(entrypoint: &str) -> Vec<String> {
-    serde_json::from_str(entrypoint).unwrap_or_else(|_| entrypoint.split_whitespace().map(str::to_owned).collect())
+    serde_json::from_str(entrypoint)
+        .unwrap_or_else(|_| entrypoint.split_whitespace().map(str::to_owned).collect())
 }
 
 fn text(value: &Value) -> &str {

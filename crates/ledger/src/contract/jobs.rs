@@ -13,17 +13,38 @@ use crate::{Asset, Name, Result};
 impl Ledger {
     /// The connected registry contract, or the placeholder name `x` if there is none.
     pub(crate) fn connected_registry(&self) -> Name {
-        if self.jobs.is_connected { self.registry_contract } else { no_registry() }
+        if self.jobs.is_connected {
+            self.registry_contract
+        } else {
+            no_registry()
+        }
     }
 
-    pub fn contribution(&self, role: ContributorRole, contributor: Name, researcher: Name) -> Option<Contribution> {
-        self.jobs.contributions.get(&(role, contributor, researcher)).copied()
+    pub fn contribution(
+        &self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+    ) -> Option<Contribution> {
+        self.jobs
+            .contributions
+            .get(&(role, contributor, researcher))
+            .copied()
     }
 
     /// All contributions in this role, each with its contributor and researcher.
-    pub fn contributions(&self, role: ContributorRole) -> impl Iterator<Item = (Name, Name, Contribution)> {
-        let (first, last) = ((role, Name(0), Name(0)), (role, Name(u64::MAX), Name(u64::MAX)));
-        self.jobs.contributions.range(first..=last).map(|((_, who, researcher), it)| (*who, *researcher, *it))
+    pub fn contributions(
+        &self,
+        role: ContributorRole,
+    ) -> impl Iterator<Item = (Name, Name, Contribution)> {
+        let (first, last) = (
+            (role, Name(0), Name(0)),
+            (role, Name(u64::MAX), Name(u64::MAX)),
+        );
+        self.jobs
+            .contributions
+            .range(first..=last)
+            .map(|((_, who, researcher), it)| (*who, *researcher, *it))
     }
 
     /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of ledger spec
@@ -52,7 +73,11 @@ impl Ledger {
         let registry = unpack(body, |from| from.name())?;
         self.expect_authority(sender, self.jobs_contract)?;
         let is_known = [self.registry_contract, no_registry()].contains(&registry);
-        ensure!(is_known, "registry_unknown", "'{registry}' is not a registry contract");
+        ensure!(
+            is_known,
+            "registry_unknown",
+            "'{registry}' is not a registry contract"
+        );
         self.jobs.is_connected = registry == self.registry_contract;
         emit!(self, "jobs.connected", registry_contract = registry);
         Ok(())
@@ -66,11 +91,28 @@ impl Ledger {
         self.add_contributor(ContributorRole::Dispatcher, dispatcher, researcher)
     }
 
-    pub(super) fn add_contributor(&mut self, role: ContributorRole, contributor: Name, researcher: Name) -> Result<()> {
-        let (is_new, word) = (self.contribution(role, contributor, researcher).is_none(), role.word());
-        ensure!(is_new, "already_registered", "'{contributor}' is already a {word} of '{researcher}'");
-        self.jobs.contributions.insert((role, contributor, researcher), Contribution::default());
-        let fields = [(word, contributor.into()), ("researcher", researcher.into())];
+    pub(super) fn add_contributor(
+        &mut self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+    ) -> Result<()> {
+        let (is_new, word) = (
+            self.contribution(role, contributor, researcher).is_none(),
+            role.word(),
+        );
+        ensure!(
+            is_new,
+            "already_registered",
+            "'{contributor}' is already a {word} of '{researcher}'"
+        );
+        self.jobs
+            .contributions
+            .insert((role, contributor, researcher), Contribution::default());
+        let fields = [
+            (word, contributor.into()),
+            ("researcher", researcher.into()),
+        ];
         self.emit(format!("jobs.{word}_registered"), fields);
         Ok(())
     }
@@ -89,7 +131,9 @@ impl Ledger {
     ) -> Result<()> {
         self.jobs.find(role, contributor, researcher)?;
         let word = role.word();
-        let metered = |of: &Metered| (of.role, of.contributor, of.protocol.1) == (role, contributor, researcher);
+        let metered = |of: &Metered| {
+            (of.role, of.contributor, of.protocol.1) == (role, contributor, researcher)
+        };
         let due = self.registry.due_to(role, contributor, researcher);
         let is_settled = due.is_none() && !self.jobs.metered.keys().any(metered);
         let due = due.map_or_else(|| "time".into(), |due| due.to_string());
@@ -98,25 +142,53 @@ impl Ledger {
             "unpaid_remaining",
             "'{contributor}' is still owed {due}: run zg ledger contract payout first"
         );
-        self.jobs.contributions.remove(&(role, contributor, researcher));
-        self.emit(format!("jobs.{word}_deleted"), [(word, contributor.into()), ("researcher", researcher.into())]);
+        self.jobs
+            .contributions
+            .remove(&(role, contributor, researcher));
+        self.emit(
+            format!("jobs.{word}_deleted"),
+            [
+                (word, contributor.into()),
+                ("researcher", researcher.into()),
+            ],
+        );
         Ok(())
     }
 
     pub(crate) fn new_job(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (researcher, worker, time) = unpack(body, |from| (from.name(), from.name(), from.u64()))?;
+        let (researcher, worker, time) =
+            unpack(body, |from| (from.name(), from.name(), from.u64()))?;
         self.expect_jobs_authority(sender)?;
         let protocol = self.registry.main_of(researcher)?;
         let (role, contributor, job) = (ContributorRole::Worker, worker, 0);
-        self.add_job(JobRow { worker, time, researcher }, Metered { role, protocol, contributor, job }, time)
+        self.add_job(
+            JobRow {
+                worker,
+                time,
+                researcher,
+            },
+            Metered {
+                role,
+                protocol,
+                contributor,
+                job,
+            },
+            time,
+        )
     }
 
     /// Adds a row, and credits its worker with `duration`. `row.time` is the row's key. It equals `duration`, unless
     /// metering found that key taken.
     pub(crate) fn add_job(&mut self, row: JobRow, of: Metered, duration: u64) -> Result<()> {
-        let JobRow { worker, time, researcher } = row;
+        let JobRow {
+            worker,
+            time,
+            researcher,
+        } = row;
         expect_time(duration)?;
-        let before = self.jobs.find(ContributorRole::Worker, worker, researcher)?;
+        let before = self
+            .jobs
+            .find(ContributorRole::Worker, worker, researcher)?;
         ensure!(
             !self.jobs.shards.has(worker, time),
             "job_exists",
@@ -124,36 +196,58 @@ impl Ledger {
         );
         let after = before.add(duration)?;
         self.jobs.shards.insert(row);
-        self.jobs.contributions.insert((ContributorRole::Worker, worker, researcher), after);
+        self.jobs
+            .contributions
+            .insert((ContributorRole::Worker, worker, researcher), after);
         emit!(self, "jobs.job_added", worker, researcher, time);
         self.credit(of, duration);
         Ok(())
     }
 
     pub(crate) fn remove_job(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (researcher, worker, time) = unpack(body, |from| (from.name(), from.name(), from.u64()))?;
+        let (researcher, worker, time) =
+            unpack(body, |from| (from.name(), from.name(), from.u64()))?;
         self.expect_jobs_authority(sender)?;
         self.expect_researcher(researcher)?;
-        self.jobs.find(ContributorRole::Worker, worker, researcher)?;
-        self.jobs.shards.remove(JobRow { worker, time, researcher })?;
+        self.jobs
+            .find(ContributorRole::Worker, worker, researcher)?;
+        self.jobs.shards.remove(JobRow {
+            worker,
+            time,
+            researcher,
+        })?;
         emit!(self, "jobs.job_removed", worker, researcher, time);
         Ok(())
     }
 
     pub(crate) fn update_dispatcher(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (researcher, dispatcher, time) = unpack(body, |from| (from.name(), from.name(), from.u64()))?;
+        let (researcher, dispatcher, time) =
+            unpack(body, |from| (from.name(), from.name(), from.u64()))?;
         self.expect_jobs_authority(sender)?;
         let protocol = self.registry.main_of(researcher)?;
         let (role, contributor, job) = (ContributorRole::Dispatcher, dispatcher, 0);
-        self.add_dispatched(Metered { role, protocol, contributor, job }, time)
+        self.add_dispatched(
+            Metered {
+                role,
+                protocol,
+                contributor,
+                job,
+            },
+            time,
+        )
     }
 
     /// Credits a dispatcher with time.
     pub(crate) fn add_dispatched(&mut self, of: Metered, time: u64) -> Result<()> {
         let (dispatcher, researcher) = (of.contributor, of.protocol.1);
         expect_time(time)?;
-        let after = self.jobs.find(ContributorRole::Dispatcher, dispatcher, researcher)?.add(time)?;
-        self.jobs.contributions.insert((ContributorRole::Dispatcher, dispatcher, researcher), after);
+        let after = self
+            .jobs
+            .find(ContributorRole::Dispatcher, dispatcher, researcher)?
+            .add(time)?;
+        self.jobs
+            .contributions
+            .insert((ContributorRole::Dispatcher, dispatcher, researcher), after);
         emit!(self, "jobs.dispatcher_time", dispatcher, researcher, time);
         self.credit(of, time);
         Ok(())
@@ -161,33 +255,92 @@ impl Ledger {
 
     /// Adds the pay for recorded time to the protocol's debts.
     fn credit(&mut self, of: Metered, time: u64) {
-        let Metered { role, protocol, contributor, job } = of;
-        let payer = self.registry.protocols.get_mut(&protocol).expect("a protocol stays while it owes something");
+        let Metered {
+            role,
+            protocol,
+            contributor,
+            job,
+        } = of;
+        let payer = self
+            .registry
+            .protocols
+            .get_mut(&protocol)
+            .expect("a protocol stays while it owes something");
         let rate = payer.rate(role);
-        payer.debts.entry((role, contributor)).or_default().add(time, rate.earned(time));
+        payer
+            .debts
+            .entry((role, contributor))
+            .or_default()
+            .add(time, rate.earned(time));
         let customer = payer.fundaccount;
-        self.earn(contributor, customer, Work::Job { job, role, time, rate });
+        self.earn(
+            contributor,
+            customer,
+            Work::Job {
+                job,
+                role,
+                time,
+                rate,
+            },
+        );
     }
 
     /// Pays a contributor the amount due, up to the fund's balance. Returns the amount, and whether it went to another
     /// account.
     pub(crate) fn payout(&mut self, sender: Name, body: &[u8]) -> Result<(Asset, bool)> {
-        let (owner, funder, researcher, contributor, role) =
-            unpack(body, |from| (from.name(), from.name(), from.name(), from.name(), from.text(0..=usize::MAX)))?;
+        let (owner, funder, researcher, contributor, role) = unpack(body, |from| {
+            (
+                from.name(),
+                from.name(),
+                from.name(),
+                from.name(),
+                from.text(0..=usize::MAX),
+            )
+        })?;
         let may_order = sender == funder || sender == contributor;
-        ensure!(may_order, "not_authorized", "'{sender}' may not order a payout from '{funder}'");
+        ensure!(
+            may_order,
+            "not_authorized",
+            "'{sender}' may not order a payout from '{funder}'"
+        );
         self.expect_connected()?;
-        let known = ContributorRole::ALL.into_iter().find(|known| known.word() == role);
-        let role = require!(known, "type_invalid", "'{role}' is neither worker nor dispatcher");
+        let known = ContributorRole::ALL
+            .into_iter()
+            .find(|known| known.word() == role);
+        let role = require!(
+            known,
+            "type_invalid",
+            "'{role}' is neither worker nor dispatcher"
+        );
         let protocol = self.registry.find(owner, researcher)?;
-        let Protocol { fundaccount, fund, .. } = *protocol;
+        let Protocol {
+            fundaccount, fund, ..
+        } = *protocol;
         let Contribution { total_time, .. } = self.jobs.find(role, contributor, researcher)?;
-        ensure!(funder == fundaccount, "funder_mismatch", "this protocol is funded by '{fundaccount}', not '{funder}'");
+        ensure!(
+            funder == fundaccount,
+            "funder_mismatch",
+            "this protocol is funded by '{fundaccount}', not '{funder}'"
+        );
         self.expect_registry_grant()?;
-        let due = protocol.debts.get(&(role, contributor)).map_or(0, |debt| debt.due.units());
-        ensure!(due > 0, "nothing_to_pay", "'{contributor}' has been paid for all {total_time} us");
-        let due = Asset { amount: due, ..fund };
-        ensure!(fund.amount > 0, "fund_exhausted", "{due} is due, but the fund is empty: add money to it");
+        let due = protocol
+            .debts
+            .get(&(role, contributor))
+            .map_or(0, |debt| debt.due.units());
+        ensure!(
+            due > 0,
+            "nothing_to_pay",
+            "'{contributor}' has been paid for all {total_time} us"
+        );
+        let due = Asset {
+            amount: due,
+            ..fund
+        };
+        ensure!(
+            fund.amount > 0,
+            "fund_exhausted",
+            "{due} is due, but the fund is empty: add money to it"
+        );
         let quantity = self.pay((owner, researcher), role, contributor);
         Ok((quantity, contributor != fundaccount))
     }
@@ -195,7 +348,11 @@ impl Ledger {
 
 fn expect_time(time: u64) -> Result<()> {
     ensure!(time > 0, "time_zero", "time must be positive");
-    ensure!(time <= TIME_MAX, "time_overflow", "{time} us exceeds the limit of 2^63 - 1");
+    ensure!(
+        time <= TIME_MAX,
+        "time_overflow",
+        "{time} us exceeds the limit of 2^63 - 1"
+    );
     Ok(())
 }
 

@@ -26,7 +26,12 @@ pub(super) struct NewLease {
 impl Ledger {
     /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the balance.
     pub(super) fn open_lease(&mut self, offer: &Offer, terms: NewLease) -> LeaseId {
-        let NewLease { buyer, usage, price, escrow } = terms;
+        let NewLease {
+            buyer,
+            usage,
+            price,
+            escrow,
+        } = terms;
         let id = self.leases.next;
         self.leases.next += 1;
         let lease = Lease {
@@ -51,16 +56,28 @@ impl Ledger {
     pub(super) fn extend_lease(&mut self, id: LeaseId, escrow: u64) {
         let lease = self.leases.existing(id);
         lease.escrow += escrow;
-        self.tokens.lock(self.market.rules.token.0, lease.buyer, self.market.money(escrow));
+        self.tokens.lock(
+            self.market.rules.token.0,
+            lease.buyer,
+            self.market.money(escrow),
+        );
     }
 
     /// The nodes of which the next block needs to know whether they are up: those that have a lease or are down,
     /// and the other offered ones twice per heartbeat window.
     pub fn watched_nodes(&self) -> Vec<NodeUuid> {
-        let is_due = self.height().is_multiple_of((self.market.rules.heartbeat_window / 2).max(1));
-        let offered =
-            self.market.offers.iter().filter(|(_, offer)| is_due || !self.is_up(offer)).map(|(node, _)| *node);
-        let mut nodes: Vec<NodeUuid> = offered.chain(self.leases.open_ones().map(|lease| lease.node)).collect();
+        let is_due = self
+            .height()
+            .is_multiple_of((self.market.rules.heartbeat_window / 2).max(1));
+        let offered = self
+            .market
+            .offers
+            .iter()
+            .filter(|(_, offer)| is_due || !self.is_up(offer))
+            .map(|(node, _)| *node);
+        let mut nodes: Vec<NodeUuid> = offered
+            .chain(self.leases.open_ones().map(|lease| lease.node))
+            .collect();
         nodes.sort();
         nodes.dedup();
         nodes
@@ -74,10 +91,14 @@ impl Ledger {
         }
         for id in self.leases.open.clone() {
             let lease = self.leases.existing(id);
-            let Some(since) = lease.held_since.filter(|_| nodes.contains(&lease.node)) else { continue };
+            let Some(since) = lease.held_since.filter(|_| nodes.contains(&lease.node)) else {
+                continue;
+            };
             lease.held_us += match lease.usage {
                 LeaseUse::Agreement(_) | LeaseUse::Testing(_) => BLOCK_US,
-                LeaseUse::Reservation(_) => (self.epoch_us - since.max(self.block_us)).min(PAUSE_MAX_US),
+                LeaseUse::Reservation(_) => {
+                    (self.epoch_us - since.max(self.block_us)).min(PAUSE_MAX_US)
+                }
             };
             if let LeaseUse::Agreement(address) = lease.usage {
                 self.on_worker_up(address, id);
@@ -98,11 +119,27 @@ impl Ledger {
         lease.settled_us = lease.held_us;
         lease.escrow -= pay;
         lease.paid += pay;
-        let Lease { buyer, seller, usage, price, .. } = *lease;
+        let Lease {
+            buyer,
+            seller,
+            usage,
+            price,
+            ..
+        } = *lease;
         let quantity = self.market.money(pay);
-        self.tokens.unlock(self.market.rules.token.0, seller, quantity);
+        self.tokens
+            .unlock(self.market.rules.token.0, seller, quantity);
         emit!(self, "lease.paid", buyer, seller, quantity);
-        self.earn(seller, buyer, Work::Lease { usage, time, price, paid: quantity.amount });
+        self.earn(
+            seller,
+            buyer,
+            Work::Lease {
+                usage,
+                time,
+                price,
+                paid: quantity.amount,
+            },
+        );
     }
 
     /// Settles a lease and returns the rest to the buyer. Does nothing if it has ended.
@@ -114,6 +151,10 @@ impl Ledger {
         let lease = self.leases.existing(id);
         lease.held_since = None;
         let rest = std::mem::take(&mut lease.escrow);
-        self.tokens.unlock(self.market.rules.token.0, lease.buyer, self.market.money(rest));
+        self.tokens.unlock(
+            self.market.rules.token.0,
+            lease.buyer,
+            self.market.money(rest),
+        );
     }
 }

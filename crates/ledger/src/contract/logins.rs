@@ -14,18 +14,36 @@ use crate::{Account, AccountKey, Login, Name, PublicKey, Result, SignedCommand};
 impl Ledger {
     /// The account and key of a self-registration that this key has signed. It proves that the sender has the key.
     pub fn offered_key(&self, command: &[u8]) -> Option<(Name, PublicKey)> {
-        let command = SignedCommand::decode(command).ok().filter(|command| command.cluster == self.cluster)?;
-        Some((command.account, command.registered_key().filter(|key| command.is_signed_by(key))?))
+        let command = SignedCommand::decode(command)
+            .ok()
+            .filter(|command| command.cluster == self.cluster)?;
+        Some((
+            command.account,
+            command
+                .registered_key()
+                .filter(|key| command.is_signed_by(key))?,
+        ))
     }
 
     /// The logins that have authorized keys, each with its account.
     pub fn logins(&self) -> impl Iterator<Item = (Name, Login)> {
         let accounts = self.accounts.by_name.iter();
-        accounts.flat_map(|(name, account)| account.keys.iter().filter_map(|key| Some((*name, key.login?))))
+        accounts.flat_map(|(name, account)| {
+            account
+                .keys
+                .iter()
+                .filter_map(|key| Some((*name, key.login?)))
+        })
     }
 
     /// Makes a key the only one of a login. The reply has the tid of the account, as that of a registration does.
-    pub fn add_key(&mut self, name: Name, pubkey: PublicKey, login: Login, epoch_us: u64) -> Applied {
+    pub fn add_key(
+        &mut self,
+        name: Name,
+        pubkey: PublicKey,
+        login: Login,
+        epoch_us: u64,
+    ) -> Applied {
         if let Err(rejection) = self.check_new_key(name, pubkey, login) {
             return self.unchanged(Err(rejection));
         }
@@ -34,27 +52,56 @@ impl Ledger {
         let account = self.accounts.by_name.get_mut(&name).expect("checked above");
         match account.keys.iter_mut().find(|key| key.pubkey == pubkey) {
             Some(known) => known.login = Some(login),
-            None => account.keys.push(AccountKey { pubkey, login: Some(login), last_nonce: 0 }),
+            None => account.keys.push(AccountKey {
+                pubkey,
+                login: Some(login),
+                last_nonce: 0,
+            }),
         }
         account.has_had_key = true;
         let tid = account.tid;
         self.accounts.by_key.insert(pubkey, name);
-        emit!(self, "account.key_added", account = name, pubkey = &*hex(&pubkey));
+        emit!(
+            self,
+            "account.key_added",
+            account = name,
+            pubkey = &*hex(&pubkey)
+        );
         let reply = self.reply(Ok(pack(&tid)));
         self.applied(LedgerInput::KeyAdded(name, pubkey, login), reply)
     }
 
     fn is_contract(&self, name: Name) -> bool {
-        [self.jobs_contract, self.registry_contract, self.market.rules.token.0].contains(&name)
+        [
+            self.jobs_contract,
+            self.registry_contract,
+            self.market.rules.token.0,
+        ]
+        .contains(&name)
     }
 
     fn check_new_key(&self, name: Name, pubkey: PublicKey, login: Login) -> Result<()> {
         let account = self.accounts.expect(name)?;
-        ensure!(!self.is_contract(name), "account_exists", "'{name}' is the name of a contract");
-        ensure!(is_usable(&pubkey), "pubkey_invalid", "the key is not a usable Ed25519 public key");
-        let is_own = account.keys.iter().any(|key| key.pubkey == pubkey && key.login.is_none_or(|its| its == login));
+        ensure!(
+            !self.is_contract(name),
+            "account_exists",
+            "'{name}' is the name of a contract"
+        );
+        ensure!(
+            is_usable(&pubkey),
+            "pubkey_invalid",
+            "the key is not a usable Ed25519 public key"
+        );
+        let is_own = account
+            .keys
+            .iter()
+            .any(|key| key.pubkey == pubkey && key.login.is_none_or(|its| its == login));
         let is_free = is_own || !self.accounts.by_key.contains_key(&pubkey);
-        ensure!(is_free, "pubkey_exists", "this key is revoked, or belongs to another login");
+        ensure!(
+            is_free,
+            "pubkey_exists",
+            "this key is revoked, or belongs to another login"
+        );
         Ok(())
     }
 
@@ -71,9 +118,20 @@ impl Ledger {
     }
 
     fn revoke_keys(&mut self, name: Name, is_revoked: impl Fn(&AccountKey) -> bool) {
-        let Some(account) = self.accounts.by_name.get_mut(&name) else { return };
-        for key in account.keys.extract_if(.., |key| is_revoked(key)).collect::<Vec<_>>() {
-            emit!(self, "account.key_revoked", account = name, pubkey = &*hex(&key.pubkey));
+        let Some(account) = self.accounts.by_name.get_mut(&name) else {
+            return;
+        };
+        for key in account
+            .keys
+            .extract_if(.., |key| is_revoked(key))
+            .collect::<Vec<_>>()
+        {
+            emit!(
+                self,
+                "account.key_revoked",
+                account = name,
+                pubkey = &*hex(&key.pubkey)
+            );
         }
     }
 
@@ -85,11 +143,19 @@ impl Ledger {
         }
         self.advance_time(epoch_us);
         self.revoke_keys(name, |_| true);
-        let protocols = self.registry.protocols.keys().filter(|(owner, _)| *owner == name);
+        let protocols = self
+            .registry
+            .protocols
+            .keys()
+            .filter(|(owner, _)| *owner == name);
         for key in protocols.copied().collect::<Vec<_>>() {
             self.end_protocol(key);
         }
-        let offers = self.market.offers.values().filter(|offer| offer.seller == name);
+        let offers = self
+            .market
+            .offers
+            .values()
+            .filter(|offer| offer.seller == name);
         for node in offers.map(|offer| offer.machine.uuid).collect::<Vec<_>>() {
             self.withdraw_offer(node);
         }
@@ -98,12 +164,24 @@ impl Ledger {
         }
         self.end_reservations_of(name);
         // An heir that has an heir could close a cycle.
-        if let Some(heir) = heir.filter(|heir| *heir != name && !self.tokens.heirs.contains_key(heir)) {
+        if let Some(heir) =
+            heir.filter(|heir| *heir != name && !self.tokens.heirs.contains_key(heir))
+        {
             if self.account(heir).is_none() {
-                self.accounts.open(heir, Account { created: self.epoch(), ..Account::default() });
+                self.accounts.open(
+                    heir,
+                    Account {
+                        created: self.epoch(),
+                        ..Account::default()
+                    },
+                );
             }
             self.tokens.heirs.insert(name, heir);
-            for (contract, balance) in self.balances(name).filter(|(_, it)| it.amount > 0).collect::<Vec<_>>() {
+            for (contract, balance) in self
+                .balances(name)
+                .filter(|(_, it)| it.amount > 0)
+                .collect::<Vec<_>>()
+            {
                 self.transfer_checked(contract, name, heir, balance, "the account was removed");
             }
         }

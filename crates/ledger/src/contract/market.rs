@@ -50,20 +50,48 @@ pub(crate) fn block_price(price: Rate) -> u64 {
 
 impl Ledger {
     /// Buys an agreement. A refused purchase returns the zero address and its reason.
-    pub(crate) fn buy_contract(&mut self, client: Name, pubkey: PublicKey, nonce: u64, body: &[u8]) -> Result<Bought> {
+    pub(crate) fn buy_contract(
+        &mut self,
+        client: Name,
+        pubkey: PublicKey,
+        nonce: u64,
+        body: &[u8],
+    ) -> Result<Bought> {
         let (purchase, value) = unpack(body, |from| {
             let (redundancy, length, value) = (from.u32(), from.u64(), from.amount());
             let (max_price, app_type) = (from.optional(|from| from.amount()), from.text(0..=32));
             let workers = from.list(8, |from| from.name());
-            (Purchase { client, redundancy, length, max_price, app_type, workers }, value)
+            (
+                Purchase {
+                    client,
+                    redundancy,
+                    length,
+                    max_price,
+                    app_type,
+                    workers,
+                },
+                value,
+            )
         })?;
-        self.tokens.expect_balance(self.market.rules.token.0, client, self.market.money(value))?;
-        let seed = sha256(&[b"ZGA1", &halves_of(self.cluster), &client.0.to_le_bytes(), &nonce.to_le_bytes()]);
+        self.tokens
+            .expect_balance(self.market.rules.token.0, client, self.market.money(value))?;
+        let seed = sha256(&[
+            b"ZGA1",
+            &halves_of(self.cluster),
+            &client.0.to_le_bytes(),
+            &nonce.to_le_bytes(),
+        ]);
         let address = *seed.last_chunk().expect("a hash has 32 bytes");
         let found = self.find_deal(&purchase).and_then(|deal| {
             let testers = self.draw_testers(address, self.tester_candidates(client, &deal.workers));
-            let testing = self.testing_cost(&testers, purchase.length).ok_or("amount_overflow")?;
-            if value < deal.cost + testing { Err("value_too_low") } else { Ok((deal, testers, testing)) }
+            let testing = self
+                .testing_cost(&testers, purchase.length)
+                .ok_or("amount_overflow")?;
+            if value < deal.cost + testing {
+                Err("value_too_low")
+            } else {
+                Ok((deal, testers, testing))
+            }
         });
         let (deal, testers, testing) = match found {
             Ok(found) => found,
@@ -73,32 +101,61 @@ impl Ledger {
             }
         };
         let is_new = !self.market.agreements.contains_key(&address);
-        ensure!(is_new, "nonce_replayed", "another key of '{client}' has bought an agreement with nonce {nonce}");
+        ensure!(
+            is_new,
+            "nonce_replayed",
+            "another key of '{client}' has bought an agreement with nonce {nonce}"
+        );
 
         let (cost, end) = (deal.cost + testing, deal.end);
         self.create_agreement(address, pubkey, purchase, &deal);
         for tester in &testers {
             self.add_tester(address, tester);
         }
-        emit!(self, "market.agreement_created", agreement = address, client, cost = self.market.money(cost));
+        emit!(
+            self,
+            "market.agreement_created",
+            agreement = address,
+            client,
+            cost = self.market.money(cost)
+        );
         Ok((address, cost, value - cost, end, "", testing))
     }
 
     /// Chooses the workers, or returns the first reason why there is no deal.
     pub(crate) fn find_deal(&self, purchase: &Purchase) -> Result<Deal, &'static str> {
-        let Purchase { redundancy, length, workers: ref sellers, .. } = *purchase;
+        let Purchase {
+            redundancy,
+            length,
+            workers: ref sellers,
+            ..
+        } = *purchase;
         let count = redundancy as usize;
         refuse_if([
             (redundancy == 0, "redundancy_invalid"),
             (length == 0, "length_invalid"),
-            (!sellers.is_empty() && sellers.len() != count, "redundancy_mismatch"),
-            (sellers.iter().collect::<BTreeSet<_>>().len() != sellers.len(), "worker_duplicate"),
+            (
+                !sellers.is_empty() && sellers.len() != count,
+                "redundancy_mismatch",
+            ),
+            (
+                sellers.iter().collect::<BTreeSet<_>>().len() != sellers.len(),
+                "worker_duplicate",
+            ),
         ])?;
         let mut workers = self.cheapest_offers(purchase);
         if !sellers.is_empty() {
             let of_seller = |seller: &Name| {
-                let any = self.market.offers.values().find(|offer| offer.seller == *seller).ok_or("worker_unknown")?;
-                let fitting = workers.iter().copied().find(|offer| offer.seller == *seller);
+                let any = self
+                    .market
+                    .offers
+                    .values()
+                    .find(|offer| offer.seller == *seller)
+                    .ok_or("worker_unknown")?;
+                let fitting = workers
+                    .iter()
+                    .copied()
+                    .find(|offer| offer.seller == *seller);
                 fitting.map_or_else(|| self.check_offer(any, purchase).map(|()| any), Ok)
             };
             workers = sellers.iter().map(of_seller).collect::<Result<_, _>>()?;
@@ -107,17 +164,33 @@ impl Ledger {
             return Err("workers_unavailable");
         }
         workers.truncate(count);
-        let cost = total(workers.iter().map(|offer| cost_of_blocks(offer.whole_price(), length)));
-        let (Some(cost), Some(end)) = (cost, self.height().checked_add(length)) else { return Err("amount_overflow") };
-        Ok(Deal { workers: workers.into_iter().cloned().collect(), cost, end })
+        let cost = total(
+            workers
+                .iter()
+                .map(|offer| cost_of_blocks(offer.whole_price(), length)),
+        );
+        let (Some(cost), Some(end)) = (cost, self.height().checked_add(length)) else {
+            return Err("amount_overflow");
+        };
+        Ok(Deal {
+            workers: workers.into_iter().cloned().collect(),
+            cost,
+            end,
+        })
     }
 
     /// The cheapest fitting offer of each seller, the cheapest first. Ties are broken by reputation.
     fn cheapest_offers(&self, purchase: &Purchase) -> Vec<&Offer> {
         let offers = self.market.offers.values();
-        let mut fitting: Vec<&Offer> = offers.filter(|offer| self.check_offer(offer, purchase).is_ok()).collect();
+        let mut fitting: Vec<&Offer> = offers
+            .filter(|offer| self.check_offer(offer, purchase).is_ok())
+            .collect();
         fitting.sort_by_key(|offer| {
-            (offer.whole_price().hourly().amount, std::cmp::Reverse(self.reputation(offer.seller).score()), offer.index)
+            (
+                offer.whole_price().hourly().amount,
+                std::cmp::Reverse(self.reputation(offer.seller).score()),
+                offer.index,
+            )
         });
         // Two nodes of one owner cannot verify each other.
         let mut sellers = BTreeSet::new();
@@ -126,7 +199,9 @@ impl Ledger {
     }
 
     fn check_offer(&self, offer: &Offer, purchase: &Purchase) -> Result<(), &'static str> {
-        let has_type = offer.app_type == purchase.app_type || offer.app_type.is_empty() || purchase.app_type.is_empty();
+        let has_type = offer.app_type == purchase.app_type
+            || offer.app_type.is_empty()
+            || purchase.app_type.is_empty();
         refuse_if([
             (offer.seller == purchase.client, "worker_is_client"),
             (!offer.serves(purchase.client), "not_offered"),
@@ -134,70 +209,156 @@ impl Ledger {
             (offer.max_length < purchase.length, "length_too_long"),
             (!self.is_up(offer), "worker_down"),
             (!has_type, "app_type_mismatch"),
-            (purchase.max_price.is_some_and(|max| block_price(offer.whole_price()) > max), "price_too_high"),
+            (
+                purchase
+                    .max_price
+                    .is_some_and(|max| block_price(offer.whole_price()) > max),
+                "price_too_high",
+            ),
         ])
     }
 
     /// Leases the workers of a deal.
-    fn create_agreement(&mut self, address: Address, client_pubkey: PublicKey, purchase: Purchase, deal: &Deal) {
-        let Purchase { client, redundancy, app_type, length, .. } = purchase;
+    fn create_agreement(
+        &mut self,
+        address: Address,
+        client_pubkey: PublicKey,
+        purchase: Purchase,
+        deal: &Deal,
+    ) {
+        let Purchase {
+            client,
+            redundancy,
+            app_type,
+            length,
+            ..
+        } = purchase;
         let mut workers = Vec::new();
         for offer in &deal.workers {
             let price = offer.whole_price();
             let escrow = cost_of_blocks(price, length).expect("it is a part of the cost");
-            let lease =
-                self.open_lease(offer, NewLease { buyer: client, usage: LeaseUse::Agreement(address), price, escrow });
+            let lease = self.open_lease(
+                offer,
+                NewLease {
+                    buyer: client,
+                    usage: LeaseUse::Agreement(address),
+                    price,
+                    escrow,
+                },
+            );
             let (account, node, pubkey) = (offer.seller, offer.machine.uuid, offer.pubkey);
-            workers.push(AgreementWorker { account, node, pubkey, lease, ..AgreementWorker::default() });
-            self.market.reputation.entry(account).or_default().agreements += 1;
+            workers.push(AgreementWorker {
+                account,
+                node,
+                pubkey,
+                lease,
+                ..AgreementWorker::default()
+            });
+            self.market
+                .reputation
+                .entry(account)
+                .or_default()
+                .agreements += 1;
         }
         let (start, end) = (self.height(), deal.end);
-        let agreement =
-            Agreement { client, client_pubkey, workers, redundancy, app_type, start, end, ..Agreement::default() };
+        let agreement = Agreement {
+            client,
+            client_pubkey,
+            workers,
+            redundancy,
+            app_type,
+            start,
+            end,
+            ..Agreement::default()
+        };
         self.market.agreements.insert(address, agreement);
-        let number = self.market.open.last_key_value().map_or(0, |(number, _)| number + 1);
+        let number = self
+            .market
+            .open
+            .last_key_value()
+            .map_or(0, |(number, _)| number + 1);
         self.market.open.insert(number, address);
     }
 
     /// Adds blocks to an agreement, at the prices of its purchase. Returns their cost, and the new end.
     pub(crate) fn extend_agreement(&mut self, sender: Name, body: &[u8]) -> Result<(u64, u64)> {
         let (address, length) = unpack(body, |from| (from.array(), from.u64()))?;
-        let agreement = require!(self.agreement(address), "agreement_unknown", "there is no such agreement");
-        ensure!(agreement.client == sender, "not_authorized", "'{sender}' is not the client of this agreement");
-        ensure!(agreement.is_open(), "state_invalid", "the agreement has ended");
+        let agreement = require!(
+            self.agreement(address),
+            "agreement_unknown",
+            "there is no such agreement"
+        );
+        ensure!(
+            agreement.client == sender,
+            "not_authorized",
+            "'{sender}' is not the client of this agreement"
+        );
+        ensure!(
+            agreement.is_open(),
+            "state_invalid",
+            "the agreement has ended"
+        );
         let end = agreement.end.checked_add(length).filter(|_| length > 0);
-        let end = require!(end, "length_invalid", "cannot extend an agreement by {length} blocks");
+        let end = require!(
+            end,
+            "length_invalid",
+            "cannot extend an agreement by {length} blocks"
+        );
         let mut costs = Vec::new();
         for worker in agreement.serving() {
             let (seller, price) = (worker.account, self.leases.all[&worker.lease].price);
             let offer = self.offer(worker.node).filter(|offer| offer.serves(sender));
-            let offer = require!(offer, "not_offered", "'{seller}' no longer offers the node to '{sender}'");
+            let offer = require!(
+                offer,
+                "not_offered",
+                "'{seller}' no longer offers the node to '{sender}'"
+            );
             let is_same = offer.whole_price().hourly().amount <= price.hourly().amount;
-            ensure!(is_same, "price_too_high", "'{seller}' has raised the price: buy a new agreement");
+            ensure!(
+                is_same,
+                "price_too_high",
+                "'{seller}' has raised the price: buy a new agreement"
+            );
             let max = offer.max_length;
-            ensure!(end - self.height() <= max, "length_too_long", "'{seller}' sells at most {max} blocks ahead");
+            ensure!(
+                end - self.height() <= max,
+                "length_too_long",
+                "'{seller}' sells at most {max} blocks ahead"
+            );
             costs.push((worker.lease, cost_of_blocks(price, length)));
         }
         let cost = total(costs.iter().map(|(_, cost)| *cost));
         let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
-        self.tokens.expect_balance(self.market.rules.token.0, sender, self.market.money(cost))?;
+        self.tokens
+            .expect_balance(self.market.rules.token.0, sender, self.market.money(cost))?;
 
         for (lease, cost) in costs {
             self.extend_lease(lease, cost.expect("it is a part of the sum"));
         }
         self.market.agreement(address).end = end;
-        emit!(self, "market.extended", agreement = address, cost = self.market.money(cost), end);
+        emit!(
+            self,
+            "market.extended",
+            agreement = address,
+            cost = self.market.money(cost),
+            end
+        );
         Ok((cost, end))
     }
 }
 
 /// The sum of costs. `None` if nobody can pay it.
 pub(crate) fn total(costs: impl IntoIterator<Item = Option<u64>>) -> Option<u64> {
-    let add = |sum: u64, cost: Option<u64>| Some(sum + cost?).filter(|sum| *sum <= crate::asset::AMOUNT_MAX as u64);
+    let add = |sum: u64, cost: Option<u64>| {
+        Some(sum + cost?).filter(|sum| *sum <= crate::asset::AMOUNT_MAX as u64)
+    };
     costs.into_iter().try_fold(0, add)
 }
 
 /// Returns the first reason that applies as an error.
 fn refuse_if<const N: usize>(reasons: [(bool, &'static str); N]) -> Result<(), &'static str> {
-    reasons.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| Err(reason))
+    reasons
+        .into_iter()
+        .find(|(applies, _)| *applies)
+        .map_or(Ok(()), |(_, reason)| Err(reason))
 }

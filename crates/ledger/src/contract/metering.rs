@@ -15,10 +15,16 @@ impl Ledger {
     /// The part of reported time that is paid. A node of another account gets at most its admitted CPUs multiplied by
     /// the time on the masters' clock, and nothing if it was never admitted.
     pub fn paid_time(&self, work: &MeteredWork, epoch_us: u64) -> u64 {
-        let Some(protocol) = self.protocol(work.owner, work.researcher) else { return 0 };
-        let Some(node) = work.node else { return work.time };
+        let Some(protocol) = self.protocol(work.owner, work.researcher) else {
+            return 0;
+        };
+        let Some(node) = work.node else {
+            return work.time;
+        };
         let now = self.epoch_us.max(epoch_us);
-        protocol.admitted.get(&node).map_or(0, |admitted| admitted.allowance(work.since_us, now).min(work.time))
+        protocol.admitted.get(&node).map_or(0, |admitted| {
+            admitted.allowance(work.since_us, now).min(work.time)
+        })
     }
 
     /// Credits time to the owner of the node, and to the cluster as its dispatcher.
@@ -29,17 +35,34 @@ impl Ledger {
         }
         self.advance_time(epoch_us);
         let (key, cluster) = ((work.owner, work.researcher), self.cluster_account());
-        let protocol = self.registry.protocols.get_mut(&key).expect("it pays for the time");
-        let worker = work.node.and_then(|node| protocol.admitted.get_mut(&node)).map_or(cluster, |admitted| {
-            admitted.count(work.since_us, time);
-            admitted.seller
-        });
-        for (role, contributor) in [(ContributorRole::Worker, worker), (ContributorRole::Dispatcher, cluster)] {
-            let is_registered = self.contribution(role, contributor, work.researcher).is_some();
+        let protocol = self
+            .registry
+            .protocols
+            .get_mut(&key)
+            .expect("it pays for the time");
+        let worker = work
+            .node
+            .and_then(|node| protocol.admitted.get_mut(&node))
+            .map_or(cluster, |admitted| {
+                admitted.count(work.since_us, time);
+                admitted.seller
+            });
+        for (role, contributor) in [
+            (ContributorRole::Worker, worker),
+            (ContributorRole::Dispatcher, cluster),
+        ] {
+            let is_registered = self
+                .contribution(role, contributor, work.researcher)
+                .is_some();
             if !is_registered && self.registry.protocols[&key].rate(role).hourly().amount == 0 {
                 continue;
             }
-            let of = Metered { role, protocol: key, contributor, job: work.job };
+            let of = Metered {
+                role,
+                protocol: key,
+                contributor,
+                job: work.job,
+            };
             let before = self.jobs.metered.get(&of).copied().unwrap_or(0);
             match before.checked_add(time).filter(|sum| *sum <= TIME_MAX) {
                 Some(sum) => drop(self.jobs.metered.insert(of, sum)),
@@ -56,12 +79,20 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn payable_debts(&self) -> impl Iterator<Item = ((Name, Name), ContributorRole, Name)> {
+    pub(crate) fn payable_debts(
+        &self,
+    ) -> impl Iterator<Item = ((Name, Name), ContributorRole, Name)> {
         let may_pay = self.jobs.is_connected && self.expect_registry_grant().is_ok();
-        let funds =
-            self.registry.protocols.iter().filter(move |(_, it)| may_pay && !it.pays_by_hand && it.fund.amount > 0);
+        let funds = self
+            .registry
+            .protocols
+            .iter()
+            .filter(move |(_, it)| may_pay && !it.pays_by_hand && it.fund.amount > 0);
         funds.flat_map(|(key, protocol)| {
-            let payable = protocol.debts.iter().filter(|(_, debt)| debt.due.units() > 0);
+            let payable = protocol
+                .debts
+                .iter()
+                .filter(|(_, debt)| debt.due.units() > 0);
             payable.map(|((role, contributor), _)| (*key, *role, *contributor))
         })
     }
@@ -82,7 +113,9 @@ impl Ledger {
         if !self.jobs.is_connected {
             return;
         }
-        let (due, kept) = std::mem::take(&mut self.jobs.metered).into_iter().partition(|(of, _)| is_due(of));
+        let (due, kept) = std::mem::take(&mut self.jobs.metered)
+            .into_iter()
+            .partition(|(of, _)| is_due(of));
         self.jobs.metered = kept;
         for (of, time) in due {
             let row = (of.role, of.contributor, of.protocol.1);
@@ -101,7 +134,17 @@ impl Ledger {
     /// next free one; the worker is still credited with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
         let (worker, researcher) = (of.contributor, of.protocol.1);
-        let key = (time..=TIME_MAX).find(|key| !self.jobs.shards.has(worker, *key)).unwrap_or(TIME_MAX);
-        self.add_job(JobRow { worker, time: key, researcher }, of, time)
+        let key = (time..=TIME_MAX)
+            .find(|key| !self.jobs.shards.has(worker, *key))
+            .unwrap_or(TIME_MAX);
+        self.add_job(
+            JobRow {
+                worker,
+                time: key,
+                researcher,
+            },
+            of,
+            time,
+        )
     }
 }

@@ -32,12 +32,20 @@ struct OfferTerms {
 impl OfferTerms {
     fn of_offer(from: &mut ArgumentReader<'_>) -> Self {
         let (node, to) = (from.text(0..=256), from.list(8, |from| from.name()));
-        let (cpu, memory, disk) = (from.rate().of(crate::Symbol::MONEY), from.amount(), from.amount());
+        let (cpu, memory, disk) = (
+            from.rate().of(crate::Symbol::MONEY),
+            from.amount(),
+            from.amount(),
+        );
         Self {
             node,
             name: String::new(),
             to,
-            prices: cpu.map(|cpu: Rate| Prices::Hourly { cpu: cpu.hourly().amount as u64, memory, disk }),
+            prices: cpu.map(|cpu: Rate| Prices::Hourly {
+                cpu: cpu.hourly().amount as u64,
+                memory,
+                disk,
+            }),
             disk: from.u32().into(),
             max_length: from.u64(),
             app_type: from.text(0..=32),
@@ -64,13 +72,19 @@ impl OfferTerms {
     fn of(command: &SignedCommand<'_>) -> Option<Result<Self>> {
         let is = |kind: Kind| command.kind == kind as u16;
         let of_offer = is(Kind::OfferNode).then(|| unpack(command.body, Self::of_offer));
-        of_offer.or_else(|| is(Kind::RegisterMarketWorker).then(|| unpack(command.body, Self::of_registration)))
+        of_offer.or_else(|| {
+            is(Kind::RegisterMarketWorker).then(|| unpack(command.body, Self::of_registration))
+        })
     }
 }
 
 fn per_block(price: u64) -> Result<Prices> {
     let max = AMOUNT_MAX as u64 / HOUR_BLOCKS;
-    ensure!(price <= max, "amount_overflow", "the price of an hour exceeds 2^62 - 1 units");
+    ensure!(
+        price <= max,
+        "amount_overflow",
+        "the price of an hour exceeds 2^62 - 1 units"
+    );
     Ok(Prices::PerBlock(price))
 }
 
@@ -80,12 +94,18 @@ impl Ledger {
     }
 
     pub fn reputation(&self, name: Name) -> Reputation {
-        self.market.reputation.get(&name).copied().unwrap_or_default()
+        self.market
+            .reputation
+            .get(&name)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The node's uptime since it was first offered, in thousandths.
     pub fn uptime(&self, offer: &Offer) -> u64 {
-        (1000 * u128::from(offer.up_us)).checked_div(offer.offered_us.into()).map_or(1000, |share| share as u64)
+        (1000 * u128::from(offer.up_us))
+            .checked_div(offer.offered_us.into())
+            .map_or(1000, |share| share as u64)
     }
 
     /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's only worker. The
@@ -104,17 +124,49 @@ impl Ledger {
     ) -> Result<u32> {
         let seller = command.account;
         let terms = OfferTerms::of(command).expect("the command makes an offer")?;
-        let OfferTerms { name, to, prices, disk, max_length, app_type, is_tester, signs_orders, .. } = terms;
+        let OfferTerms {
+            name,
+            to,
+            prices,
+            disk,
+            max_length,
+            app_type,
+            is_tester,
+            signs_orders,
+            ..
+        } = terms;
         let prices = prices?;
-        ensure!(max_length > 0, "length_invalid", "the maximum length must be at least 1 block");
-        ensure!(to.len() <= BUYERS_MAX, "field_too_long", "an offer can name {BUYERS_MAX} projects and accounts");
+        ensure!(
+            max_length > 0,
+            "length_invalid",
+            "the maximum length must be at least 1 block"
+        );
+        ensure!(
+            to.len() <= BUYERS_MAX,
+            "field_too_long",
+            "an offer can name {BUYERS_MAX} projects and accounts"
+        );
         for buyer in &to {
-            require!(self.account(*buyer), "account_unknown", "there is no project or account '{buyer}'");
+            require!(
+                self.account(*buyer),
+                "account_unknown",
+                "there is no project or account '{buyer}'"
+            );
         }
-        let machine = require!(machine, "node_unknown", "'{seller}' has no such worker: run zg invite worker").clone();
+        let machine = require!(
+            machine,
+            "node_unknown",
+            "'{seller}' has no such worker: run zg invite worker"
+        )
+        .clone();
         let height = self.height();
         let (index, last_heartbeat, offered_us, up_us) = match self.offer(machine.uuid) {
-            Some(known) => (known.index, known.last_heartbeat, known.offered_us, known.up_us),
+            Some(known) => (
+                known.index,
+                known.last_heartbeat,
+                known.offered_us,
+                known.up_us,
+            ),
             None => {
                 self.market.registrations += 1;
                 (self.market.registrations - 1, height, 0, 0)
@@ -124,7 +176,11 @@ impl Ledger {
             index,
             seller,
             pubkey,
-            name: if name.is_empty() { machine.name.clone() } else { name },
+            name: if name.is_empty() {
+                machine.name.clone()
+            } else {
+                name
+            },
             machine,
             to,
             prices,
@@ -138,7 +194,12 @@ impl Ledger {
             up_us,
         };
         self.market.offers.insert(offer.machine.uuid, offer);
-        emit!(self, "market.worker_registered", worker = seller, index = u64::from(index));
+        emit!(
+            self,
+            "market.worker_registered",
+            worker = seller,
+            index = u64::from(index)
+        );
         Ok(index)
     }
 
@@ -146,8 +207,17 @@ impl Ledger {
         let (price, node) = unpack(body, |from| (from.amount(), from.node()))?;
         let node = self.market.offer_of(sender, &node)?.machine.uuid;
         let prices = per_block(price)?;
-        self.market.offers.get_mut(&node).expect("found above").prices = prices;
-        emit!(self, "market.price_changed", worker = sender, price = self.market.money(price));
+        self.market
+            .offers
+            .get_mut(&node)
+            .expect("found above")
+            .prices = prices;
+        emit!(
+            self,
+            "market.price_changed",
+            worker = sender,
+            price = self.market.money(price)
+        );
         Ok(())
     }
 
@@ -159,7 +229,11 @@ impl Ledger {
     }
 
     pub(super) fn withdraw_offer(&mut self, node: NodeUuid) {
-        let offer = self.market.offers.remove(&node).expect("the caller has found it");
+        let offer = self
+            .market
+            .offers
+            .remove(&node)
+            .expect("the caller has found it");
         emit!(self, "market.worker_left", worker = offer.seller);
     }
 
@@ -172,10 +246,16 @@ impl Ledger {
 
     /// Adds the length of the last block to the times of the offers. Blocks differ in length, so they are not counted.
     pub(crate) fn count_uptime(&mut self, length_us: u64) {
-        let oldest = self.height().saturating_sub(self.market.rules.heartbeat_window);
+        let oldest = self
+            .height()
+            .saturating_sub(self.market.rules.heartbeat_window);
         for offer in self.market.offers.values_mut() {
             offer.offered_us += length_us;
-            offer.up_us += if offer.last_heartbeat >= oldest { length_us } else { 0 };
+            offer.up_us += if offer.last_heartbeat >= oldest {
+                length_us
+            } else {
+                0
+            };
         }
     }
 

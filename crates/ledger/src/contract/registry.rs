@@ -38,31 +38,50 @@ impl Ledger {
     /// The owner and the `datadir` of each protocol that pays for a researcher.
     pub fn datadirs_for(&self, researcher: Name) -> impl Iterator<Item = (Name, &str)> {
         let owners = self.registry.owners.get(&researcher).into_iter().flatten();
-        owners.map(move |owner| (*owner, &*self.registry.protocols[&(*owner, researcher)].datadir))
+        owners.map(move |owner| {
+            (
+                *owner,
+                &*self.registry.protocols[&(*owner, researcher)].datadir,
+            )
+        })
     }
 
     /// If this command deletes a protocol, returns the protocol's owner and researcher.
     pub fn deleted_protocol(command: &[u8]) -> Option<(Name, Name)> {
         let command = SignedCommand::decode(command).ok()?;
         let is_deletion = command.kind == crate::Kind::DeleteProtocol as u16;
-        unpack(command.body, |from| (from.name(), from.name())).ok().filter(|_| is_deletion)
+        unpack(command.body, |from| (from.name(), from.name()))
+            .ok()
+            .filter(|_| is_deletion)
     }
 
     /// CPU time in microseconds that a protocol's fund covers after its debts. 0 if there is no such protocol.
     pub fn covered_time(&self, owner: Name, researcher: Name) -> u64 {
-        let Some(protocol) = self.protocol(owner, researcher) else { return 0 };
+        let Some(protocol) = self.protocol(owner, researcher) else {
+            return 0;
+        };
         let free = Due::of(protocol.fund.amount).minus(self.owed((owner, researcher)));
         // A dispatcher is paid for the same time.
-        let [pay, dispatcher_pay] = [protocol.pay, protocol.dispatcher_pay].map(|rate| rate.hourly().amount as u128);
+        let [pay, dispatcher_pay] =
+            [protocol.pay, protocol.dispatcher_pay].map(|rate| rate.hourly().amount as u128);
         free.time_at(pay + dispatcher_pay)
     }
 
     /// A protocol's total debt, including time that is not recorded yet.
     pub(crate) fn owed(&self, key: ProtocolKey) -> Due {
         let protocol = &self.registry.protocols[&key];
-        let metered = self.jobs.metered.iter().filter(|(of, _)| of.protocol == key);
+        let metered = self
+            .jobs
+            .metered
+            .iter()
+            .filter(|(of, _)| of.protocol == key);
         let metered = metered.map(|(of, time)| protocol.rate(of.role).earned(*time));
-        protocol.debts.values().map(|debt| debt.due).chain(metered).fold(Due::default(), Due::plus)
+        protocol
+            .debts
+            .values()
+            .map(|debt| debt.due)
+            .chain(metered)
+            .fold(Due::default(), Due::plus)
     }
 
     pub(crate) fn add_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
@@ -83,41 +102,94 @@ impl Ledger {
             ((owner, researcher), protocol)
         })?;
         let (owner, researcher) = key;
-        let Protocol { fundaccount, fund, tokencontract, .. } = protocol;
-        ensure!(sender == owner, "not_authorized", "'{sender}' may not add a protocol for '{owner}'");
-        ensure!(fund.amount > 0, "asset_invalid", "the fund must be positive, not {fund}");
+        let Protocol {
+            fundaccount,
+            fund,
+            tokencontract,
+            ..
+        } = protocol;
+        ensure!(
+            sender == owner,
+            "not_authorized",
+            "'{sender}' may not add a protocol for '{owner}'"
+        );
+        ensure!(
+            fund.amount > 0,
+            "asset_invalid",
+            "the fund must be positive, not {fund}"
+        );
         self.accounts.expect(researcher)?;
         self.accounts.expect(fundaccount)?;
         let is_new = self.protocol(owner, researcher).is_none();
-        ensure!(is_new, "protocol_exists", "'{owner}' already has a protocol for '{researcher}'");
+        ensure!(
+            is_new,
+            "protocol_exists",
+            "'{owner}' already has a protocol for '{researcher}'"
+        );
         // The fund is locked at once.
         let may_spend = owner == fundaccount || self.is_granted(fundaccount, owner);
-        ensure!(may_spend, "grant_missing", "'{fundaccount}' has not allowed '{owner}' to spend its money");
+        ensure!(
+            may_spend,
+            "grant_missing",
+            "'{fundaccount}' has not allowed '{owner}' to spend its money"
+        );
         self.expect_registry_grant()?;
         self.tokens.find(tokencontract, fund.symbol)?;
-        let has_row = self.tokens.balance(tokencontract, fundaccount, fund.symbol).is_some();
-        ensure!(has_row, "balance_row_missing", "'{fundaccount}' has never held this token");
-        let (dispatcher_pay, pay) = (protocol.dispatcher_pay.of(fund.symbol)?, protocol.pay.of(fund.symbol)?);
-        self.tokens.expect_balance(tokencontract, fundaccount, fund)?;
+        let has_row = self
+            .tokens
+            .balance(tokencontract, fundaccount, fund.symbol)
+            .is_some();
+        ensure!(
+            has_row,
+            "balance_row_missing",
+            "'{fundaccount}' has never held this token"
+        );
+        let (dispatcher_pay, pay) = (
+            protocol.dispatcher_pay.of(fund.symbol)?,
+            protocol.pay.of(fund.symbol)?,
+        );
+        self.tokens
+            .expect_balance(tokencontract, fundaccount, fund)?;
         self.tokens.lock(tokencontract, fundaccount, fund);
-        self.registry.insert(key, Protocol { dispatcher_pay, pay, ..protocol });
+        self.registry.insert(
+            key,
+            Protocol {
+                dispatcher_pay,
+                pay,
+                ..protocol
+            },
+        );
         emit!(self, "registry.protocol_added", owner, researcher, fund);
         Ok(())
     }
 
     /// Adds money to a fund.
     pub(crate) fn fund_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (owner, researcher, quantity) = unpack(body, |from| (from.name(), from.name(), from.asset()))?;
-        let Protocol { fund, tokencontract, .. } = *self.registry.find(owner, researcher)?;
+        let (owner, researcher, quantity) =
+            unpack(body, |from| (from.name(), from.name(), from.asset()))?;
+        let Protocol {
+            fund,
+            tokencontract,
+            ..
+        } = *self.registry.find(owner, researcher)?;
         ensure!(
             quantity.symbol == fund.symbol,
             "symbol_mismatch",
             "the amount must match the fund's token, as in {fund}"
         );
-        ensure!(quantity.amount > 0, "asset_invalid", "the amount must be positive, not {quantity}");
-        self.tokens.expect_balance(tokencontract, sender, quantity)?;
+        ensure!(
+            quantity.amount > 0,
+            "asset_invalid",
+            "the amount must be positive, not {quantity}"
+        );
+        self.tokens
+            .expect_balance(tokencontract, sender, quantity)?;
         self.tokens.lock(tokencontract, sender, quantity);
-        let protocol = self.registry.protocols.get_mut(&(owner, researcher)).expect("found above");
+        let protocol = self
+            .registry
+            .protocols
+            .get_mut(&(owner, researcher))
+            .expect("found above");
         // Cannot overflow: the sum of all amounts is at most the supply.
         protocol.fund.amount += quantity.amount;
         emit!(self, "registry.funded", owner, researcher, quantity);
@@ -128,14 +200,25 @@ impl Ledger {
     pub(crate) fn delete_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (owner, researcher) = unpack(body, |from| (from.name(), from.name()))?;
         let key = (owner, researcher);
-        ensure!(sender == owner, "not_authorized", "'{sender}' may not delete a protocol of '{owner}'");
+        ensure!(
+            sender == owner,
+            "not_authorized",
+            "'{sender}' may not delete a protocol of '{owner}'"
+        );
         let Protocol { fund, .. } = *self.registry.find(owner, researcher)?;
         if self.jobs.metered.keys().any(|of| of.protocol == key) {
             self.expect_connected()?;
         }
-        let due = Asset { amount: self.owed(key).units(), ..fund };
+        let due = Asset {
+            amount: self.owed(key).units(),
+            ..fund
+        };
         let is_enough = due.amount <= fund.amount;
-        ensure!(is_enough, "fund_exhausted", "{due} is due, but the fund has only {fund}: add money to it first");
+        ensure!(
+            is_enough,
+            "fund_exhausted",
+            "{due} is due, but the fund has only {fund}: add money to it first"
+        );
         self.end_protocol(key);
         Ok(())
     }
@@ -146,14 +229,29 @@ impl Ledger {
         self.flush_metered(|of| of.protocol == key);
         // Without a connected registry, this time was not recorded, and never can be.
         self.jobs.metered.retain(|of, _| of.protocol != key);
-        let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key].debts.keys().copied().collect();
+        let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key]
+            .debts
+            .keys()
+            .copied()
+            .collect();
         for (role, contributor) in debts {
             self.pay(key, role, contributor);
         }
-        let Protocol { fund, fundaccount, tokencontract, .. } = self.registry.protocols[&key];
+        let Protocol {
+            fund,
+            fundaccount,
+            tokencontract,
+            ..
+        } = self.registry.protocols[&key];
         self.tokens.unlock(tokencontract, fundaccount, fund);
         self.registry.remove(key);
-        emit!(self, "registry.protocol_deleted", owner, researcher, returned = fund);
+        emit!(
+            self,
+            "registry.protocol_deleted",
+            owner,
+            researcher,
+            returned = fund
+        );
     }
 
     fn is_granted(&self, account: Name, code: Name) -> bool {
@@ -163,19 +261,42 @@ impl Ledger {
     pub(crate) fn expect_registry_grant(&self) -> Result<()> {
         let registry = self.registry_contract;
         let is_granted = self.is_granted(registry, registry);
-        ensure!(is_granted, "grant_missing", "'{registry}' needs a grant to itself to make payouts");
+        ensure!(
+            is_granted,
+            "grant_missing",
+            "'{registry}' needs a grant to itself to make payouts"
+        );
         Ok(())
     }
 
     /// Pays a contributor the amount due, up to the fund's balance. A fraction of the smallest unit remains due.
     /// Returns the amount, which may be zero.
-    pub(crate) fn pay(&mut self, key: ProtocolKey, role: ContributorRole, contributor: Name) -> Asset {
+    pub(crate) fn pay(
+        &mut self,
+        key: ProtocolKey,
+        role: ContributorRole,
+        contributor: Name,
+    ) -> Asset {
         let (owner, researcher) = key;
-        let protocol = self.registry.protocols.get_mut(&key).expect("the caller has found it");
-        let (rate, memo) = (protocol.rate(role), format!("payout {}: {}", role.word(), protocol.title));
-        let Protocol { fundaccount, tokencontract, .. } = *protocol;
+        let protocol = self
+            .registry
+            .protocols
+            .get_mut(&key)
+            .expect("the caller has found it");
+        let (rate, memo) = (
+            protocol.rate(role),
+            format!("payout {}: {}", role.word(), protocol.title),
+        );
+        let Protocol {
+            fundaccount,
+            tokencontract,
+            ..
+        } = *protocol;
         let debt = protocol.debts.entry((role, contributor)).or_default();
-        let quantity = Asset { amount: debt.due.units().min(protocol.fund.amount), ..protocol.fund };
+        let quantity = Asset {
+            amount: debt.due.units().min(protocol.fund.amount),
+            ..protocol.fund
+        };
         let time = debt.pay(quantity.amount, rate);
         if *debt == Default::default() {
             protocol.debts.remove(&(role, contributor));
@@ -185,8 +306,23 @@ impl Ledger {
         if quantity.amount > 0 {
             self.tokens.unlock(tokencontract, contributor, quantity);
             let (contract, from, to) = (tokencontract, fundaccount, contributor);
-            emit!(self, "token.transferred", contract, from, to, quantity, memo = &*memo);
-            emit!(self, "registry.paid", owner, researcher, contributor, quantity);
+            emit!(
+                self,
+                "token.transferred",
+                contract,
+                from,
+                to,
+                quantity,
+                memo = &*memo
+            );
+            emit!(
+                self,
+                "registry.paid",
+                owner,
+                researcher,
+                contributor,
+                quantity
+            );
         }
         quantity
     }

@@ -15,8 +15,8 @@ use crate::table::accounts::{GATEWAY, OPERATOR};
 use crate::table::lease::LeaseUse;
 use crate::table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::table::reservations::{
-    NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultState, WorkloadResult, digest_of,
-    parse_gwid, parse_gwid_or_integer, plain_number,
+    NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultState,
+    WorkloadResult, digest_of, parse_gwid, parse_gwid_or_integer, plain_number,
 };
 use crate::table::workload::NodeCapacity;
 use crate::{Name, Offer, Result, text};
@@ -28,42 +28,76 @@ impl Ledger {
 
     /// The reservations with ids from `id` upwards.
     pub(crate) fn reservations_from(&self, id: u32) -> impl Iterator<Item = (u32, &Reservation)> {
-        self.reservations.by_id.range(id..).map(|(id, reservation)| (*id, reservation))
+        self.reservations
+            .by_id
+            .range(id..)
+            .map(|(id, reservation)| (*id, reservation))
     }
 
     fn has_signed(&self, tid: u32, message: &[u8], signature: &SignatureBytes) -> bool {
-        self.accounts.name_of(tid).and_then(|name| self.accounts.by_name[&name].signer_of(message, signature)).is_some()
+        self.accounts
+            .name_of(tid)
+            .and_then(|name| self.accounts.by_name[&name].signer_of(message, signature))
+            .is_some()
     }
 
     pub(crate) fn start_package(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let package = unpack(body, |from| from.any_text())?;
         self.expect_operator(sender)?;
-        ensure!(package == "workloadmanager", "package_unknown", "there is no package '{package}'");
+        ensure!(
+            package == "workloadmanager",
+            "package_unknown",
+            "there is no package '{package}'"
+        );
         self.reservations.is_started = true;
         emit!(self, "package.started", name = package);
         Ok(())
     }
 
     /// Registers an order. Returns its id, its time of registration, and its next action.
-    pub(crate) fn register_reservation(&mut self, sender: Name, body: &[u8]) -> Result<(u32, u64, NextAction)> {
-        let (json, customer_tid, customer_signature) =
-            unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array())))?;
+    pub(crate) fn register_reservation(
+        &mut self,
+        sender: Name,
+        body: &[u8],
+    ) -> Result<(u32, u64, NextAction)> {
+        let (json, customer_tid, customer_signature) = unpack(body, |from| {
+            (
+                from.long_text(256 << 10),
+                from.u32(),
+                from.optional(|from| from.array()),
+            )
+        })?;
         self.reservations.expect_started()?;
         let epoch = self.epoch();
         let customer = self.accounts.name_of(customer_tid);
-        let customer = require!(customer, "customer_unknown", "there is no account {customer_tid}");
+        let customer = require!(
+            customer,
+            "customer_unknown",
+            "there is no account {customer_tid}"
+        );
         let may_order = sender == customer || self.accounts.has_roles(sender, OPERATOR | GATEWAY);
-        ensure!(may_order, "not_authorized", "'{sender}' may not make reservations for '{customer}'");
+        ensure!(
+            may_order,
+            "not_authorized",
+            "'{sender}' may not make reservations for '{customer}'"
+        );
         let mut data = ReservationData::parse(json, epoch)?;
         if data.delete.signers.is_empty() {
             // Without listed signers, the customer alone can delete the reservation.
-            data.delete = SigningRequest { signers: BTreeSet::from([customer_tid]), quorum_min: 1 };
+            data.delete = SigningRequest {
+                signers: BTreeSet::from([customer_tid]),
+                quorum_min: 1,
+            };
         }
         for node in data.workloads.iter().flat_map(|workload| &workload.nodes) {
             self.offer_for(customer, node)?;
         }
         for tid in data.provision.signers.iter().chain(&data.delete.signers) {
-            ensure!(self.accounts.name_of(*tid).is_some(), "signer_unknown", "there is no account {tid}");
+            ensure!(
+                self.accounts.name_of(*tid).is_some(),
+                "signer_unknown",
+                "there is no account {tid}"
+            );
         }
         for request in [&data.provision, &data.delete] {
             let (count, quorum) = (request.signers.len(), request.quorum_min);
@@ -73,47 +107,101 @@ impl Ledger {
                 "quorum_min is {quorum}, but there are only {count} signers"
             );
         }
-        let is_ours = data.cluster_id.as_ref().is_none_or(|id| *id == text::uuid(self.cluster));
-        ensure!(is_ours, "cluster_mismatch", "the reservation was signed for another cluster");
+        let is_ours = data
+            .cluster_id
+            .as_ref()
+            .is_none_or(|id| *id == text::uuid(self.cluster));
+        ensure!(
+            is_ours,
+            "cluster_mismatch",
+            "the reservation was signed for another cluster"
+        );
         let digest = digest_of(customer_tid, json);
         let is_new = !self.reservations.digests.contains(&digest);
-        ensure!(is_new, "reservation_duplicate", "the customer has already made an identical reservation");
+        ensure!(
+            is_new,
+            "reservation_duplicate",
+            "the customer has already made an identical reservation"
+        );
         let is_signed = |signature| self.has_signed(customer_tid, json.as_bytes(), signature);
         let is_valid = customer_signature.as_ref().is_none_or(is_signed);
-        ensure!(is_valid, "signature_invalid", "the signature of '{customer}' does not match the reservation");
+        ensure!(
+            is_valid,
+            "signature_invalid",
+            "the signature of '{customer}' does not match the reservation"
+        );
 
         let (json, end) = (json.to_owned(), data.expiration_reservation);
-        let mut reservation =
-            Reservation { json, data, customer_tid, customer_signature, epoch, end, ..Reservation::default() };
+        let mut reservation = Reservation {
+            json,
+            data,
+            customer_tid,
+            customer_signature,
+            epoch,
+            end,
+            ..Reservation::default()
+        };
         for (node, needs) in reservation.needs(|_, _| true) {
             let offer = self.offer_for(customer, &node)?;
             if offer.signs_orders || self.reservations.needs_payment_proof {
-                reservation.farmers.insert(self.accounts.by_name[&offer.seller].tid);
+                reservation
+                    .farmers
+                    .insert(self.accounts.by_name[&offer.seller].tid);
             }
             let (uuid, seller, price) = (offer.machine.uuid, offer.seller, offer.price_of(needs));
-            reservation.nodes.insert(node, ReservedNode { uuid, seller, price, lease: None });
+            reservation.nodes.insert(
+                node,
+                ReservedNode {
+                    uuid,
+                    seller,
+                    price,
+                    lease: None,
+                },
+            );
         }
         self.check_room(&reservation)?;
         self.check_complete(&reservation)?;
 
         self.reservations.digests.insert(digest);
-        let id = self.reservations.by_id.last_key_value().map_or(0, |(id, _)| *id) + 1;
-        self.reservations.due.extend([(reservation.data.expiration_provisioning, id), (end, id)]);
+        let id = self
+            .reservations
+            .by_id
+            .last_key_value()
+            .map_or(0, |(id, _)| *id)
+            + 1;
+        self.reservations
+            .due
+            .extend([(reservation.data.expiration_provisioning, id), (end, id)]);
         self.reservations.by_id.insert(id, reservation);
-        emit!(self, "reservation.registered", customer, reservation = u64::from(id));
+        emit!(
+            self,
+            "reservation.registered",
+            customer,
+            reservation = u64::from(id)
+        );
         self.advance(id, false);
         Ok((id, epoch, self.reservations.by_id[&id].next_action))
     }
 
     fn customer_of(&self, reservation: &Reservation) -> Name {
-        self.accounts.name_of(reservation.customer_tid).expect("accounts are never deleted")
+        self.accounts
+            .name_of(reservation.customer_tid)
+            .expect("accounts are never deleted")
     }
 
     /// The offer of a node that a customer may reserve.
     fn offer_for(&self, customer: Name, node: &str) -> Result<&Offer> {
         let offer = self.market.offer_by_id(node);
-        let offer = require!(offer, "node_unknown", "nobody offers a node '{node}': see zg ledger market workers");
-        ensure!(offer.serves(customer), "not_offered", "node {node} is not offered to '{customer}'");
+        let offer = require!(
+            offer,
+            "node_unknown",
+            "nobody offers a node '{node}': see zg ledger market workers"
+        );
+        ensure!(
+            offer.serves(customer),
+            "not_offered",
+            "node {node} is not offered to '{customer}'"
+        );
         Ok(offer)
     }
 
@@ -121,11 +209,19 @@ impl Ledger {
     fn check_room(&self, new: &Reservation) -> Result<()> {
         for (id, asked) in new.needs(|_, _| true) {
             let offer = self.offer_for(self.customer_of(new), &id)?;
-            let reserved = self.reserved(|node| node == id).remove(&id).unwrap_or_default();
+            let reserved = self
+                .reserved(|node| node == id)
+                .remove(&id)
+                .unwrap_or_default();
             let is_bought = self.leases.agreement_on(offer.machine.uuid).is_some();
             let short = is_bought.then(|| "an agreement holds all of it".into());
             if let Some(why) = short.or_else(|| offer.capacity().shortage(reserved.plus(asked))) {
-                reject!("capacity_exceeded", "node {} of '{}' has no room: {why}", offer.machine.name, offer.seller);
+                reject!(
+                    "capacity_exceeded",
+                    "node {} of '{}' has no room: {why}",
+                    offer.machine.name,
+                    offer.seller
+                );
             }
         }
         Ok(())
@@ -135,7 +231,9 @@ impl Ledger {
     fn check_complete(&self, order: &Reservation) -> Result<()> {
         let mut order = order.clone();
         while order.next_action != NextAction::Deploy {
-            let Some(next) = order.next(self.epoch(), false, false) else { return Ok(()) };
+            let Some(next) = order.next(self.epoch(), false, false) else {
+                return Ok(());
+            };
             order.next_action = next;
         }
         self.check_room(&order)?;
@@ -148,23 +246,54 @@ impl Ledger {
         let customer = self.customer_of(reservation);
         for (id, needs) in reservation.needs(|_, _| true) {
             let offer = self.offer_for(customer, &id)?;
-            let is_same = offer.price_of(needs).hourly().amount <= reservation.nodes[&id].price.hourly().amount;
-            ensure!(is_same, "price_too_high", "'{}' has raised the price: make a new order", offer.seller);
+            let is_same = offer.price_of(needs).hourly().amount
+                <= reservation.nodes[&id].price.hourly().amount;
+            ensure!(
+                is_same,
+                "price_too_high",
+                "'{}' has raised the price: make a new order",
+                offer.seller
+            );
         }
-        let cost = total(reservation.nodes.values().map(|node| node.price.cost(microseconds(seconds))));
+        let cost = total(
+            reservation
+                .nodes
+                .values()
+                .map(|node| node.price.cost(microseconds(seconds))),
+        );
         let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
-        self.tokens.expect_balance(self.market.rules.token.0, customer, self.market.money(cost))?;
+        self.tokens
+            .expect_balance(self.market.rules.token.0, customer, self.market.money(cost))?;
         Ok(cost)
     }
 
     /// Leases the nodes of an order that has passed `check_complete`.
     fn lease_nodes(&mut self, id: u32) {
         let reservation = &self.reservations.by_id[&id];
-        let (buyer, time) = (self.customer_of(reservation), microseconds(reservation.end - self.epoch()));
+        let (buyer, time) = (
+            self.customer_of(reservation),
+            microseconds(reservation.end - self.epoch()),
+        );
         for (node_id, ReservedNode { uuid, price, .. }) in reservation.nodes.clone() {
-            let (offer, escrow) = (self.market.offers[&uuid].clone(), price.cost(time).expect("it was checked"));
-            let lease = self.open_lease(&offer, NewLease { buyer, usage: LeaseUse::Reservation(id), price, escrow });
-            self.reservations.existing(id).nodes.get_mut(&node_id).expect("listed above").lease = Some(lease);
+            let (offer, escrow) = (
+                self.market.offers[&uuid].clone(),
+                price.cost(time).expect("it was checked"),
+            );
+            let lease = self.open_lease(
+                &offer,
+                NewLease {
+                    buyer,
+                    usage: LeaseUse::Reservation(id),
+                    price,
+                    escrow,
+                },
+            );
+            self.reservations
+                .existing(id)
+                .nodes
+                .get_mut(&node_id)
+                .expect("listed above")
+                .lease = Some(lease);
         }
         self.reservations.existing(id).seed = self.chance();
     }
@@ -181,11 +310,18 @@ impl Ledger {
         );
         self.expect_next(reservation, reservation.end, &[NextAction::Deploy])?;
         let end = reservation.end.checked_add(seconds).filter(|_| seconds > 0);
-        let end = require!(end, "length_invalid", "cannot extend a reservation by {seconds} seconds");
+        let end = require!(
+            end,
+            "length_invalid",
+            "cannot extend a reservation by {seconds} seconds"
+        );
         let cost = self.check_cost(reservation, seconds)?;
 
         for node in reservation.nodes.clone().into_values() {
-            let escrow = node.price.cost(microseconds(seconds)).expect("it is a part of the cost");
+            let escrow = node
+                .price
+                .cost(microseconds(seconds))
+                .expect("it is a part of the cost");
             self.extend_lease(node.lease.expect("the reservation is deployed"), escrow);
         }
         let before = std::mem::replace(&mut self.reservations.existing(id).end, end);
@@ -193,15 +329,26 @@ impl Ledger {
             self.reservations.due.remove(&(before, id));
         }
         self.reservations.due.insert((end, id));
-        emit!(self, "reservation.extended", reservation = u64::from(id), cost = self.market.money(cost), end);
+        emit!(
+            self,
+            "reservation.extended",
+            reservation = u64::from(id),
+            cost = self.market.money(cost),
+            end
+        );
         Ok((cost, end))
     }
 
     /// Ends the reservations that an account has bought or sold, and its open orders.
     pub(super) fn end_reservations_of(&mut self, account: Name) {
-        let is_party =
-            |it: &Reservation| self.customer_of(it) == account || it.nodes.values().any(|node| node.seller == account);
-        let ids: Vec<u32> = self.reservations_from(0).filter(|(_, it)| is_party(it)).map(|(id, _)| id).collect();
+        let is_party = |it: &Reservation| {
+            self.customer_of(it) == account || it.nodes.values().any(|node| node.seller == account)
+        };
+        let ids: Vec<u32> = self
+            .reservations_from(0)
+            .filter(|(_, it)| is_party(it))
+            .map(|(id, _)| id)
+            .collect();
         for id in ids {
             self.reservations.existing(id).is_withdrawn = true;
             self.advance(id, false);
@@ -210,9 +357,15 @@ impl Ledger {
 
     /// Resources reserved on the selected nodes. A workload counts from the last signature until its node reports it
     /// deleted (K-8).
-    pub(crate) fn reserved(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, NodeCapacity> {
+    pub(crate) fn reserved(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> BTreeMap<String, NodeCapacity> {
         let mut reserved = BTreeMap::<String, NodeCapacity>::new();
-        for (_, reservation) in self.reservations_from(0).filter(|(_, reservation)| reservation.is_active()) {
+        for (_, reservation) in self
+            .reservations_from(0)
+            .filter(|(_, reservation)| reservation.is_active())
+        {
             let is_held = |workload: &Workload, node: &str| {
                 let result = reservation.results.get(&(workload.id, node.to_owned()));
                 is_wanted(node) && result.is_none_or(|result| result.state != ResultState::Deleted)
@@ -232,18 +385,47 @@ impl Ledger {
         if reservation.customer_signature == Some(signature) {
             return Ok(());
         }
-        self.expect_next(reservation, reservation.data.expiration_provisioning, &[NextAction::Create])?;
-        let is_signed = self.has_signed(reservation.customer_tid, reservation.json.as_bytes(), &signature);
-        ensure!(is_signed, "signature_invalid", "the customer's signature does not match the reservation");
-        self.check_complete(&Reservation { customer_signature: Some(signature), ..reservation.clone() })?;
+        self.expect_next(
+            reservation,
+            reservation.data.expiration_provisioning,
+            &[NextAction::Create],
+        )?;
+        let is_signed = self.has_signed(
+            reservation.customer_tid,
+            reservation.json.as_bytes(),
+            &signature,
+        );
+        ensure!(
+            is_signed,
+            "signature_invalid",
+            "the customer's signature does not match the reservation"
+        );
+        self.check_complete(&Reservation {
+            customer_signature: Some(signature),
+            ..reservation.clone()
+        })?;
         self.reservations.existing(id).customer_signature = Some(signature);
-        emit!(self, "reservation.signed", reservation = u64::from(id), role = "customer");
+        emit!(
+            self,
+            "reservation.signed",
+            reservation = u64::from(id),
+            role = "customer"
+        );
         self.advance(id, false);
         Ok(())
     }
 
-    fn expect_next(&self, reservation: &Reservation, expiration: u64, allowed: &[NextAction]) -> Result<()> {
-        ensure!(self.epoch() < expiration, "reservation_expired", "the reservation has expired");
+    fn expect_next(
+        &self,
+        reservation: &Reservation,
+        expiration: u64,
+        allowed: &[NextAction],
+    ) -> Result<()> {
+        ensure!(
+            self.epoch() < expiration,
+            "reservation_expired",
+            "the reservation has expired"
+        );
         let next = reservation.next_action;
         ensure!(
             allowed.contains(&next),
@@ -258,25 +440,57 @@ impl Ledger {
         let (id, tid, signature) = unpack(body, |from| (from.u32(), from.u32(), from.array()))?;
         self.reservations.expect_started()?;
         let reservation = self.reservations.find(id)?;
-        let before = reservation.signatures[purpose as usize].iter().find(|signed| signed.tid == tid);
+        let before = reservation.signatures[purpose as usize]
+            .iter()
+            .find(|signed| signed.tid == tid);
         if before.is_some_and(|before| before.signature == signature) {
             return Ok(());
         }
-        let ReservationData { provision, delete, expiration_provisioning, .. } = &reservation.data;
-        let sellers: BTreeSet<u32> =
-            reservation.nodes.values().map(|node| self.accounts.by_name[&node.seller].tid).collect();
+        let ReservationData {
+            provision,
+            delete,
+            expiration_provisioning,
+            ..
+        } = &reservation.data;
+        let sellers: BTreeSet<u32> = reservation
+            .nodes
+            .values()
+            .map(|node| self.accounts.by_name[&node.seller].tid)
+            .collect();
         let (expiration, allowed, signers) = match purpose {
-            Purpose::Provision => (*expiration_provisioning, &[NextAction::Sign][..], &provision.signers),
-            Purpose::Farmer => (*expiration_provisioning, &[NextAction::Sign, NextAction::Pay][..], &sellers),
-            Purpose::Delete if sellers.contains(&tid) => (reservation.end, &[NextAction::Deploy][..], &sellers),
+            Purpose::Provision => (
+                *expiration_provisioning,
+                &[NextAction::Sign][..],
+                &provision.signers,
+            ),
+            Purpose::Farmer => (
+                *expiration_provisioning,
+                &[NextAction::Sign, NextAction::Pay][..],
+                &sellers,
+            ),
+            Purpose::Delete if sellers.contains(&tid) => {
+                (reservation.end, &[NextAction::Deploy][..], &sellers)
+            }
             Purpose::Delete => (reservation.end, &[NextAction::Deploy][..], &delete.signers),
         };
         self.expect_next(reservation, expiration, allowed)?;
-        ensure!(signers.contains(&tid), "signer_not_listed", "account {tid} is not a listed signer for this step");
-        ensure!(before.is_none(), "already_signed", "account {tid} has already given a different signature");
+        ensure!(
+            signers.contains(&tid),
+            "signer_not_listed",
+            "account {tid} is not a listed signer for this step"
+        );
+        ensure!(
+            before.is_none(),
+            "already_signed",
+            "account {tid} has already given a different signature"
+        );
         let message = format!("{id}{}{}{tid}", reservation.json, purpose.word());
         let is_signed = self.has_signed(tid, message.as_bytes(), &signature);
-        ensure!(is_signed, "signature_invalid", "the signature of account {tid} is not valid for this step");
+        ensure!(
+            is_signed,
+            "signature_invalid",
+            "the signature of account {tid} is not valid for this step"
+        );
         // A customer who owns the nodes has nothing to pay.
         let is_paid = reservation.paid.contains(&tid) || tid == reservation.customer_tid;
         ensure!(
@@ -285,13 +499,22 @@ impl Ledger {
             "the customer must first pay account {tid} by a transfer with memo 'reservation {id}'"
         );
         let mut signed = reservation.clone();
-        signed.signatures[purpose as usize].push(ReservationSignature { tid, signature, epoch: self.epoch() });
+        signed.signatures[purpose as usize].push(ReservationSignature {
+            tid,
+            signature,
+            epoch: self.epoch(),
+        });
         match purpose {
             Purpose::Provision | Purpose::Farmer => self.check_complete(&signed)?,
             Purpose::Delete => signed.is_withdrawn |= sellers.contains(&tid),
         }
         *self.reservations.existing(id) = signed;
-        emit!(self, "reservation.signed", reservation = u64::from(id), role = purpose.word());
+        emit!(
+            self,
+            "reservation.signed",
+            reservation = u64::from(id),
+            role = purpose.word()
+        );
         self.advance(id, false);
         Ok(())
     }
@@ -300,7 +523,9 @@ impl Ledger {
     ///
     /// Any amount counts: the farmer accepts it by signing.
     pub(crate) fn note_reservation_payment(&mut self, customer: Name, farmer: Name, memo: &str) {
-        let Some(id) = memo.strip_prefix("reservation ").and_then(plain_number) else { return };
+        let Some(id) = memo.strip_prefix("reservation ").and_then(plain_number) else {
+            return;
+        };
         let [customer, farmer] = [customer, farmer].map(|name| self.accounts.by_name[&name].tid);
         if let Some(reservation) = self.reservations.by_id.get_mut(&id)
             && reservation.customer_tid == customer
@@ -311,10 +536,22 @@ impl Ledger {
     }
 
     /// A node of the workload that the sender owns. One that has no result in `state` yet comes first.
-    fn node_of(sender: Name, reservation: &Reservation, workload: &Workload, state: ResultState) -> Option<String> {
-        let has_state =
-            |node: &String| reservation.results.get(&(workload.id, node.clone())).is_some_and(|it| it.state == state);
-        let own = workload.nodes.iter().filter(|node| reservation.nodes[*node].seller == sender);
+    fn node_of(
+        sender: Name,
+        reservation: &Reservation,
+        workload: &Workload,
+        state: ResultState,
+    ) -> Option<String> {
+        let has_state = |node: &String| {
+            reservation
+                .results
+                .get(&(workload.id, node.clone()))
+                .is_some_and(|it| it.state == state)
+        };
+        let own = workload
+            .nodes
+            .iter()
+            .filter(|node| reservation.nodes[*node].seller == sender);
         own.min_by_key(|node| has_state(node)).cloned()
     }
 
@@ -335,7 +572,11 @@ impl Ledger {
         let at = parse_gwid(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
         let node = Self::node_of(sender, reservation, workload, result.state);
-        let node = require!(node, "not_authorized", "'{sender}' owns no node of workload {gwid}");
+        let node = require!(
+            node,
+            "not_authorized",
+            "'{sender}' owns no node of workload {gwid}"
+        );
         ensure!(
             reservation.is_active(),
             "state_invalid",
@@ -343,17 +584,39 @@ impl Ledger {
             reservation.next_action.word()
         );
         let is_deleted = result.state == ResultState::Deleted;
-        ensure!(!is_deleted, "result_state_invalid", "use workload_deleted to report a deletion");
+        ensure!(
+            !is_deleted,
+            "result_state_invalid",
+            "use workload_deleted to report a deletion"
+        );
         let expected = workload.category;
-        ensure!(result.category == expected, "category_mismatch", "workload {gwid} is a {expected:?}");
+        ensure!(
+            result.category == expected,
+            "category_mismatch",
+            "workload {gwid} is a {expected:?}"
+        );
         if !result.data_json.is_empty() {
             expect_object(&result.data_json)?;
         }
-        let signed = [&[result.state as u8], result.message.as_bytes(), result.data_json.as_bytes()].concat();
-        let is_signed = self.accounts.by_name[&sender].signer_of(&signed, &result.signature).is_some();
-        ensure!(is_signed, "signature_invalid", "the node's signature does not match the result");
+        let signed = [
+            &[result.state as u8],
+            result.message.as_bytes(),
+            result.data_json.as_bytes(),
+        ]
+        .concat();
+        let is_signed = self.accounts.by_name[&sender]
+            .signer_of(&signed, &result.signature)
+            .is_some();
+        ensure!(
+            is_signed,
+            "signature_invalid",
+            "the node's signature does not match the result"
+        );
         let is_ok = result.state == ResultState::Ok;
-        self.reservations.existing(at.0).results.insert((at.1, node), result);
+        self.reservations
+            .existing(at.0)
+            .results
+            .insert((at.1, node), result);
         emit!(self, "reservation.result", workload = gwid, is_ok);
         self.advance(at.0, false);
         Ok(())
@@ -367,9 +630,17 @@ impl Ledger {
         let (reservation, workload) = self.reservations.find_workload(at)?;
         let node = match node.is_empty() {
             true => Self::node_of(sender, reservation, workload, ResultState::Deleted),
-            false => workload.nodes.iter().find(|of| *of == node && self.is_operator(sender)).cloned(),
+            false => workload
+                .nodes
+                .iter()
+                .find(|of| *of == node && self.is_operator(sender))
+                .cloned(),
         };
-        let node = require!(node, "not_authorized", "'{sender}' may not report workload {gwid} as deleted");
+        let node = require!(
+            node,
+            "not_authorized",
+            "'{sender}' may not report workload {gwid} as deleted"
+        );
         let next = reservation.next_action;
         ensure!(
             next == NextAction::Delete,
@@ -385,7 +656,12 @@ impl Ledger {
             signature: [0; 64],
             epoch: self.epoch(),
         };
-        let result = self.reservations.existing(at.0).results.entry((at.1, node)).or_insert(missing);
+        let result = self
+            .reservations
+            .existing(at.0)
+            .results
+            .entry((at.1, node))
+            .or_insert(missing);
         if std::mem::replace(&mut result.state, ResultState::Deleted) != ResultState::Deleted {
             emit!(self, "reservation.workload_deleted", workload = gwid);
             self.advance(at.0, false);
@@ -395,12 +671,19 @@ impl Ledger {
 
     /// Moves a reservation through all steps that are complete.
     pub(super) fn advance(&mut self, id: u32, is_tick: bool) {
-        let (epoch, cancels_unprovisioned) = (self.epoch(), self.reservations.cancels_unprovisioned);
+        let (epoch, cancels_unprovisioned) =
+            (self.epoch(), self.reservations.cancels_unprovisioned);
         while let Some(reservation) = self.reservations.by_id.get_mut(&id)
             && let Some(next) = reservation.next(epoch, is_tick, cancels_unprovisioned)
         {
             let before = std::mem::replace(&mut reservation.next_action, next);
-            emit!(self, "reservation.state", reservation = u64::from(id), from = before.word(), to = next.word());
+            emit!(
+                self,
+                "reservation.state",
+                reservation = u64::from(id),
+                from = before.word(),
+                to = next.word()
+            );
             if next == NextAction::Deploy {
                 self.lease_nodes(id);
             } else if next == NextAction::Delete {
@@ -429,6 +712,9 @@ fn microseconds(seconds: u64) -> u128 {
 fn expect_object(json: &str) -> Result<()> {
     match serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(json) {
         Ok(_) => Ok(()),
-        Err(error) => reject!("json_invalid", "the result's data is not a JSON object: {error}"),
+        Err(error) => reject!(
+            "json_invalid",
+            "the result's data is not a JSON object: {error}"
+        ),
     }
 }

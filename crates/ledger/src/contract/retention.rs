@@ -17,7 +17,8 @@ impl Ledger {
         let (epoch, leases) = (self.epoch(), &mut self.leases);
         self.market.agreements.retain(|_, agreement| {
             agreement.days_over += u32::from(!agreement.is_open());
-            let is_kept = agreement.days_over <= DAYS_KEPT || agreement.leases().any(|id| leases.open.contains(&id));
+            let is_kept = agreement.days_over <= DAYS_KEPT
+                || agreement.leases().any(|id| leases.open.contains(&id));
             if !is_kept {
                 for id in agreement.leases() {
                     leases.all.remove(&id);
@@ -31,13 +32,16 @@ impl Ledger {
             // From its end on, the same order cannot be registered again, so its digest is not needed.
             reservation.days_over += u32::from(reservation.end < epoch);
             let own = || reservation.nodes.values().filter_map(|node| node.lease);
-            let is_kept =
-                reservation.days_over <= DAYS_KEPT || Some(*id) == newest || own().any(|id| leases.open.contains(&id));
+            let is_kept = reservation.days_over <= DAYS_KEPT
+                || Some(*id) == newest
+                || own().any(|id| leases.open.contains(&id));
             if !is_kept {
                 for id in own() {
                     leases.all.remove(&id);
                 }
-                self.reservations.digests.remove(&digest_of(reservation.customer_tid, &reservation.json));
+                self.reservations
+                    .digests
+                    .remove(&digest_of(reservation.customer_tid, &reservation.json));
             }
             is_kept
         });

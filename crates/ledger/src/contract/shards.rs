@@ -12,7 +12,11 @@ impl Ledger {
     pub fn rows(&self) -> impl Iterator<Item = JobRow> {
         let rows = self.jobs.shards.rows.iter();
         rows.filter_map(|((worker, time), researcher)| {
-            Some(JobRow { worker: *worker, time: *time, researcher: (*researcher)? })
+            Some(JobRow {
+                worker: *worker,
+                time: *time,
+                researcher: (*researcher)?,
+            })
         })
     }
 
@@ -25,7 +29,12 @@ impl Ledger {
     /// cannot be moved to files then.
     pub fn long_shards(&self, rows_max: usize) -> impl Iterator<Item = u16> {
         let is_connected = self.jobs.is_connected;
-        let long = self.jobs.shards.hot.iter().filter(move |(_, rows)| is_connected && rows.len() > rows_max);
+        let long = self
+            .jobs
+            .shards
+            .hot
+            .iter()
+            .filter(move |(_, rows)| is_connected && rows.len() > rows_max);
         long.map(|(shard, _)| *shard)
     }
 
@@ -40,13 +49,18 @@ impl Ledger {
 
     /// The shard that this command moves to a file.
     pub fn pushed_shard(command: &[u8]) -> Option<StoredShard> {
-        let command = SignedCommand::decode(command).ok().filter(|command| command.kind == Kind::PushCold as u16)?;
+        let command = SignedCommand::decode(command)
+            .ok()
+            .filter(|command| command.kind == Kind::PushCold as u16)?;
         stored_shard(command.body).ok()
     }
 
     /// True if this file is a cold segment of some shard.
     pub fn has_segment(&self, file: [u8; 16]) -> bool {
-        self.jobs.shards.in_use().any(|(_, _, segments)| segments.iter().any(|segment| segment.file == file))
+        self.jobs
+            .shards
+            .in_use()
+            .any(|(_, _, segments)| segments.iter().any(|segment| segment.file == file))
     }
 
     pub(crate) fn push_cold(&mut self, sender: Name, body: &[u8]) -> Result<()> {
@@ -80,5 +94,9 @@ impl Ledger {
 }
 
 fn stored_shard(body: &[u8]) -> Result<StoredShard> {
-    unpack(body, |from| StoredShard { shard: from.u16(), file: from.uuid(), digest: from.array() })
+    unpack(body, |from| StoredShard {
+        shard: from.u16(),
+        file: from.uuid(),
+        digest: from.array(),
+    })
 }

@@ -11,7 +11,9 @@ use crate::record::LedgerInput;
 use crate::reply::{ensure, reject, require};
 use crate::repository::{registry_of, whole_repository};
 use crate::table::accounts::{GATEWAY, OPERATOR};
-use crate::table::tasks::{PRIVATE, PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of};
+use crate::table::tasks::{
+    PRIVATE, PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of,
+};
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
 /// Maximum bytes of a command and its parameters, as for any job.
@@ -21,11 +23,19 @@ const TASKS_PER_ACCOUNT_MAX: usize = 1_000;
 
 impl Ledger {
     pub fn task(&self, id: u64) -> Result<&Task> {
-        Ok(require!(self.tasks.tasks.get(&id), "task_unknown", "no task {id}"))
+        Ok(require!(
+            self.tasks.tasks.get(&id),
+            "task_unknown",
+            "no task {id}"
+        ))
     }
 
     pub fn run(&self, id: u64) -> Result<&TaskRun> {
-        Ok(require!(self.tasks.runs.get(&id), "result_unknown", "no result {id}"))
+        Ok(require!(
+            self.tasks.runs.get(&id),
+            "result_unknown",
+            "no result {id}"
+        ))
     }
 
     /// True if this job was created by running a task.
@@ -35,13 +45,22 @@ impl Ledger {
 
     /// The images that gateways have to import.
     pub fn new_images(&self) -> impl Iterator<Item = &str> {
-        let is_new = |task: &&Task| matches!(task.status, TaskStatus::Submitted | TaskStatus::Importing);
-        self.tasks.tasks.values().filter(is_new).map(|task| &*task.repository)
+        let is_new =
+            |task: &&Task| matches!(task.status, TaskStatus::Submitted | TaskStatus::Importing);
+        self.tasks
+            .tasks
+            .values()
+            .filter(is_new)
+            .map(|task| &*task.repository)
     }
 
     /// The owner of a task that waits for an image from this registry.
     pub fn importer_from(&self, task: u64, registry: &str) -> Option<Name> {
-        let task = self.tasks.tasks.get(&task).filter(|task| task.status == TaskStatus::Importing)?;
+        let task = self
+            .tasks
+            .tasks
+            .get(&task)
+            .filter(|task| task.status == TaskStatus::Importing)?;
         (registry_of(&task.repository) == registry).then_some(task.owner)
     }
 
@@ -52,7 +71,12 @@ impl Ledger {
 
     /// True if all tasks with this image are private to others than `account`.
     pub fn is_image_private(&self, digest: Digest, account: AccountId) -> bool {
-        let mut tasks = self.tasks.tasks.values().filter(|task| task.digest == Some(digest)).peekable();
+        let mut tasks = self
+            .tasks
+            .tasks
+            .values()
+            .filter(|task| task.digest == Some(digest))
+            .peekable();
         let is_hidden = |task: &Task| task.is_private && task.owner != Name::of(account);
         !account.is_operators() && tasks.peek().is_some() && tasks.all(is_hidden)
     }
@@ -69,18 +93,28 @@ impl Ledger {
             let stored = task.previous.as_ref().unwrap_or(&task.repository);
             !task.is_program && !task.is_private && whole_repository(stored).as_ref() == Ok(&whole)
         };
-        self.tasks.tasks.values().find(is_it).and_then(|task| Some((task.digest?, task.size)))
+        self.tasks
+            .tasks
+            .values()
+            .find(is_it)
+            .and_then(|task| Some((task.digest?, task.size)))
     }
 
     /// The images that a signed command names, if it creates or refreshes a task, or registers a reservation.
     pub fn images_in(command: &[u8]) -> Vec<String> {
-        let Ok(command) = SignedCommand::decode(command) else { return Vec::new() };
+        let Ok(command) = SignedCommand::decode(command) else {
+            return Vec::new();
+        };
         if command.kind == Kind::RegisterReservation as u16 {
             return Self::reserved_images(command.body);
         }
         let repository = match Kind::from_number(command.kind) {
-            Some(Kind::CreateTask) => creation(command.body).ok().map(|(repository, ..)| repository),
-            Some(Kind::RefreshTask) => refresh(command.body).ok().map(|(_, repository, _)| repository),
+            Some(Kind::CreateTask) => creation(command.body)
+                .ok()
+                .map(|(repository, ..)| repository),
+            Some(Kind::RefreshTask) => refresh(command.body)
+                .ok()
+                .map(|(_, repository, _)| repository),
             _ => None,
         };
         repository.into_iter().collect()
@@ -88,7 +122,9 @@ impl Ledger {
 
     /// The account that a command acts for. Only gateways and operators may name an account other than their own.
     fn acting_for(&self, sender: Name, other: Option<Name>) -> Result<Name> {
-        let Some(other) = other.filter(|other| *other != sender) else { return Ok(sender) };
+        let Some(other) = other.filter(|other| *other != sender) else {
+            return Ok(sender);
+        };
         ensure!(
             self.accounts.has_roles(sender, OPERATOR | GATEWAY),
             "not_authorized",
@@ -101,7 +137,11 @@ impl Ledger {
     fn expect_owner(&self, id: u64, sender: Name, other: Option<Name>) -> Result<()> {
         let (account, owner) = (self.acting_for(sender, other)?, self.task(id)?.owner);
         let may_change = owner == account || self.accounts.has_roles(account, OPERATOR);
-        ensure!(may_change, "not_authorized", "only '{owner}' or an operator may change task {id}");
+        ensure!(
+            may_change,
+            "not_authorized",
+            "only '{owner}' or an operator may change task {id}"
+        );
         Ok(())
     }
 
@@ -110,14 +150,30 @@ impl Ledger {
         let (repository, name, key, other) = creation(body)?;
         let sender = self.acting_for(sender, other)?;
         let whole = whole_repository(&repository)?;
-        let name = if name.is_empty() { repository.clone() } else { name };
-        let is_valid = (1..=100).contains(&name.chars().count()) && !name.contains(|c: char| c < ' ' || c == '\u{7f}');
-        ensure!(is_valid, "name_invalid", "name must have 1 to 100 characters");
+        let name = if name.is_empty() {
+            repository.clone()
+        } else {
+            name
+        };
+        let is_valid = (1..=100).contains(&name.chars().count())
+            && !name.contains(|c: char| c < ' ' || c == '\u{7f}');
+        ensure!(
+            is_valid,
+            "name_invalid",
+            "name must have 1 to 100 characters"
+        );
         let now = self.epoch();
         let is_same = |task: &Task| has_image(task, &whole);
-        let find = |test: &dyn Fn(&Task) -> bool| self.tasks.tasks.iter().find(|(_, task)| test(task));
-        if let Some((id, task)) = find(&|task| !key.is_empty() && (task.owner, &task.key) == (sender, &key)) {
-            ensure!(is_same(task) && task.name == name, "idempotency_conflict", "key was used with another body");
+        let find =
+            |test: &dyn Fn(&Task) -> bool| self.tasks.tasks.iter().find(|(_, task)| test(task));
+        if let Some((id, task)) =
+            find(&|task| !key.is_empty() && (task.owner, &task.key) == (sender, &key))
+        {
+            ensure!(
+                is_same(task) && task.name == name,
+                "idempotency_conflict",
+                "key was used with another body"
+            );
             return Ok(*id);
         }
         if let Some((id, task)) = find(&is_same) {
@@ -126,7 +182,12 @@ impl Ledger {
             let task = self.tasks.tasks.get_mut(&id).expect("found above");
             (task.status, task.error, task.updated) = (TaskStatus::Submitted, String::new(), now);
             task.imports += 1;
-            emit!(self, "task.status", task = id, status = TaskStatus::Submitted.word());
+            emit!(
+                self,
+                "task.status",
+                task = id,
+                status = TaskStatus::Submitted.word()
+            );
             return Ok(id);
         }
         if let Some((id, _)) = find(&|task| task.name == name) {
@@ -135,8 +196,16 @@ impl Ledger {
         self.make_room_for_task(sender)?;
         let id = self.tasks.last_task + 1;
         self.tasks.last_task = id;
-        let task =
-            Task { repository, name, owner: sender, imports: 1, created: now, updated: now, key, ..Task::default() };
+        let task = Task {
+            repository,
+            name,
+            owner: sender,
+            imports: 1,
+            created: now,
+            updated: now,
+            key,
+            ..Task::default()
+        };
         self.tasks.tasks.insert(id, task);
         emit!(self, "task.created", task = id);
         Ok(id)
@@ -152,13 +221,22 @@ impl Ledger {
         if !is_full && !has_many {
             return Ok(());
         }
-        let gives_way = |task: &Task| task.status == TaskStatus::Error && (!has_many || task.owner == sender);
-        let oldest = tasks.iter().filter(|(_, task)| gives_way(task)).min_by_key(|(_, task)| task.updated);
+        let gives_way =
+            |task: &Task| task.status == TaskStatus::Error && (!has_many || task.owner == sender);
+        let oldest = tasks
+            .iter()
+            .filter(|(_, task)| gives_way(task))
+            .min_by_key(|(_, task)| task.updated);
         let detail = match has_many {
             true => format!("'{sender}' has {TASKS_PER_ACCOUNT_MAX} tasks, which is the limit"),
             false => format!("there are {TASKS_MAX} tasks, which is the limit"),
         };
-        let id = *require!(oldest, "limit_invalid", "{detail}: remove one with zg task remove").0;
+        let id = *require!(
+            oldest,
+            "limit_invalid",
+            "{detail}: remove one with zg task remove"
+        )
+        .0;
         self.tasks.tasks.remove(&id);
         emit!(self, "task.removed", task = id);
         Ok(())
@@ -177,9 +255,17 @@ impl Ledger {
     pub(crate) fn refresh_task(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (id, repository, other) = refresh(body)?;
         self.expect_owner(id, sender, other)?;
-        let repository = if repository.is_empty() { self.task(id)?.repository.clone() } else { repository };
+        let repository = if repository.is_empty() {
+            self.task(id)?.repository.clone()
+        } else {
+            repository
+        };
         let whole = whole_repository(&repository)?;
-        if let Some((taken, _)) = self.tasks.tasks.iter().find(|(other, task)| **other != id && has_image(task, &whole))
+        if let Some((taken, _)) = self
+            .tasks
+            .tasks
+            .iter()
+            .find(|(other, task)| **other != id && has_image(task, &whole))
         {
             reject!("repository_exists", "{repository} is task {taken}");
         }
@@ -191,22 +277,42 @@ impl Ledger {
         }
         (task.status, task.error, task.updated) = (TaskStatus::Submitted, String::new(), updated);
         task.imports += 1;
-        emit!(self, "task.status", task = id, status = TaskStatus::Submitted.word());
+        emit!(
+            self,
+            "task.status",
+            task = id,
+            status = TaskStatus::Submitted.word()
+        );
         Ok(())
     }
 
     pub(crate) fn set_task_status(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (id, next, digest, size, error, import) = unpack(body, |from| {
             let (id, next) = (from.u64(), from.one_of(TaskStatus::ALL));
-            let (digest, size, error) = (from.optional(|from| from.array()), from.u64(), from.text(0..=512));
-            (id, next, digest, size, error, from.appended(|from| from.u64()))
+            let (digest, size, error) = (
+                from.optional(|from| from.array()),
+                from.u64(),
+                from.text(0..=512),
+            );
+            (
+                id,
+                next,
+                digest,
+                size,
+                error,
+                from.appended(|from| from.u64()),
+            )
         })?;
         ensure!(
             self.accounts.has_roles(sender, OPERATOR | GATEWAY),
             "not_authorized",
             "'{sender}' is neither a gateway nor an operator"
         );
-        let Task { status: before, imports, .. } = *self.task(id)?;
+        let Task {
+            status: before,
+            imports,
+            ..
+        } = *self.task(id)?;
         // A slow gateway must not report the old image after a refresh.
         ensure!(
             import.is_none_or(|import| import == imports),
@@ -214,7 +320,13 @@ impl Ledger {
             "stale status: the current import of task {id} is {imports}"
         );
         let may_change = before.may_become(next) && (next == TaskStatus::Ready) == digest.is_some();
-        ensure!(may_change, "state_invalid", "task {id} is {} and cannot become {}", before.word(), next.word());
+        ensure!(
+            may_change,
+            "state_invalid",
+            "task {id} is {} and cannot become {}",
+            before.word(),
+            next.word()
+        );
         let updated = self.epoch();
         let task = self.tasks.tasks.get_mut(&id).expect("found above");
         (task.status, task.updated) = (next, updated);
@@ -227,7 +339,8 @@ impl Ledger {
             TaskStatus::Error => match task.previous.take() {
                 Some(previous) => {
                     (task.status, task.repository) = (TaskStatus::Ready, previous);
-                    task.error = format!("the refresh failed, and the previous image stays: {error}");
+                    task.error =
+                        format!("the refresh failed, and the previous image stays: {error}");
                 }
                 None => task.error = error,
             },
@@ -239,16 +352,42 @@ impl Ledger {
     }
 
     /// Adds a run. Returns its id and the id of its first execution (a "detail" in the API).
-    pub(crate) fn run_task(&mut self, sender: Name, command: &Digest, body: &[u8]) -> Result<(u64, u64)> {
+    pub(crate) fn run_task(
+        &mut self,
+        sender: Name,
+        command: &Digest,
+        body: &[u8],
+    ) -> Result<(u64, u64)> {
         let run = self.check_run(sender, command, body)?;
         if let Some(id) = self.tasks.runs_by_key.get(&run.key) {
             let known = &self.tasks.runs[id];
-            let request = |it: &TaskRun| (it.task, it.times, it.command.clone(), it.parameters.clone(), it.researcher);
-            ensure!(request(known) == request(&run), "idempotency_conflict", "key was used with another body");
+            let request = |it: &TaskRun| {
+                (
+                    it.task,
+                    it.times,
+                    it.command.clone(),
+                    it.parameters.clone(),
+                    it.researcher,
+                )
+            };
+            ensure!(
+                request(known) == request(&run),
+                "idempotency_conflict",
+                "key was used with another body"
+            );
             return Ok((*id, known.first_detail));
         }
-        ensure!(!self.has_run(run.job), "nonce_replayed", "another key of '{sender}' has sent the same command");
-        let TaskRun { task, times, first_detail, .. } = run;
+        ensure!(
+            !self.has_run(run.job),
+            "nonce_replayed",
+            "another key of '{sender}' has sent the same command"
+        );
+        let TaskRun {
+            task,
+            times,
+            first_detail,
+            ..
+        } = run;
         let id = self.tasks.insert(run);
         emit!(self, "result.created", result = id, task, times);
         Ok((id, first_detail))
@@ -259,35 +398,83 @@ impl Ledger {
         let (task, times, command, parameters, researcher, key) = unpack(body, |from| {
             let (task, times) = (from.u64(), from.u64());
             let command = from.list(4, |from| from.any_text().to_owned());
-            let parameters = from.list(8, |from| (from.any_text().to_owned(), from.any_text().to_owned()));
-            (task, times, command, parameters, from.optional(|from| from.name()), from.text(0..=64))
+            let parameters = from.list(8, |from| {
+                (from.any_text().to_owned(), from.any_text().to_owned())
+            });
+            (
+                task,
+                times,
+                command,
+                parameters,
+                from.optional(|from| from.name()),
+                from.text(0..=64),
+            )
         })?;
         let is_allowed = (1..=TIMES_MAX).contains(&times);
-        ensure!(is_allowed, "times_invalid", "times must be an integer from 1 to {TIMES_MAX}");
-        let texts = command.iter().chain(parameters.iter().flat_map(|(name, value)| [name, value]));
+        ensure!(
+            is_allowed,
+            "times_invalid",
+            "times must be an integer from 1 to {TIMES_MAX}"
+        );
+        let texts = command
+            .iter()
+            .chain(parameters.iter().flat_map(|(name, value)| [name, value]));
         let (size, max) = (texts.map(String::len).sum::<usize>(), COMMAND_SIZE_MAX);
-        ensure!(size <= max, "command_invalid", "command and parameters take {size} bytes, at most {max}");
-        parameters.iter().try_for_each(|(name, _)| check_parameter(name))?;
+        ensure!(
+            size <= max,
+            "command_invalid",
+            "command and parameters take {size} bytes, at most {max}"
+        );
+        parameters
+            .iter()
+            .try_for_each(|(name, _)| check_parameter(name))?;
         if let Some(researcher) = researcher {
             self.accounts.expect(researcher)?;
             // The researcher pays. A gateway has authenticated the caller.
-            let may_pay = researcher == sender || self.accounts.has_roles(sender, OPERATOR | GATEWAY);
+            let may_pay =
+                researcher == sender || self.accounts.has_roles(sender, OPERATOR | GATEWAY);
             ensure!(may_pay, "not_authorized", "researcher must be the caller");
         }
         let status = self.task(task)?.status;
         // A repeated request gets its original answer, even during a refresh.
         let is_repeated = self.tasks.runs_by_key.contains_key(&(sender, key.clone()));
-        ensure!(status == TaskStatus::Ready || is_repeated, "task_not_ready", "task {task} is {}", status.word());
-        let (job, submitted_us, first_detail) = (job_of(command_digest), self.epoch_us, self.tasks.last_detail + 1);
+        ensure!(
+            status == TaskStatus::Ready || is_repeated,
+            "task_not_ready",
+            "task {task} is {}",
+            status.word()
+        );
+        let (job, submitted_us, first_detail) = (
+            job_of(command_digest),
+            self.epoch_us,
+            self.tasks.last_detail + 1,
+        );
         let (key, end) = ((sender, key), None);
-        Ok(TaskRun { task, command, parameters, times, researcher, job, submitted_us, first_detail, end, key })
+        Ok(TaskRun {
+            task,
+            command,
+            parameters,
+            times,
+            researcher,
+            job,
+            submitted_us,
+            first_detail,
+            end,
+            key,
+        })
     }
 
     /// Sets the result of a run whose job has ended. Other jobs are ignored.
     pub fn end_run(&mut self, job: [u8; 16], end: TaskRunEnd, epoch_us: u64) -> Applied {
-        let Some(id) = self.tasks.runs_by_job.get(&job).copied() else { return self.unchanged(Ok(())) };
+        let Some(id) = self.tasks.runs_by_job.get(&job).copied() else {
+            return self.unchanged(Ok(()));
+        };
         self.advance_time(epoch_us);
-        self.tasks.runs.get_mut(&id).expect("indexed by its job").end = Some(end);
+        self.tasks
+            .runs
+            .get_mut(&id)
+            .expect("indexed by its job")
+            .end = Some(end);
         emit!(self, "result.status", result = id, finished = end.finished);
         self.finish(LedgerInput::RunEnded(job, end))
     }
@@ -297,13 +484,24 @@ impl Ledger {
 fn creation(body: &[u8]) -> Result<(String, String, String, Option<Name>)> {
     unpack(body, |from| {
         let (repository, name) = (from.any_text().to_owned(), from.any_text().to_owned());
-        (repository, name, from.text(0..=64), from.appended(|from| from.name()))
+        (
+            repository,
+            name,
+            from.text(0..=64),
+            from.appended(|from| from.name()),
+        )
     })
 }
 
 /// The arguments of `task_refresh`: task, repository, and the account that it acts for.
 fn refresh(body: &[u8]) -> Result<(u64, String, Option<Name>)> {
-    unpack(body, |from| (from.u64(), from.any_text().to_owned(), from.optional(|from| from.name())))
+    unpack(body, |from| {
+        (
+            from.u64(),
+            from.any_text().to_owned(),
+            from.optional(|from| from.name()),
+        )
+    })
 }
 
 /// True if the task uses the image reference `whole`, or would revert to it if its refresh failed.
@@ -315,9 +513,19 @@ fn has_image(task: &Task, whole: &str) -> bool {
 
 fn check_parameter(name: &str) -> Result<()> {
     let is_letter = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let is_name = !name.is_empty() && name.bytes().all(is_letter) && !name.starts_with(|c: char| c.is_ascii_digit());
-    ensure!(is_name, "parameter_invalid", "'{name}' is not a valid variable name");
-    ensure!(!name.starts_with("ZG_"), "parameter_invalid", "{name} is reserved");
+    let is_name = !name.is_empty()
+        && name.bytes().all(is_letter)
+        && !name.starts_with(|c: char| c.is_ascii_digit());
+    ensure!(
+        is_name,
+        "parameter_invalid",
+        "'{name}' is not a valid variable name"
+    );
+    ensure!(
+        !name.starts_with("ZG_"),
+        "parameter_invalid",
+        "{name} is reserved"
+    );
     Ok(())
 }
 
@@ -327,7 +535,14 @@ pub(crate) fn without_private_arguments(body: &[u8]) -> Vec<u8> {
         let (task, times) = (from.u64(), from.u64());
         from.list(4, |from| from.any_text());
         from.list(8, |from| (from.any_text(), from.any_text()));
-        (task, times, 0_u32, 0_u32, from.optional(|from| from.name()), from.text(0..=64))
+        (
+            task,
+            times,
+            0_u32,
+            0_u32,
+            from.optional(|from| from.name()),
+            from.text(0..=64),
+        )
     });
     crate::packed::pack(&public.expect("the command was applied"))
 }

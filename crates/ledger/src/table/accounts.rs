@@ -47,8 +47,16 @@ pub struct AccountKey {
 impl Account {
     /// An account with at most one key.
     pub(crate) fn with_key(key: Option<PublicKey>) -> Self {
-        let keys = key.map(|pubkey| AccountKey { pubkey, login: None, last_nonce: 0 });
-        Self { keys: keys.into_iter().collect(), has_had_key: key.is_some(), ..Self::default() }
+        let keys = key.map(|pubkey| AccountKey {
+            pubkey,
+            login: None,
+            last_nonce: 0,
+        });
+        Self {
+            keys: keys.into_iter().collect(),
+            has_had_key: key.is_some(),
+            ..Self::default()
+        }
     }
 
     /// The newest key that can sign.
@@ -58,12 +66,23 @@ impl Account {
 
     /// The highest nonce of its keys. Any of them accepts a higher one.
     pub fn last_nonce(&self) -> u64 {
-        self.keys.iter().map(|key| key.last_nonce).max().unwrap_or(0)
+        self.keys
+            .iter()
+            .map(|key| key.last_nonce)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The key that has made a signature, if it is one of the account's.
-    pub(crate) fn signer_of(&self, message: &[u8], signature: &SignatureBytes) -> Option<&AccountKey> {
-        self.keys.iter().rev().find(|key| is_signed_by(&key.pubkey, message, signature))
+    pub(crate) fn signer_of(
+        &self,
+        message: &[u8],
+        signature: &SignatureBytes,
+    ) -> Option<&AccountKey> {
+        self.keys
+            .iter()
+            .rev()
+            .find(|key| is_signed_by(&key.pubkey, message, signature))
     }
 }
 
@@ -88,9 +107,18 @@ impl Accounts {
     /// Adds an account and returns its tid. Name and key must be new.
     pub(crate) fn open(&mut self, name: Name, account: Account) -> u32 {
         let tid = self.by_tid.len() as u32 + 1;
-        let is_key_new = account.keys.iter().all(|key| self.by_key.insert(key.pubkey, name).is_none());
-        let is_name_new = self.by_name.insert(name, Account { tid, ..account }).is_none();
-        assert!(is_name_new && is_key_new, "'{name}' or its key belongs to another account");
+        let is_key_new = account
+            .keys
+            .iter()
+            .all(|key| self.by_key.insert(key.pubkey, name).is_none());
+        let is_name_new = self
+            .by_name
+            .insert(name, Account { tid, ..account })
+            .is_none();
+        assert!(
+            is_name_new && is_key_new,
+            "'{name}' or its key belongs to another account"
+        );
         self.by_tid.push(name);
         tid
     }
@@ -100,18 +128,29 @@ impl Accounts {
     }
 
     pub(crate) fn has_roles(&self, name: Name, roles: u16) -> bool {
-        self.by_name.get(&name).is_some_and(|account| account.roles & roles != 0)
+        self.by_name
+            .get(&name)
+            .is_some_and(|account| account.roles & roles != 0)
     }
 
     pub(crate) fn expect(&self, name: Name) -> Result<&Account> {
-        Ok(require!(self.by_name.get(&name), "account_unknown", "there is no account '{name}'"))
+        Ok(require!(
+            self.by_name.get(&name),
+            "account_unknown",
+            "there is no account '{name}'"
+        ))
     }
 
     pub(crate) fn check_invariants(&self) {
         assert_eq!(self.by_name.len(), self.by_tid.len());
         for (name, account) in &self.by_name {
             assert_eq!(self.name_of(account.tid), Some(*name));
-            assert!(account.keys.iter().all(|key| self.by_key.get(&key.pubkey) == Some(name)));
+            assert!(
+                account
+                    .keys
+                    .iter()
+                    .all(|key| self.by_key.get(&key.pubkey) == Some(name))
+            );
         }
     }
 }

@@ -100,7 +100,9 @@ impl Agreement {
     }
 
     pub(crate) fn worker(&mut self, account: Name) -> Option<&mut AgreementWorker> {
-        self.workers.iter_mut().find(|worker| worker.account == account)
+        self.workers
+            .iter_mut()
+            .find(|worker| worker.account == account)
     }
 
     /// The workers whose leases have not ended.
@@ -110,11 +112,16 @@ impl Agreement {
 
     /// The leases of its workers and testers.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
-        self.workers.iter().map(|worker| worker.lease).chain(self.testers.iter().map(|tester| tester.lease))
+        self.workers
+            .iter()
+            .map(|worker| worker.lease)
+            .chain(self.testers.iter().map(|tester| tester.lease))
     }
 }
 
 /// The output that more than half of `requested` runs have produced, if any.
 pub fn majority<T: PartialEq>(outputs: &[T], requested: usize) -> Option<&T> {
-    outputs.iter().find(|output| outputs.iter().filter(|other| other == output).count() * 2 > requested)
+    outputs
+        .iter()
+        .find(|output| outputs.iter().filter(|other| other == output).count() * 2 > requested)
 }

@@ -22,9 +22,19 @@ worded!(
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Work {
     /// CPU time in microseconds. `job` is the number of the job; 0 = recorded by hand.
-    Job { job: u64, role: ContributorRole, time: u64, rate: Rate },
+    Job {
+        job: u64,
+        role: ContributorRole,
+        time: u64,
+        rate: Rate,
+    },
     /// The time for which a lease was held in microseconds, its price for an hour, and the smallest units paid.
-    Lease { usage: LeaseUse, time: u64, price: Rate, paid: i64 },
+    Lease {
+        usage: LeaseUse,
+        time: u64,
+        price: Rate,
+        paid: i64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
@@ -61,8 +71,14 @@ impl Work {
     pub(crate) fn payer(&self) -> Payer {
         match self {
             Self::Job { .. } => Payer::Protocol,
-            Self::Lease { usage: LeaseUse::Agreement(_) | LeaseUse::Testing(_), .. } => Payer::Market,
-            Self::Lease { usage: LeaseUse::Reservation(_), .. } => Payer::Reservation,
+            Self::Lease {
+                usage: LeaseUse::Agreement(_) | LeaseUse::Testing(_),
+                ..
+            } => Payer::Market,
+            Self::Lease {
+                usage: LeaseUse::Reservation(_),
+                ..
+            } => Payer::Reservation,
         }
     }
 
@@ -81,12 +97,49 @@ impl Work {
     /// The sum of two payments for the same job or lease. `None` if they are for different things.
     fn plus(self, more: Self) -> Option<Self> {
         match (self, more) {
-            (Self::Job { job, role, time, rate }, Self::Job { time: added, .. }) if job != 0 => {
-                let is_same = more == Self::Job { job, role, time: added, rate };
-                is_same.then_some(Self::Job { job, role, time: time.checked_add(added)?, rate })
+            (
+                Self::Job {
+                    job,
+                    role,
+                    time,
+                    rate,
+                },
+                Self::Job { time: added, .. },
+            ) if job != 0 => {
+                let is_same = more
+                    == Self::Job {
+                        job,
+                        role,
+                        time: added,
+                        rate,
+                    };
+                is_same.then_some(Self::Job {
+                    job,
+                    role,
+                    time: time.checked_add(added)?,
+                    rate,
+                })
             }
-            (Self::Lease { usage, time, price, paid }, Self::Lease { time: added, paid: more_paid, .. }) => {
-                let is_same = more == Self::Lease { usage, time: added, price, paid: more_paid };
+            (
+                Self::Lease {
+                    usage,
+                    time,
+                    price,
+                    paid,
+                },
+                Self::Lease {
+                    time: added,
+                    paid: more_paid,
+                    ..
+                },
+            ) => {
+                let is_same = more
+                    == Self::Lease {
+                        usage,
+                        time: added,
+                        price,
+                        paid: more_paid,
+                    };
                 is_same.then_some(Self::Lease {
                     usage,
                     time: time.checked_add(added)?,
@@ -102,18 +155,33 @@ impl Work {
 impl Earnings {
     /// Adds a payment to the histories of both sides. Those for the same job or lease are one entry.
     pub(crate) fn add(&mut self, earning: Earning) {
-        let Earning { customer, account, work, .. } = earning;
+        let Earning {
+            customer,
+            account,
+            work,
+            ..
+        } = earning;
         for side in BTreeSet::from([customer, account]) {
             let recent = self.recent.entry(side).or_default();
-            let is_between = |known: &Earning| (known.customer, known.account) == (customer, account);
-            let same = recent.iter().rposition(|known| is_between(known) && known.work.plus(work).is_some());
+            let is_between =
+                |known: &Earning| (known.customer, known.account) == (customer, account);
+            let same = recent
+                .iter()
+                .rposition(|known| is_between(known) && known.work.plus(work).is_some());
             let sum = same.and_then(|position| recent.remove(position)?.work.plus(work));
             if recent.len() == RECENT_MAX {
                 recent.pop_front();
             }
-            recent.push_back(Earning { work: sum.unwrap_or(work), ..earning });
+            recent.push_back(Earning {
+                work: sum.unwrap_or(work),
+                ..earning
+            });
         }
-        let relation = Relation { customer, account, symbol: work.symbol().raw() };
+        let relation = Relation {
+            customer,
+            account,
+            symbol: work.symbol().raw(),
+        };
         let total = &mut self.totals.entry(relation).or_default()[earning.work.payer() as usize];
         *total = total.plus(earning.work.earned());
     }

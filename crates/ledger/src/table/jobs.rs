@@ -28,11 +28,21 @@ pub struct Contribution {
 
 impl Contribution {
     pub(crate) fn add(self, time: u64) -> Result<Self> {
-        let Self { total_time: before, unpaid_time } = self;
+        let Self {
+            total_time: before,
+            unpaid_time,
+        } = self;
         let total_time = before.checked_add(time).filter(|sum| *sum <= TIME_MAX);
-        let total_time = require!(total_time, "time_overflow", "{before} us plus {time} us exceeds 2^63 - 1");
+        let total_time = require!(
+            total_time,
+            "time_overflow",
+            "{before} us plus {time} us exceeds 2^63 - 1"
+        );
         // This cannot overflow: unpaid time is a part of the total.
-        Ok(Self { total_time, unpaid_time: unpaid_time + time })
+        Ok(Self {
+            total_time,
+            unpaid_time: unpaid_time + time,
+        })
     }
 }
 
@@ -57,20 +67,43 @@ pub(crate) struct Metered {
 }
 
 impl Jobs {
-    pub(crate) fn find(&self, role: ContributorRole, contributor: Name, researcher: Name) -> Result<Contribution> {
-        let found = self.contributions.get(&(role, contributor, researcher)).copied();
-        Ok(require!(found, "not_registered", "'{contributor}' is not a {} of '{researcher}'", role.word()))
+    pub(crate) fn find(
+        &self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+    ) -> Result<Contribution> {
+        let found = self
+            .contributions
+            .get(&(role, contributor, researcher))
+            .copied();
+        Ok(require!(
+            found,
+            "not_registered",
+            "'{contributor}' is not a {} of '{researcher}'",
+            role.word()
+        ))
     }
 
     /// Notes that recorded time has been paid.
-    pub(crate) fn settle(&mut self, role: ContributorRole, contributor: Name, researcher: Name, time: u64) {
+    pub(crate) fn settle(
+        &mut self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+        time: u64,
+    ) {
         if let Some(contribution) = self.contributions.get_mut(&(role, contributor, researcher)) {
             contribution.unpaid_time -= time;
         }
     }
 
     pub(crate) fn check_invariants(&self) {
-        assert!(self.contributions.values().all(|it| it.unpaid_time <= it.total_time && it.total_time <= TIME_MAX));
+        assert!(
+            self.contributions
+                .values()
+                .all(|it| it.unpaid_time <= it.total_time && it.total_time <= TIME_MAX)
+        );
         self.shards.check_invariants();
     }
 }

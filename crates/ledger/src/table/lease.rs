@@ -63,10 +63,12 @@ impl LeaseTable {
 
     /// The agreement that holds the whole node, if any.
     pub(crate) fn agreement_on(&self, node: NodeUuid) -> Option<Address> {
-        self.open_ones().filter(|lease| lease.node == node).find_map(|lease| match lease.usage {
-            LeaseUse::Agreement(address) => Some(address),
-            LeaseUse::Testing(_) | LeaseUse::Reservation(_) => None,
-        })
+        self.open_ones()
+            .filter(|lease| lease.node == node)
+            .find_map(|lease| match lease.usage {
+                LeaseUse::Agreement(address) => Some(address),
+                LeaseUse::Testing(_) | LeaseUse::Reservation(_) => None,
+            })
     }
 
     /// True if no part of the node is leased.
@@ -76,8 +78,14 @@ impl LeaseTable {
 
     pub(crate) fn check_invariants(&self) {
         for (id, lease) in &self.all {
-            assert!(self.open.contains(id) || lease.escrow == 0, "lease {id} has ended, but holds money");
-            assert!(lease.paid as i64 <= lease.price.earned(lease.held_us).units(), "lease {id} has paid too much");
+            assert!(
+                self.open.contains(id) || lease.escrow == 0,
+                "lease {id} has ended, but holds money"
+            );
+            assert!(
+                lease.paid as i64 <= lease.price.earned(lease.held_us).units(),
+                "lease {id} has paid too much"
+            );
         }
     }
 }

@@ -103,12 +103,20 @@ impl Offer {
     pub(crate) fn unit_prices(&self) -> [u64; 3] {
         match self.prices {
             Prices::Hourly { cpu, memory, disk } => [cpu, memory, disk],
-            Prices::PerBlock(price) => [(price * HOUR_BLOCKS).div_ceil(self.machine.cpus.max(1).into()), 0, 0],
+            Prices::PerBlock(price) => [
+                (price * HOUR_BLOCKS).div_ceil(self.machine.cpus.max(1).into()),
+                0,
+                0,
+            ],
         }
     }
 
     pub(crate) fn capacity(&self) -> NodeCapacity {
-        NodeCapacity { cpu: self.machine.cpus.into(), memory: self.machine.memory, disk: self.disk }
+        NodeCapacity {
+            cpu: self.machine.cpus.into(),
+            memory: self.machine.memory,
+            disk: self.disk,
+        }
     }
 
     /// The price of an hour of these resources.
@@ -121,19 +129,27 @@ impl Offer {
     /// The price of an hour of all its CPUs and memory.
     pub(crate) fn whole_price(&self) -> Rate {
         match self.prices {
-            Prices::Hourly { .. } => self.price_of(NodeCapacity { disk: 0, ..self.capacity() }),
+            Prices::Hourly { .. } => self.price_of(NodeCapacity {
+                disk: 0,
+                ..self.capacity()
+            }),
             Prices::PerBlock(price) => Rate::of_money((price * HOUR_BLOCKS).into()),
         }
     }
 
     /// The price of an hour of one CPU.
     pub(crate) fn cpu_price(&self) -> Rate {
-        self.price_of(NodeCapacity { cpu: 1, ..NodeCapacity::default() })
+        self.price_of(NodeCapacity {
+            cpu: 1,
+            ..NodeCapacity::default()
+        })
     }
 }
 
 /// An account's record as a worker and as a tester. It is never deleted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize,
+)]
 pub struct Reputation {
     pub agreements: u64,
     pub passed: u64,
@@ -167,20 +183,40 @@ pub(crate) struct Market {
 
 impl Market {
     pub(crate) fn new(rules: MarketRules) -> Self {
-        Self { rules, ..Self::default() }
+        Self {
+            rules,
+            ..Self::default()
+        }
     }
 
     /// An amount of the market's token.
     pub(crate) fn money(&self, amount: u64) -> Asset {
-        Asset { amount: amount as i64, symbol: self.rules.token.1 }
+        Asset {
+            amount: amount as i64,
+            symbol: self.rules.token.1,
+        }
     }
 
     /// Finds the offer of a seller by the name or the `node_id` of its node. Empty = the seller's only offer.
     pub(crate) fn offer_of(&self, seller: Name, node: &str) -> Result<&Offer> {
-        let is_named = |offer: &&Offer| node.is_empty() || offer.machine.name == node || offer.machine.node_id == node;
-        let mut found = self.offers.values().filter(|offer| offer.seller == seller).filter(is_named);
-        let of_node = if node.is_empty() { String::new() } else { format!(" for a node '{node}'") };
-        let offer = require!(found.next(), "worker_unknown", "'{seller}' has no offer{of_node}: see zg node offer");
+        let is_named = |offer: &&Offer| {
+            node.is_empty() || offer.machine.name == node || offer.machine.node_id == node
+        };
+        let mut found = self
+            .offers
+            .values()
+            .filter(|offer| offer.seller == seller)
+            .filter(is_named);
+        let of_node = if node.is_empty() {
+            String::new()
+        } else {
+            format!(" for a node '{node}'")
+        };
+        let offer = require!(
+            found.next(),
+            "worker_unknown",
+            "'{seller}' has no offer{of_node}: see zg node offer"
+        );
         require!(
             found.next().is_none().then_some(()),
             "node_ambiguous",
@@ -191,11 +227,15 @@ impl Market {
 
     /// The offer of the node that orders call `node_id`.
     pub(crate) fn offer_by_id(&self, node_id: &str) -> Option<&Offer> {
-        self.offers.values().find(|offer| offer.machine.node_id == node_id)
+        self.offers
+            .values()
+            .find(|offer| offer.machine.node_id == node_id)
     }
 
     /// An agreement that is known to exist, because its address was just looked up.
     pub(crate) fn agreement(&mut self, address: Address) -> &mut Agreement {
-        self.agreements.get_mut(&address).expect("the agreement exists")
+        self.agreements
+            .get_mut(&address)
+            .expect("the agreement exists")
     }
 }

@@ -55,7 +55,9 @@ impl AdmittedWorker {
     /// The CPU time that can still be counted for work between `since` and `now`. All are microseconds.
     pub(crate) fn allowance(&self, since: u64, now: u64) -> u64 {
         let until = self.end.map_or(now, |(_, at)| now.min(at + STOPPING_US));
-        until.saturating_sub(self.counted_until_us.max(since)).saturating_mul(self.cpus.into())
+        until
+            .saturating_sub(self.counted_until_us.max(since))
+            .saturating_mul(self.cpus.into())
     }
 
     /// Uses up a part of the allowance.
@@ -74,14 +76,21 @@ pub(crate) struct Debt {
 
 impl Debt {
     pub(crate) fn add(&mut self, time: u64, due: Due) {
-        *self = Self { time: self.time.saturating_add(time), due: self.due.plus(due) };
+        *self = Self {
+            time: self.time.saturating_add(time),
+            due: self.due.plus(due),
+        };
     }
 
     /// Subtracts a payment. Returns the time that it paid for.
     pub(crate) fn pay(&mut self, units: i64, rate: Rate) -> u64 {
         let due = self.due.minus(Due::of(units));
         // A remainder below one unit stays due, but its time counts as paid.
-        let left = if due.units() == 0 { 0 } else { rate.time_for(due).min(self.time) };
+        let left = if due.units() == 0 {
+            0
+        } else {
+            rate.time_for(due).min(self.time)
+        };
         let paid = self.time - left;
         *self = Self { time: left, due };
         paid
@@ -107,20 +116,40 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn find(&self, owner: Name, researcher: Name) -> Result<&Protocol> {
         let protocol = self.protocols.get(&(owner, researcher));
-        Ok(require!(protocol, "protocol_unknown", "'{owner}' has no protocol for '{researcher}'"))
+        Ok(require!(
+            protocol,
+            "protocol_unknown",
+            "'{owner}' has no protocol for '{researcher}'"
+        ))
     }
 
     /// The debt of a researcher's protocols to a contributor, in the token of the first protocol that has a debt.
-    pub(crate) fn due_to(&self, role: ContributorRole, contributor: Name, researcher: Name) -> Option<Asset> {
+    pub(crate) fn due_to(
+        &self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+    ) -> Option<Asset> {
         let owners = self.owners.get(&researcher).into_iter().flatten();
         let debts = owners.filter_map(|owner| {
             let protocol = &self.protocols[&(*owner, researcher)];
             let units = protocol.debts.get(&(role, contributor))?.due.units();
-            Some(Asset { amount: units, ..protocol.fund }).filter(|due| due.amount > 0)
+            Some(Asset {
+                amount: units,
+                ..protocol.fund
+            })
+            .filter(|due| due.amount > 0)
         });
         debts.reduce(|sum, due| {
             let is_same = sum.symbol == due.symbol;
-            if is_same { Asset { amount: sum.amount.saturating_add(due.amount), ..sum } } else { sum }
+            if is_same {
+                Asset {
+                    amount: sum.amount.saturating_add(due.amount),
+                    ..sum
+                }
+            } else {
+                sum
+            }
         })
     }
 
@@ -128,8 +157,11 @@ impl Registry {
     pub(crate) fn main_of(&self, researcher: Name) -> Result<ProtocolKey> {
         let owners = self.owners.get(&researcher);
         let owners = require!(owners, "protocol_unknown", "'{researcher}' has no protocol");
-        let owner =
-            owners.get(&researcher).or(owners.first()).copied().expect("a researcher without owners is removed");
+        let owner = owners
+            .get(&researcher)
+            .or(owners.first())
+            .copied()
+            .expect("a researcher without owners is removed");
         Ok((owner, researcher))
     }
 
@@ -141,7 +173,10 @@ impl Registry {
     /// Removes a protocol that exists.
     pub(crate) fn remove(&mut self, key: ProtocolKey) {
         self.protocols.remove(&key);
-        let owners = self.owners.get_mut(&key.1).expect("each protocol has its owner here");
+        let owners = self
+            .owners
+            .get_mut(&key.1)
+            .expect("each protocol has its owner here");
         owners.remove(&key.0);
         if owners.is_empty() {
             self.owners.remove(&key.1);
@@ -149,8 +184,19 @@ impl Registry {
     }
 
     pub(crate) fn check_invariants(&self) {
-        let listed = self.owners.iter().flat_map(|(of, owners)| owners.iter().map(|owner| (*owner, *of)));
-        assert_eq!(listed.collect::<BTreeSet<_>>(), self.protocols.keys().copied().collect());
-        assert!(self.protocols.values().all(|protocol| protocol.fund.amount >= 0), "no fund is negative");
+        let listed = self
+            .owners
+            .iter()
+            .flat_map(|(of, owners)| owners.iter().map(|owner| (*owner, *of)));
+        assert_eq!(
+            listed.collect::<BTreeSet<_>>(),
+            self.protocols.keys().copied().collect()
+        );
+        assert!(
+            self.protocols
+                .values()
+                .all(|protocol| protocol.fund.amount >= 0),
+            "no fund is negative"
+        );
     }
 }

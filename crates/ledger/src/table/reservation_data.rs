@@ -47,7 +47,11 @@ const EPOCH: Shape = Number(0, u64::MAX);
 const SIZE: Shape = Number(1, u32::MAX as u64);
 const PORT: Shape = Number(0, u16::MAX as u64);
 const DISKS: Shape = Word(&["HDD", "SSD"]);
-const AGGREGATOR: Shape = Object(&[("addr", false, Text(ANY)), ("port", false, PORT), ("secret", false, Text(ANY))]);
+const AGGREGATOR: Shape = Object(&[
+    ("addr", false, Text(ANY)),
+    ("port", false, PORT),
+    ("secret", false, Text(ANY)),
+]);
 const SIGNING: Shape = Object(&[("signers", false, List(&TID)), ("quorum_min", false, TID)]);
 const CONTAINER: Shape = Object(&[
     ("workload_id", true, TID),
@@ -60,13 +64,28 @@ const CONTAINER: Shape = Object(&[
     ("secret_environment", false, Texts),
     ("entrypoint", false, Text(ANY)),
     ("interactive", false, Flag),
-    ("volumes", false, List(&Object(&[("volume_id", true, Text(ANY)), ("mountpoint", true, Text(ANY))]))),
+    (
+        "volumes",
+        false,
+        List(&Object(&[
+            ("volume_id", true, Text(ANY)),
+            ("mountpoint", true, Text(ANY)),
+        ])),
+    ),
     (
         "network_connection",
         false,
-        List(&Object(&[("network_id", true, Text(ANY)), ("ipaddress", false, Address), ("public_ip6", false, Flag)])),
+        List(&Object(&[
+            ("network_id", true, Text(ANY)),
+            ("ipaddress", false, Address),
+            ("public_ip6", false, Flag),
+        ])),
     ),
-    ("capacity", false, Object(&[("cpu", false, SIZE), ("memory", false, SIZE)])),
+    (
+        "capacity",
+        false,
+        Object(&[("cpu", false, SIZE), ("memory", false, SIZE)]),
+    ),
 ]);
 const VOLUME: Shape = Object(&[
     ("workload_id", true, TID),
@@ -189,19 +208,41 @@ impl ReservationData {
         let json = crate::json::parse(json)?;
         expect_known(&json, &RESERVATION, "")?;
         expect_shape(&json, &RESERVATION, "")?;
-        list(&json, "containers").iter().try_for_each(expect_container)?;
-        let of = |category: Category| list(&json, category.field().0).iter().map(move |it| workload(category, it));
+        list(&json, "containers")
+            .iter()
+            .try_for_each(expect_container)?;
+        let of = |category: Category| {
+            list(&json, category.field().0)
+                .iter()
+                .map(move |it| workload(category, it))
+        };
         let mut workloads: Vec<Workload> = Category::ALL.into_iter().flat_map(of).collect();
         workloads.sort_by_key(|workload| workload.id);
         let count = workloads.len();
-        ensure!(count > 0, "workloads_empty", "the reservation has no workloads");
-        let are_numbered = workloads.iter().map(|workload| workload.id).eq(1..=count as u32);
-        ensure!(are_numbered, "workload_ids_invalid", "workload ids must be 1 to {count}, without duplicates");
-        let ends = ["expiration_provisioning", "expiration_reservation"].map(|name| json[name].as_u64());
+        ensure!(
+            count > 0,
+            "workloads_empty",
+            "the reservation has no workloads"
+        );
+        let are_numbered = workloads
+            .iter()
+            .map(|workload| workload.id)
+            .eq(1..=count as u32);
+        ensure!(
+            are_numbered,
+            "workload_ids_invalid",
+            "workload ids must be 1 to {count}, without duplicates"
+        );
+        let ends =
+            ["expiration_provisioning", "expiration_reservation"].map(|name| json[name].as_u64());
         let [Some(expiration_provisioning), Some(expiration_reservation)] = ends else {
-            reject!("expiration_missing", "expiration_provisioning and expiration_reservation are required");
+            reject!(
+                "expiration_missing",
+                "expiration_provisioning and expiration_reservation are required"
+            );
         };
-        let are_ordered = epoch < expiration_provisioning && expiration_provisioning <= expiration_reservation;
+        let are_ordered =
+            epoch < expiration_provisioning && expiration_provisioning <= expiration_reservation;
         ensure!(
             are_ordered,
             "expiration_invalid",
@@ -212,8 +253,13 @@ impl ReservationData {
             "expiration_invalid",
             "expiration_provisioning must be at most a week ahead"
         );
-        let has_nodes = |it: &Workload| !it.nodes.is_empty() && !it.nodes.iter().any(String::is_empty);
-        ensure!(workloads.iter().all(has_nodes), "node_missing", "every workload needs a node_id");
+        let has_nodes =
+            |it: &Workload| !it.nodes.is_empty() && !it.nodes.iter().any(String::is_empty);
+        ensure!(
+            workloads.iter().all(has_nodes),
+            "node_missing",
+            "every workload needs a node_id"
+        );
         expect_volumes(&json, &workloads)?;
         Ok(Self {
             workloads,
@@ -233,13 +279,21 @@ pub(crate) fn secret_fields(order: &Value) -> Vec<(String, String)> {
     while let Some((field, value, is_secret)) = open.pop() {
         match value {
             Value::Array(items) => open.extend(items.iter().map(|item| (field, item, is_secret))),
-            Value::Object(members) if is_secret => open.extend(members.values().map(|it| (field, it, true))),
+            Value::Object(members) if is_secret => {
+                open.extend(members.values().map(|it| (field, it, true)))
+            }
             Value::Object(members) => {
                 let members = members.iter().filter(|(name, _)| *name != "environment");
-                open.extend(members.map(|(name, it)| (name.as_str(), it, SECRET_FIELDS.contains(&&**name))));
+                open.extend(
+                    members.map(|(name, it)| (name.as_str(), it, SECRET_FIELDS.contains(&&**name))),
+                );
             }
-            Value::String(text) if is_secret && !text.is_empty() => fields.push((field.to_owned(), text.clone())),
-            Value::Number(number) if is_secret => fields.push((field.to_owned(), number.to_string())),
+            Value::String(text) if is_secret && !text.is_empty() => {
+                fields.push((field.to_owned(), text.clone()))
+            }
+            Value::Number(number) if is_secret => {
+                fields.push((field.to_owned(), number.to_string()))
+            }
             Value::String(_) | Value::Number(_) | Value::Bool(_) | Value::Null => {}
         }
     }
@@ -255,9 +309,16 @@ fn workload(category: Category, json: &Value) -> Workload {
     let node = |json: &Value| json["node_id"].as_str().unwrap_or_default().to_owned();
     let nodes = match category {
         Category::Network => list(json, "network_resources").iter().map(node).collect(),
-        Category::Zdb | Category::Container | Category::Volume | Category::Kubernetes => vec![node(json)],
+        Category::Zdb | Category::Container | Category::Volume | Category::Kubernetes => {
+            vec![node(json)]
+        }
     };
-    Workload { id: number(&json["workload_id"]), category, nodes, farmer_tid: number(&json["farmer_tid"]) }
+    Workload {
+        id: number(&json["workload_id"]),
+        category,
+        nodes,
+        farmer_tid: number(&json["farmer_tid"]),
+    }
 }
 
 fn signing_request(json: &Value) -> SigningRequest {
@@ -282,12 +343,20 @@ fn expect_container(json: &Value) -> Result<()> {
 
 /// Checks that a mount of volume `-k` refers to volume k of the same reservation.
 fn expect_volumes(json: &Value, workloads: &[Workload]) -> Result<()> {
-    let volumes = workloads.iter().filter(|workload| workload.category == Category::Volume);
+    let volumes = workloads
+        .iter()
+        .filter(|workload| workload.category == Category::Volume);
     let volumes: BTreeSet<String> = volumes.map(|volume| format!("-{}", volume.id)).collect();
-    let mounts = list(json, "containers").iter().flat_map(|container| list(container, "volumes"));
+    let mounts = list(json, "containers")
+        .iter()
+        .flat_map(|container| list(container, "volumes"));
     for mount in mounts.filter_map(|mount| mount["volume_id"].as_str()) {
         let is_known = !mount.starts_with('-') || volumes.contains(mount);
-        ensure!(is_known, "volume_unknown", "'{mount}' is not a volume of this reservation");
+        ensure!(
+            is_known,
+            "volume_unknown",
+            "'{mount}' is not a volume of this reservation"
+        );
     }
     Ok(())
 }
@@ -295,14 +364,18 @@ fn expect_volumes(json: &Value, workloads: &[Workload]) -> Result<()> {
 /// Rejects unknown fields.
 fn expect_known(json: &Value, shape: &Shape, path: &str) -> Result<()> {
     match (json, shape) {
-        (Value::Array(items), List(shape)) => items.iter().try_for_each(|item| expect_known(item, shape, path)),
-        (Value::Object(members), Object(fields)) => members.iter().try_for_each(|(name, member)| {
-            let path = format!("{path}/{name}");
-            match fields.iter().find(|(known, ..)| known == name) {
-                Some((_, _, shape)) => expect_known(member, shape, &path),
-                None => reject!("field_unknown", "unknown field {path}"),
-            }
-        }),
+        (Value::Array(items), List(shape)) => items
+            .iter()
+            .try_for_each(|item| expect_known(item, shape, path)),
+        (Value::Object(members), Object(fields)) => {
+            members.iter().try_for_each(|(name, member)| {
+                let path = format!("{path}/{name}");
+                match fields.iter().find(|(known, ..)| known == name) {
+                    Some((_, _, shape)) => expect_known(member, shape, &path),
+                    None => reject!("field_unknown", "unknown field {path}"),
+                }
+            })
+        }
         _ => Ok(()),
     }
 }
@@ -311,17 +384,31 @@ fn expect_known(json: &Value, shape: &Shape, path: &str) -> Result<()> {
 fn expect_shape(json: &Value, shape: &Shape, path: &str) -> Result<()> {
     let is_range = |text: &str| {
         let (address, length) = text.split_once('/').unwrap_or((text, "0"));
-        let bits = address.parse().map_or(0, |address| if matches!(address, IpAddr::V4(_)) { 32 } else { 128 });
+        let bits = address.parse().map_or(0, |address| {
+            if matches!(address, IpAddr::V4(_)) {
+                32
+            } else {
+                128
+            }
+        });
         bits > 0 && length.parse::<u8>().is_ok_and(|length| length <= bits)
     };
     let is_valid = match (json, shape) {
-        (Value::Number(number), Number(min, max)) => number.as_u64().is_some_and(|it| (*min..=*max).contains(&it)),
+        (Value::Number(number), Number(min, max)) => number
+            .as_u64()
+            .is_some_and(|it| (*min..=*max).contains(&it)),
         (Value::String(text), Text(max)) => text.len() <= *max && !text.contains('\0'),
-        (Value::String(text), Word(words)) => words.iter().any(|word| word.eq_ignore_ascii_case(text)),
+        (Value::String(text), Word(words)) => {
+            words.iter().any(|word| word.eq_ignore_ascii_case(text))
+        }
         (Value::String(text), Address) => text.parse::<IpAddr>().is_ok(),
         (Value::String(text), Range) => is_range(text),
         (Value::Bool(_), Flag) => true,
-        (Value::Array(items), List(shape)) => return items.iter().try_for_each(|item| expect_shape(item, shape, path)),
+        (Value::Array(items), List(shape)) => {
+            return items
+                .iter()
+                .try_for_each(|item| expect_shape(item, shape, path));
+        }
         (Value::Object(members), Texts) => members.values().all(Value::is_string),
         (Value::Object(members), Object(fields)) => {
             for (name, is_required, shape) in *fields {
@@ -335,6 +422,10 @@ fn expect_shape(json: &Value, shape: &Shape, path: &str) -> Result<()> {
         }
         _ => false,
     };
-    ensure!(is_valid, "field_invalid", "{path} has an invalid type or value");
+    ensure!(
+        is_valid,
+        "field_invalid",
+        "{path} has an invalid type or value"
+    );
     Ok(())
 }

@@ -105,28 +105,54 @@ impl Reservation {
             let result = self.results.get(&(workload.id, node.clone()));
             result.is_some_and(|result| result.state == state)
         };
-        self.data.workloads.iter().all(|workload| workload.nodes.iter().all(|node| has_state(workload, node)))
+        self.data
+            .workloads
+            .iter()
+            .all(|workload| workload.nodes.iter().all(|node| has_state(workload, node)))
     }
 
     /// Returns the next step if the current one is complete. Only a tick can expire a reservation.
-    pub(crate) fn next(&self, epoch: u64, is_tick: bool, cancels_unprovisioned: bool) -> Option<NextAction> {
+    pub(crate) fn next(
+        &self,
+        epoch: u64,
+        is_tick: bool,
+        cancels_unprovisioned: bool,
+    ) -> Option<NextAction> {
         let signed = |purpose: Purpose| &self.signatures[purpose as usize];
-        let has_quorum = |request: &SigningRequest, purpose| signed(purpose).len() >= request.quorum_min as usize;
-        let ReservationData { provision, delete, expiration_provisioning, .. } = &self.data;
+        let has_quorum = |request: &SigningRequest, purpose| {
+            signed(purpose).len() >= request.quorum_min as usize
+        };
+        let ReservationData {
+            provision,
+            delete,
+            expiration_provisioning,
+            ..
+        } = &self.data;
         match self.next_action {
             NextAction::Create | NextAction::Sign | NextAction::Pay
                 if self.is_withdrawn || is_tick && epoch >= *expiration_provisioning =>
             {
                 Some(NextAction::Invalid)
             }
-            NextAction::Create => self.customer_signature.is_some().then_some(NextAction::Sign),
-            NextAction::Sign => has_quorum(provision, Purpose::Provision).then_some(NextAction::Pay),
+            NextAction::Create => self
+                .customer_signature
+                .is_some()
+                .then_some(NextAction::Sign),
+            NextAction::Sign => {
+                has_quorum(provision, Purpose::Provision).then_some(NextAction::Pay)
+            }
             NextAction::Pay => {
-                let have_signed: BTreeSet<u32> = signed(Purpose::Farmer).iter().map(|signed| signed.tid).collect();
-                self.farmers.is_subset(&have_signed).then_some(NextAction::Deploy)
+                let have_signed: BTreeSet<u32> = signed(Purpose::Farmer)
+                    .iter()
+                    .map(|signed| signed.tid)
+                    .collect();
+                self.farmers
+                    .is_subset(&have_signed)
+                    .then_some(NextAction::Deploy)
             }
             NextAction::Deploy => {
-                let is_signed = self.is_withdrawn || delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
+                let is_signed = self.is_withdrawn
+                    || delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
                 // Ticks check a deployed reservation twice: when provisioning should be complete, and at its end.
                 let is_over = epoch >= self.end
                     || cancels_unprovisioned
@@ -134,7 +160,9 @@ impl Reservation {
                         && !self.is_everywhere(ResultState::Ok);
                 (is_signed || is_tick && is_over).then_some(NextAction::Delete)
             }
-            NextAction::Delete => self.is_everywhere(ResultState::Deleted).then_some(NextAction::Deleted),
+            NextAction::Delete => self
+                .is_everywhere(ResultState::Deleted)
+                .then_some(NextAction::Deleted),
             NextAction::Invalid | NextAction::Deleted => None,
         }
     }
@@ -155,7 +183,11 @@ pub(crate) struct Reservations {
 
 impl Reservations {
     pub(crate) fn find(&self, id: u32) -> Result<&Reservation> {
-        Ok(require!(self.by_id.get(&id), "reservation_unknown", "there is no reservation {id}"))
+        Ok(require!(
+            self.by_id.get(&id),
+            "reservation_unknown",
+            "there is no reservation {id}"
+        ))
     }
 
     /// A reservation that was just found.
@@ -163,10 +195,24 @@ impl Reservations {
         self.by_id.get_mut(&id).expect("the reservation exists")
     }
 
-    pub(crate) fn find_workload(&self, (id, workload): (u32, u32)) -> Result<(&Reservation, &Workload)> {
+    pub(crate) fn find_workload(
+        &self,
+        (id, workload): (u32, u32),
+    ) -> Result<(&Reservation, &Workload)> {
         let reservation = self.find(id)?;
-        let found = reservation.data.workloads.iter().find(|known| known.id == workload);
-        Ok((reservation, require!(found, "workload_unknown", "reservation {id} has no workload {workload}")))
+        let found = reservation
+            .data
+            .workloads
+            .iter()
+            .find(|known| known.id == workload);
+        Ok((
+            reservation,
+            require!(
+                found,
+                "workload_unknown",
+                "reservation {id} has no workload {workload}"
+            ),
+        ))
     }
 
     pub(crate) fn expect_started(&self) -> Result<()> {
@@ -186,21 +232,34 @@ pub(crate) fn digest_of(customer_tid: u32, json: &str) -> Digest {
 
 /// Parses a positive number without sign or leading zeros.
 pub(crate) fn plain_number(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|number: &u32| *number > 0 && number.to_string() == text)
+    text.parse()
+        .ok()
+        .filter(|number: &u32| *number > 0 && number.to_string() == text)
 }
 
 /// Parses a global workload id such as `7-3` into reservation and workload.
 pub fn parse_gwid(text: &str) -> Result<(u32, u32)> {
     let parts = text.split_once('-');
-    let parts = parts.and_then(|(reservation, workload)| Some((plain_number(reservation)?, plain_number(workload)?)));
-    Ok(require!(parts, "gwid_invalid", "'{text}' is not a workload id such as 7-3"))
+    let parts = parts.and_then(|(reservation, workload)| {
+        Some((plain_number(reservation)?, plain_number(workload)?))
+    });
+    Ok(require!(
+        parts,
+        "gwid_invalid",
+        "'{text}' is not a workload id such as 7-3"
+    ))
 }
 
 /// Parses a global workload id, also in its integer form.
 pub(crate) fn parse_gwid_or_integer(text: &str) -> Result<(u32, u32)> {
-    let whole = text.parse::<u64>().ok().filter(|number| number.to_string() == text);
+    let whole = text
+        .parse::<u64>()
+        .ok()
+        .filter(|number| number.to_string() == text);
     let parts = whole.map(|number| ((number >> 32) as u32, number as u32));
-    parts.filter(|(reservation, workload)| *reservation > 0 && *workload > 0).map_or_else(|| parse_gwid(text), Ok)
+    parts
+        .filter(|(reservation, workload)| *reservation > 0 && *workload > 0)
+        .map_or_else(|| parse_gwid(text), Ok)
 }
 
 /// The name of a node in orders: its uuid in base58.
@@ -216,6 +275,9 @@ mod tests {
     fn reservation_digest_matches_the_specification() {
         let json = r#"{"description":"demo","expiration_provisioning":1700000600,"expiration_reservation":1700003600,"signing_request_delete":{"quorum_min":1,"signers":[42]},"signing_request_provision":{"quorum_min":1,"signers":[42]},"volumes":[{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}]}"#;
         let digest = crate::text::hex(&digest_of(41, json));
-        assert_eq!(digest, "74f46f0cd189db06cb330dbce15ecbcd3df2cf0d54f278de51fd9da3c3a113ea");
+        assert_eq!(
+            digest,
+            "74f46f0cd189db06cb330dbce15ecbcd3df2cf0d54f278de51fd9da3c3a113ea"
+        );
     }
 }

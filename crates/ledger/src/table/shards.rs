@@ -35,7 +35,11 @@ pub struct StoredShard {
 impl StoredShard {
     /// `content` is the result of `Ledger::shard_content`.
     pub fn new(shard: u16, file: [u8; 16], content: &[u8]) -> Self {
-        Self { shard, file, digest: sha256(&[content]) }
+        Self {
+            shard,
+            file,
+            digest: sha256(&[content]),
+        }
     }
 }
 
@@ -61,7 +65,10 @@ pub(crate) struct Shards {
 fn place_of(worker: Name, time: u64) -> (u16, u8) {
     let digest = sha256(&[&worker.0.to_le_bytes(), &time.to_le_bytes()]);
     let word = |at: usize| u64::from_le_bytes(digest[at..at + 8].try_into().expect("eight bytes"));
-    ((word(0) % u64::from(SHARDS)) as u16, (word(8) % u64::from(BUCKETS)) as u8)
+    (
+        (word(0) % u64::from(SHARDS)) as u16,
+        (word(8) % u64::from(BUCKETS)) as u8,
+    )
 }
 
 impl Shards {
@@ -70,19 +77,38 @@ impl Shards {
     }
 
     pub(crate) fn insert(&mut self, row: JobRow) {
-        let JobRow { worker, time, researcher } = row;
+        let JobRow {
+            worker,
+            time,
+            researcher,
+        } = row;
         let (shard, bucket) = place_of(worker, time);
         self.rows.insert((worker, time), Some(researcher));
-        self.hot.entry(shard).or_default().insert((bucket, worker, time));
+        self.hot
+            .entry(shard)
+            .or_default()
+            .insert((bucket, worker, time));
     }
 
     pub(crate) fn remove(&mut self, row: JobRow) -> Result<()> {
-        let JobRow { worker, time, researcher } = row;
+        let JobRow {
+            worker,
+            time,
+            researcher,
+        } = row;
         let (shard, bucket) = place_of(worker, time);
         let row = self.rows.get(&(worker, time));
         let row = require!(row, "job_unknown", "'{worker}' has no job of {time} us");
-        let other = require!(row, "row_cold", "the row is in a cold segment of shard {shard}: load the segment first");
-        ensure!(*other == researcher, "researcher_mismatch", "the job was done for '{other}'");
+        let other = require!(
+            row,
+            "row_cold",
+            "the row is in a cold segment of shard {shard}: load the segment first"
+        );
+        ensure!(
+            *other == researcher,
+            "researcher_mismatch",
+            "the job was done for '{other}'"
+        );
         self.rows.remove(&(worker, time));
         let hot = self.hot.get_mut(&shard).expect("the row is in memory");
         hot.remove(&(bucket, worker, time));
@@ -104,8 +130,17 @@ impl Shards {
 
     pub(crate) fn root(&self, shard: u16) -> Digest {
         let hot = sha256(&[&self.content(shard)]);
-        let segments = self.segments.get(&shard).into_iter().flatten().map(|segment| &segment.digest[..]);
-        sha256(&std::iter::once(&hot[..]).chain(segments).collect::<Vec<_>>())
+        let segments = self
+            .segments
+            .get(&shard)
+            .into_iter()
+            .flatten()
+            .map(|segment| &segment.digest[..]);
+        sha256(
+            &std::iter::once(&hot[..])
+                .chain(segments)
+                .collect::<Vec<_>>(),
+        )
     }
 
     pub(crate) fn roots(&self) -> Vec<Digest> {
@@ -114,34 +149,66 @@ impl Shards {
 
     /// Non-empty shards: number, rows in memory, cold segments.
     pub(crate) fn in_use(&self) -> impl Iterator<Item = (u16, usize, &[ColdSegment])> {
-        let in_use: BTreeSet<u16> = self.hot.keys().chain(self.segments.keys()).copied().collect();
+        let in_use: BTreeSet<u16> = self
+            .hot
+            .keys()
+            .chain(self.segments.keys())
+            .copied()
+            .collect();
         in_use.into_iter().map(|shard| {
             let segments = self.segments.get(&shard).map_or(&[][..], Vec::as_slice);
-            (shard, self.hot.get(&shard).map_or(0, BTreeSet::len), segments)
+            (
+                shard,
+                self.hot.get(&shard).map_or(0, BTreeSet::len),
+                segments,
+            )
         })
     }
 
     /// Drops the rows of a shard that are stored in a file.
     pub(crate) fn push_cold(&mut self, stored: &StoredShard) -> Result<()> {
-        let StoredShard { shard, file, digest } = *stored;
+        let StoredShard {
+            shard,
+            file,
+            digest,
+        } = *stored;
         expect_shard(shard)?;
         let is_same = sha256(&[&self.content(shard)]) == digest;
-        ensure!(is_same, "shard_hash_mismatch", "shard {shard} has changed since the file was written");
+        ensure!(
+            is_same,
+            "shard_hash_mismatch",
+            "shard {shard} has changed since the file was written"
+        );
         for (_, worker, time) in self.hot.remove(&shard).unwrap_or_default() {
             self.rows.insert((worker, time), None);
         }
-        self.segments.entry(shard).or_default().push(ColdSegment { file, digest });
+        self.segments
+            .entry(shard)
+            .or_default()
+            .push(ColdSegment { file, digest });
         Ok(())
     }
 
     /// Takes the rows of a cold segment back into memory.
     pub(crate) fn load_cold(&mut self, shard: u16, file: [u8; 16], content: &[u8]) -> Result<()> {
         expect_shard(shard)?;
-        let position = self.segments.get(&shard).and_then(|all| all.iter().position(|segment| segment.file == file));
-        let position = require!(position, "segment_unknown", "shard {shard} has no such segment");
-        let is_stored = |_: &Vec<JobRow>| sha256(&[content]) == self.segments[&shard][position].digest;
+        let position = self
+            .segments
+            .get(&shard)
+            .and_then(|all| all.iter().position(|segment| segment.file == file));
+        let position = require!(
+            position,
+            "segment_unknown",
+            "shard {shard} has no such segment"
+        );
+        let is_stored =
+            |_: &Vec<JobRow>| sha256(&[content]) == self.segments[&shard][position].digest;
         let rows = rows_of(content).filter(is_stored);
-        let rows = require!(rows, "shard_hash_mismatch", "the content does not match the segment's hash");
+        let rows = require!(
+            rows,
+            "shard_hash_mismatch",
+            "the content does not match the segment's hash"
+        );
         let segments = self.segments.get_mut(&shard).expect("looked up above");
         segments.remove(position);
         if segments.is_empty() {
@@ -152,19 +219,33 @@ impl Shards {
     }
 
     pub(crate) fn check_invariants(&self) {
-        let hot = self.hot.iter().flat_map(|(shard, rows)| rows.iter().map(move |row| (*shard, *row)));
+        let hot = self
+            .hot
+            .iter()
+            .flat_map(|(shard, rows)| rows.iter().map(move |row| (*shard, *row)));
         let mut count = 0;
         for (shard, (bucket, worker, time)) in hot {
             assert_eq!(place_of(worker, time), (shard, bucket));
             assert!(self.rows.get(&(worker, time)).is_some_and(Option::is_some));
             count += 1;
         }
-        assert_eq!(count, self.rows.values().filter(|researcher| researcher.is_some()).count());
+        assert_eq!(
+            count,
+            self.rows
+                .values()
+                .filter(|researcher| researcher.is_some())
+                .count()
+        );
     }
 }
 
 pub(crate) fn expect_shard(shard: u16) -> Result<()> {
-    ensure!(shard < SHARDS, "shard_unknown", "shards are 0 to {}, not {shard}", SHARDS - 1);
+    ensure!(
+        shard < SHARDS,
+        "shard_unknown",
+        "shards are 0 to {}, not {shard}",
+        SHARDS - 1
+    );
     Ok(())
 }
 
@@ -178,7 +259,11 @@ fn rows_of(mut content: &[u8]) -> Option<Vec<JobRow>> {
     let mut rows = Vec::new();
     for _ in 0..BUCKETS {
         let bucket = Vec::<(Name, Name, u64)>::deserialize(&mut content).ok()?;
-        rows.extend(bucket.into_iter().map(|(worker, researcher, time)| JobRow { worker, researcher, time }));
+        rows.extend(bucket.into_iter().map(|(worker, researcher, time)| JobRow {
+            worker,
+            researcher,
+            time,
+        }));
     }
     content.is_empty().then_some(rows)
 }

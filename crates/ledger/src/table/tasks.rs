@@ -89,7 +89,9 @@ pub struct TaskRun {
 }
 
 /// The result of a run: how many executions ended in which state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize,
+)]
 pub struct TaskRunEnd {
     pub finished: u64,
     pub failed: u64,
@@ -130,7 +132,11 @@ impl Tasks {
     }
 
     fn forget_oldest(&mut self) {
-        let oldest = self.runs.iter().find(|(_, run)| run.end.is_some()).map(|(id, _)| *id);
+        let oldest = self
+            .runs
+            .iter()
+            .find(|(_, run)| run.end.is_some())
+            .map(|(id, _)| *id);
         if let Some(run) = oldest.and_then(|id| self.runs.remove(&id)) {
             self.runs_by_job.remove(&run.job);
             self.runs_by_key.remove(&run.key);
@@ -145,7 +151,12 @@ pub(crate) fn job_of(command: &Digest) -> [u8; 16] {
 
 /// The uuid of the job of a reserved container.
 pub(crate) fn service_id((reservation, workload): (u32, u32), seed: &Digest) -> [u8; 16] {
-    job_id(&[b"ZGR1", &reservation.to_le_bytes(), &workload.to_le_bytes(), seed])
+    job_id(&[
+        b"ZGR1",
+        &reservation.to_le_bytes(),
+        &workload.to_le_bytes(),
+        seed,
+    ])
 }
 
 fn job_id(seed: &[&[u8]]) -> [u8; 16] {

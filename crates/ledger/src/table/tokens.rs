@@ -38,7 +38,10 @@ impl Tokens {
         let token = self.by_key.get(&(contract, symbol.code()));
         let token = require!(token, "token_unknown", "'{contract}' has no token {symbol}");
         let decimals = token.symbol.precision();
-        let example = Asset { amount: 10_i64.pow(decimals as u32), symbol: token.symbol };
+        let example = Asset {
+            amount: 10_i64.pow(decimals as u32),
+            symbol: token.symbol,
+        };
         ensure!(
             token.symbol == symbol,
             "symbol_mismatch",
@@ -50,13 +53,24 @@ impl Tokens {
     /// Returns `None` if the holder has no row for this token, or if the precision differs.
     pub(crate) fn balance(&self, contract: Name, holder: Name, symbol: Symbol) -> Option<i64> {
         self.find(contract, symbol).ok()?;
-        self.balances.get(&((contract, symbol.code()), holder)).copied()
+        self.balances
+            .get(&((contract, symbol.code()), holder))
+            .copied()
     }
 
-    pub(crate) fn expect_balance(&self, contract: Name, holder: Name, quantity: Asset) -> Result<()> {
+    pub(crate) fn expect_balance(
+        &self,
+        contract: Name,
+        holder: Name,
+        quantity: Asset,
+    ) -> Result<()> {
         let amount = self.balance(contract, holder, quantity.symbol).unwrap_or(0);
         let balance = Asset { amount, ..quantity };
-        ensure!(amount >= quantity.amount, "balance_insufficient", "'{holder}' has {balance}, but needs {quantity}");
+        ensure!(
+            amount >= quantity.amount,
+            "balance_insufficient",
+            "'{holder}' has {balance}, but needs {quantity}"
+        );
         Ok(())
     }
 
@@ -65,19 +79,35 @@ impl Tokens {
         while let Some(heir) = self.heirs.get(&holder).filter(|_| amount.amount > 0) {
             holder = *heir;
         }
-        let balance = self.balances.entry(((contract, amount.symbol.code()), holder)).or_default();
-        *balance = balance.checked_add(amount.amount).filter(|sum| *sum >= 0).expect("the balance was checked");
+        let balance = self
+            .balances
+            .entry(((contract, amount.symbol.code()), holder))
+            .or_default();
+        *balance = balance
+            .checked_add(amount.amount)
+            .filter(|sum| *sum >= 0)
+            .expect("the balance was checked");
     }
 
     /// Issues tokens to `holder`, or retires them if the quantity is negative.
     pub(crate) fn change_supply(&mut self, contract: Name, holder: Name, quantity: Asset) {
-        let token = self.by_key.get_mut(&(contract, quantity.symbol.code())).expect("the token was checked");
+        let token = self
+            .by_key
+            .get_mut(&(contract, quantity.symbol.code()))
+            .expect("the token was checked");
         token.supply += quantity.amount;
         self.add(contract, holder, quantity);
     }
 
     pub(crate) fn transfer(&mut self, contract: Name, from: Name, to: Name, quantity: Asset) {
-        self.add(contract, from, Asset { amount: -quantity.amount, ..quantity });
+        self.add(
+            contract,
+            from,
+            Asset {
+                amount: -quantity.amount,
+                ..quantity
+            },
+        );
         self.add(contract, to, quantity);
     }
 
@@ -85,31 +115,58 @@ impl Tokens {
     pub(crate) fn lock(&mut self, contract: Name, from: Name, quantity: Asset) {
         // Skip zero amounts: their token may not exist yet, and must not get balance rows.
         if quantity.amount > 0 {
-            self.add(contract, from, Asset { amount: -quantity.amount, ..quantity });
-            *self.locked.entry((contract, quantity.symbol.code())).or_default() += quantity.amount;
+            self.add(
+                contract,
+                from,
+                Asset {
+                    amount: -quantity.amount,
+                    ..quantity
+                },
+            );
+            *self
+                .locked
+                .entry((contract, quantity.symbol.code()))
+                .or_default() += quantity.amount;
         }
     }
 
     /// Pays an amount out of escrow.
     pub(crate) fn unlock(&mut self, contract: Name, to: Name, quantity: Asset) {
         if quantity.amount > 0 {
-            *self.locked.entry((contract, quantity.symbol.code())).or_default() -= quantity.amount;
+            *self
+                .locked
+                .entry((contract, quantity.symbol.code()))
+                .or_default() -= quantity.amount;
             self.add(contract, to, quantity);
         }
     }
 
     pub(crate) fn locked(&self, contract: Name, symbol: Symbol) -> i64 {
-        self.locked.get(&(contract, symbol.code())).copied().unwrap_or(0)
+        self.locked
+            .get(&(contract, symbol.code()))
+            .copied()
+            .unwrap_or(0)
     }
 
     pub(crate) fn check_invariants(&self) {
         for (key, token) in &self.by_key {
-            let held = self.balances.range((*key, Name(0))..=(*key, Name(u64::MAX)));
+            let held = self
+                .balances
+                .range((*key, Name(0))..=(*key, Name(u64::MAX)));
             let locked = self.locked.get(key).copied().unwrap_or(0);
-            let sum = held.map(|(_, balance)| i128::from(*balance)).sum::<i128>() + i128::from(locked);
-            assert_eq!(sum, i128::from(token.supply), "balances and escrow of {} are its supply", token.symbol);
+            let sum =
+                held.map(|(_, balance)| i128::from(*balance)).sum::<i128>() + i128::from(locked);
+            assert_eq!(
+                sum,
+                i128::from(token.supply),
+                "balances and escrow of {} are its supply",
+                token.symbol
+            );
             assert!((0..=token.max_supply).contains(&token.supply));
         }
-        assert!(self.balances.values().all(|balance| *balance >= 0), "no balance is negative");
+        assert!(
+            self.balances.values().all(|balance| *balance >= 0),
+            "no balance is negative"
+        );
     }
 }

@@ -21,7 +21,11 @@ pub(crate) struct NodeCapacity {
 impl NodeCapacity {
     pub(crate) fn plus(self, other: Self) -> Self {
         let [cpu, memory] = [self.cpu + other.cpu, self.memory + other.memory];
-        Self { cpu, memory, disk: self.disk + other.disk }
+        Self {
+            cpu,
+            memory,
+            disk: self.disk + other.disk,
+        }
     }
 
     /// Describes the first resource for which `asked` exceeds `self`, with both amounts.
@@ -45,28 +49,52 @@ impl Reservation {
     }
 
     /// The selected workloads with all their fields.
-    pub(crate) fn contents(&self, is_wanted: impl Fn(&Workload) -> bool) -> Vec<(&Workload, Value)> {
-        let wanted: Vec<&Workload> = self.data.workloads.iter().filter(|workload| is_wanted(workload)).collect();
+    pub(crate) fn contents(
+        &self,
+        is_wanted: impl Fn(&Workload) -> bool,
+    ) -> Vec<(&Workload, Value)> {
+        let wanted: Vec<&Workload> = self
+            .data
+            .workloads
+            .iter()
+            .filter(|workload| is_wanted(workload))
+            .collect();
         // Most reservations have no workload for a given node, and need not be parsed.
         if wanted.is_empty() {
             return Vec::new();
         }
         let data = self.data_json();
-        let lists = Category::ALL.iter().filter_map(|category| data[category.field().0].as_array());
-        let by_id: BTreeMap<Option<u64>, &Value> = lists.flatten().map(|it| (it["workload_id"].as_u64(), it)).collect();
+        let lists = Category::ALL
+            .iter()
+            .filter_map(|category| data[category.field().0].as_array());
+        let by_id: BTreeMap<Option<u64>, &Value> = lists
+            .flatten()
+            .map(|it| (it["workload_id"].as_u64(), it))
+            .collect();
         let content = |workload: &Workload| {
             let (_, shape) = workload.category.field();
             complete(by_id.get(&Some(workload.id.into())).copied(), shape, "")
         };
-        wanted.into_iter().map(|workload| (workload, content(workload))).collect()
+        wanted
+            .into_iter()
+            .map(|workload| (workload, content(workload)))
+            .collect()
     }
 
     /// The resources that the selected workloads need on each node.
-    pub(crate) fn needs(&self, is_wanted: impl Fn(&Workload, &str) -> bool) -> BTreeMap<String, NodeCapacity> {
+    pub(crate) fn needs(
+        &self,
+        is_wanted: impl Fn(&Workload, &str) -> bool,
+    ) -> BTreeMap<String, NodeCapacity> {
         let mut needs = BTreeMap::<String, NodeCapacity>::new();
-        let contents = self.contents(|workload| workload.nodes.iter().any(|node| is_wanted(workload, node)));
+        let contents =
+            self.contents(|workload| workload.nodes.iter().any(|node| is_wanted(workload, node)));
         for (workload, content) in contents {
-            for node in workload.nodes.iter().filter(|node| is_wanted(workload, node)) {
+            for node in workload
+                .nodes
+                .iter()
+                .filter(|node| is_wanted(workload, node))
+            {
                 let sum = needs.entry(node.clone()).or_default();
                 *sum = sum.plus(needed(workload.category, &content));
             }
@@ -85,7 +113,10 @@ fn needed(category: Category, content: &Value) -> NodeCapacity {
             memory: number(&capacity["memory"]),
             ..NodeCapacity::default()
         },
-        Category::Volume | Category::Zdb => NodeCapacity { disk: size, ..NodeCapacity::default() },
+        Category::Volume | Category::Zdb => NodeCapacity {
+            disk: size,
+            ..NodeCapacity::default()
+        },
         Category::Network | Category::Kubernetes => NodeCapacity::default(),
     }
 }
@@ -94,11 +125,22 @@ fn needed(category: Category, content: &Value) -> NodeCapacity {
 fn complete(given: Option<&Value>, shape: &Shape, path: &str) -> Value {
     match (given, shape) {
         (_, Shape::Object(fields)) => {
-            let field =
-                |name: &str, shape| complete(given.and_then(|it| it.get(name)), shape, &format!("{path}/{name}"));
-            fields.iter().map(|(name, _, shape)| (*name, field(name, shape))).collect()
+            let field = |name: &str, shape| {
+                complete(
+                    given.and_then(|it| it.get(name)),
+                    shape,
+                    &format!("{path}/{name}"),
+                )
+            };
+            fields
+                .iter()
+                .map(|(name, _, shape)| (*name, field(name, shape)))
+                .collect()
         }
-        (Some(Value::Array(items)), Shape::List(of)) => items.iter().map(|it| complete(Some(it), of, path)).collect(),
+        (Some(Value::Array(items)), Shape::List(of)) => items
+            .iter()
+            .map(|it| complete(Some(it), of, path))
+            .collect(),
         (Some(Value::String(word)), Shape::Word(_)) => word.to_ascii_uppercase().into(),
         (Some(given), _) => given.clone(),
         (None, _) => default(shape, path),

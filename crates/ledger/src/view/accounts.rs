@@ -15,7 +15,8 @@ impl Ledger {
     pub(super) fn accounts_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(str::parse::<Name>)?;
         let accounts = after_key(&self.accounts.by_name, after);
-        Ok(page.fill(accounts.map(|(name, account)| (name.to_string(), account_json(*name, account)))))
+        Ok(page
+            .fill(accounts.map(|(name, account)| (name.to_string(), account_json(*name, account)))))
     }
 
     pub(super) fn account_json(&self, name: Name) -> Result<Value> {
@@ -28,27 +29,48 @@ impl Ledger {
             Ok((contract, token_code(&letters)?))
         })?;
         self.accounts.expect(holder)?;
-        let is_before = |(contract, balance): &(Name, Asset)| Some((*contract, balance.symbol.code())) <= after;
-        let rows = self.balances(holder).skip_while(is_before).map(|(contract, balance)| {
-            let key = format!("{contract}-{}", balance.symbol.letters());
-            (key, json!({ "contract": contract.to_string(), "balance": balance.to_string() }))
-        });
+        let is_before =
+            |(contract, balance): &(Name, Asset)| Some((*contract, balance.symbol.code())) <= after;
+        let rows = self
+            .balances(holder)
+            .skip_while(is_before)
+            .map(|(contract, balance)| {
+                let key = format!("{contract}-{}", balance.symbol.letters());
+                (
+                    key,
+                    json!({ "contract": contract.to_string(), "balance": balance.to_string() }),
+                )
+            });
         Ok(page.fill(rows))
     }
 
     pub(super) fn grants_page(&self, account: Name, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(str::parse::<Name>)?;
         self.accounts.expect(account)?;
-        let grants =
-            self.accounts.grants.range((Bound::Excluded((account, after.unwrap_or_default())), Bound::Unbounded));
-        let codes = grants.take_while(|(of, _)| *of == account).map(|(_, code)| code.to_string());
+        let grants = self.accounts.grants.range((
+            Bound::Excluded((account, after.unwrap_or_default())),
+            Bound::Unbounded,
+        ));
+        let codes = grants
+            .take_while(|(of, _)| *of == account)
+            .map(|(_, code)| code.to_string());
         Ok(page.fill(codes.map(|code| (code.clone(), code.into()))))
     }
 
     pub(super) fn token_json(&self, contract: Name, letters: &str) -> Result<Value> {
         let token = self.token(contract, token_code(letters)?);
-        let token = require!(token, "token_unknown", "'{contract}' has no token {letters}");
-        let amount = |amount| Asset { amount, symbol: token.symbol }.to_string();
+        let token = require!(
+            token,
+            "token_unknown",
+            "'{contract}' has no token {letters}"
+        );
+        let amount = |amount| {
+            Asset {
+                amount,
+                symbol: token.symbol,
+            }
+            .to_string()
+        };
         Ok(json!({
             "contract": contract.to_string(),
             "symbol": token.symbol.to_string(),
@@ -82,5 +104,11 @@ fn key_json(key: &AccountKey) -> Value {
 /// The code of a token by its letters.
 fn token_code(letters: &str) -> Result<u64> {
     let zero = format!("0 {letters}").parse::<Asset>().ok();
-    Ok(require!(zero, "asset_invalid", "'{letters}' is not a token code such as ZIG").symbol.code())
+    Ok(require!(
+        zero,
+        "asset_invalid",
+        "'{letters}' is not a token code such as ZIG"
+    )
+    .symbol
+    .code())
 }

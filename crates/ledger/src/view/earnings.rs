@@ -21,7 +21,8 @@ impl Ledger {
         let (after, page) = query.page(value::<u64>)?;
         let earnings = self.earnings.recent.get(&name).into_iter().flatten().rev();
         let earnings = earnings.filter(|earning| after.is_none_or(|after| earning.seq < after));
-        Ok(page.fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(name, earning)))))
+        Ok(page
+            .fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(name, earning)))))
     }
 
     /// An account's money: what it has, what is locked, what it has earned and spent, and the part of each that is not
@@ -29,8 +30,15 @@ impl Ledger {
     pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
         self.accounts.expect(name)?;
         let mut locked = Vec::new();
-        for ((_, researcher), protocol) in self.registry.protocols.iter().filter(|(_, it)| it.fundaccount == name) {
-            locked.push(json!({ "for": format!("fund of {researcher}"), "sum": protocol.fund.to_string() }));
+        for ((_, researcher), protocol) in self
+            .registry
+            .protocols
+            .iter()
+            .filter(|(_, it)| it.fundaccount == name)
+        {
+            locked.push(
+                json!({ "for": format!("fund of {researcher}"), "sum": protocol.fund.to_string() }),
+            );
         }
         for lease in self.leases.open_ones().filter(|lease| lease.buyer == name) {
             let purpose = format!("{}, with {}", lease_text(lease.usage), lease.seller);
@@ -38,20 +46,49 @@ impl Ledger {
         }
         let (mut earned, mut spent) = (Vec::new(), Vec::new());
         let mut sums = BTreeMap::<Symbol, [Due; 2]>::new();
-        for (Relation { customer, account, symbol }, totals) in &self.earnings.totals {
+        for (
+            Relation {
+                customer,
+                account,
+                symbol,
+            },
+            totals,
+        ) in &self.earnings.totals
+        {
             let symbol = Symbol::new(*symbol).expect("it is that of a token");
-            let text = |due: Due| Asset { amount: due.units(), symbol }.to_string();
-            let sides = [(*account, *customer, &mut earned), (*customer, *account, &mut spent)];
-            for (side, (_, other, rows)) in sides.into_iter().enumerate().filter(|(_, (own, ..))| *own == name) {
+            let text = |due: Due| {
+                Asset {
+                    amount: due.units(),
+                    symbol,
+                }
+                .to_string()
+            };
+            let sides = [
+                (*account, *customer, &mut earned),
+                (*customer, *account, &mut spent),
+            ];
+            for (side, (_, other, rows)) in sides
+                .into_iter()
+                .enumerate()
+                .filter(|(_, (own, ..))| *own == name)
+            {
                 let due = text(self.due_between(*customer, *account, symbol));
-                rows.push(json!({ "with": other.to_string(), "sum": text(sum_of(totals)), "due": due }));
+                rows.push(
+                    json!({ "with": other.to_string(), "sum": text(sum_of(totals)), "due": due }),
+                );
                 let sum = &mut sums.entry(symbol).or_default()[side];
                 *sum = sum.plus(sum_of(totals));
             }
         }
         let total = |side: usize| -> Value {
             sums.iter()
-                .map(|(symbol, sums)| Asset { amount: sums[side].units(), symbol: *symbol }.to_string())
+                .map(|(symbol, sums)| {
+                    Asset {
+                        amount: sums[side].units(),
+                        symbol: *symbol,
+                    }
+                    .to_string()
+                })
                 .collect()
         };
         Ok(json!({
@@ -67,10 +104,17 @@ impl Ledger {
 
     /// What the funds of a customer owe an account.
     fn due_between(&self, customer: Name, account: Name, symbol: Symbol) -> Due {
-        let protocols =
-            self.registry.protocols.values().filter(|it| (it.fundaccount, it.fund.symbol) == (customer, symbol));
-        let debts = protocols.flat_map(|protocol| &protocol.debts).filter(|((_, to), _)| *to == account);
-        debts.map(|(_, debt)| debt.due).fold(Due::default(), Due::plus)
+        let protocols = self
+            .registry
+            .protocols
+            .values()
+            .filter(|it| (it.fundaccount, it.fund.symbol) == (customer, symbol));
+        let debts = protocols
+            .flat_map(|protocol| &protocol.debts)
+            .filter(|((_, to), _)| *to == account);
+        debts
+            .map(|(_, debt)| debt.due)
+            .fold(Due::default(), Due::plus)
     }
 
     /// The sums that customers have paid, or owe, to each account.
@@ -79,18 +123,29 @@ impl Ledger {
         let account = query.take("account", str::parse::<Name>)?;
         let (after, page) = query.page(relation)?;
         let rows = after_key(&self.earnings.totals, after);
-        let rows = rows.filter(|(of, _)| is_wanted(customer, of.customer) && is_wanted(account, of.account));
-        Ok(page.fill(rows.map(|(Relation { customer, account, symbol }, totals)| {
-            let symbol = Symbol::new(*symbol).expect("it is that of a token");
-            let sum = |amount| Asset { amount, symbol }.to_string();
-            let mut row = json!({ "customer": customer.to_string(), "account": account.to_string() });
-            for (payer, total) in Payer::ALL.into_iter().zip(totals) {
-                row[payer.word()] = sum(total.units()).into();
-            }
-            row["sum"] = sum(sum_of(totals).units()).into();
-            row["due"] = sum(self.due_between(*customer, *account, symbol).units()).into();
-            (format!("{customer}-{account}-{}", symbol.raw()), row)
-        })))
+        let rows = rows
+            .filter(|(of, _)| is_wanted(customer, of.customer) && is_wanted(account, of.account));
+        Ok(page.fill(rows.map(
+            |(
+                Relation {
+                    customer,
+                    account,
+                    symbol,
+                },
+                totals,
+            )| {
+                let symbol = Symbol::new(*symbol).expect("it is that of a token");
+                let sum = |amount| Asset { amount, symbol }.to_string();
+                let mut row =
+                    json!({ "customer": customer.to_string(), "account": account.to_string() });
+                for (payer, total) in Payer::ALL.into_iter().zip(totals) {
+                    row[payer.word()] = sum(total.units()).into();
+                }
+                row["sum"] = sum(sum_of(totals).units()).into();
+                row["due"] = sum(self.due_between(*customer, *account, symbol).units()).into();
+                (format!("{customer}-{account}-{}", symbol.raw()), row)
+            },
+        )))
     }
 }
 
@@ -100,11 +155,21 @@ fn relation(key: &str) -> Result<Relation> {
     let relation = match parts[..] {
         [customer, account, symbol] => {
             let names = customer.parse().ok().zip(account.parse().ok());
-            names.zip(symbol.parse().ok()).map(|((customer, account), symbol)| Relation { customer, account, symbol })
+            names
+                .zip(symbol.parse().ok())
+                .map(|((customer, account), symbol)| Relation {
+                    customer,
+                    account,
+                    symbol,
+                })
         }
         _ => None,
     };
-    Ok(require!(relation, "field_invalid", "'{key}' is not the key of a row"))
+    Ok(require!(
+        relation,
+        "field_invalid",
+        "'{key}' is not the key of a row"
+    ))
 }
 
 fn sum_of(totals: &[Due]) -> Due {
@@ -122,17 +187,47 @@ fn lease_text(usage: LeaseUse) -> String {
 /// A row of the history of `name`. What it has paid to others is negative.
 fn earning_json(name: Name, earning: &Earning) -> Value {
     let (job, role, work, time, rate) = match earning.work {
-        Work::Job { job, role, time, rate } => {
-            let work = if job == 0 { "recorded time".to_owned() } else { format!("job {job}") };
-            ((job != 0).then_some(job), role.word(), work, time, rate.to_string())
+        Work::Job {
+            job,
+            role,
+            time,
+            rate,
+        } => {
+            let work = if job == 0 {
+                "recorded time".to_owned()
+            } else {
+                format!("job {job}")
+            };
+            (
+                (job != 0).then_some(job),
+                role.word(),
+                work,
+                time,
+                rate.to_string(),
+            )
         }
-        Work::Lease { usage, time, price, .. } => {
-            let role = if matches!(usage, LeaseUse::Testing(_)) { "tester" } else { "worker" };
-            (None, role, lease_text(usage), time, format!("{}/hour", price.hourly()))
+        Work::Lease {
+            usage, time, price, ..
+        } => {
+            let role = if matches!(usage, LeaseUse::Testing(_)) {
+                "tester"
+            } else {
+                "worker"
+            };
+            (
+                None,
+                role,
+                lease_text(usage),
+                time,
+                format!("{}/hour", price.hourly()),
+            )
         }
     };
     let sign = if earning.account == name { 1 } else { -1 };
-    let sum = Asset { amount: sign * earning.work.earned().units(), symbol: earning.work.symbol() };
+    let sum = Asset {
+        amount: sign * earning.work.earned().units(),
+        symbol: earning.work.symbol(),
+    };
     json!({
         "epoch": number_json(earning.epoch),
         "work": work,

@@ -10,19 +10,38 @@ use crate::text::{base64, hex, uuid};
 use crate::{Contribution, ContributorRole, Name, Protocol, Result};
 
 impl Ledger {
-    pub(super) fn contributions_page(&self, role: ContributorRole, mut query: ViewParameters) -> Result<View> {
+    pub(super) fn contributions_page(
+        &self,
+        role: ContributorRole,
+        mut query: ViewParameters,
+    ) -> Result<View> {
         let who = query.take(role.word(), str::parse::<Name>)?;
         let researcher = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, Name>)?;
-        let rows = self.contributions(role).skip_while(|row| Some((row.0, row.1)) <= after);
+        let rows = self
+            .contributions(role)
+            .skip_while(|row| Some((row.0, row.1)) <= after);
         let rows = rows.filter(|row| is_wanted(who, row.0) && is_wanted(researcher, row.1));
         Ok(page.fill(rows.map(|(who, researcher, it)| {
-            (format!("{who}-{researcher}"), contribution_json(role, who, researcher, it))
+            (
+                format!("{who}-{researcher}"),
+                contribution_json(role, who, researcher, it),
+            )
         })))
     }
 
-    pub(super) fn contribution_json(&self, role: ContributorRole, who: Name, researcher: Name) -> Result<Value> {
-        Ok(contribution_json(role, who, researcher, self.jobs.find(role, who, researcher)?))
+    pub(super) fn contribution_json(
+        &self,
+        role: ContributorRole,
+        who: Name,
+        researcher: Name,
+    ) -> Result<Value> {
+        Ok(contribution_json(
+            role,
+            who,
+            researcher,
+            self.jobs.find(role, who, researcher)?,
+        ))
     }
 
     /// Lists only the rows in memory, not those in cold segments.
@@ -31,12 +50,16 @@ impl Ledger {
         let wanted = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, u64>)?;
         let rows = after_key_of(&self.jobs.shards.rows, worker, after);
-        let rows = rows.filter_map(|((worker, time), researcher)| Some((worker, *time, (*researcher)?)));
+        let rows =
+            rows.filter_map(|((worker, time), researcher)| Some((worker, *time, (*researcher)?)));
         let rows = rows.filter(|(_, _, researcher)| is_wanted(wanted, *researcher));
         Ok(page.fill(rows.map(|(worker, time, researcher)| {
             let (worker, researcher) = (worker.to_string(), researcher.to_string());
             let key = format!("{worker}-{time}");
-            (key, json!({ "worker": worker, "researcher": researcher, "time": number_json(time) }))
+            (
+                key,
+                json!({ "worker": worker, "researcher": researcher, "time": number_json(time) }),
+            )
         })))
     }
 
@@ -44,7 +67,8 @@ impl Ledger {
     pub(super) fn shards_json(&self) -> Value {
         let roots = self.jobs.shards.roots();
         let shards = self.jobs.shards.in_use().map(|(shard, rows, segments)| {
-            let segment = |it: &ColdSegment| json!({ "shard_uri": uuid(it.file), "digest": hex(&it.digest) });
+            let segment =
+                |it: &ColdSegment| json!({ "shard_uri": uuid(it.file), "digest": hex(&it.digest) });
             json!({
                 "shard": shard,
                 "shard_root": hex(&roots[usize::from(shard)]),
@@ -69,14 +93,22 @@ impl Ledger {
         let rows = after_key_of(&self.registry.protocols, owner, after);
         let rows = rows.filter(|((_, of), _)| is_wanted(researcher, *of));
         Ok(page.fill(rows.map(|((owner, researcher), protocol)| {
-            (format!("{owner}-{researcher}"), self.shown_protocol(*owner, *researcher, protocol))
+            (
+                format!("{owner}-{researcher}"),
+                self.shown_protocol(*owner, *researcher, protocol),
+            )
         })))
     }
 
     /// The owner's protocol for its own research, or else its first protocol.
     pub(super) fn main_protocol_json(&self, owner: Name) -> Result<Value> {
-        let own = after_key_of(&self.registry.protocols, Some(owner), None).map(|((_, researcher), _)| *researcher);
-        let researcher = if self.protocol(owner, owner).is_some() { None } else { own.into_iter().next() };
+        let own = after_key_of(&self.registry.protocols, Some(owner), None)
+            .map(|((_, researcher), _)| *researcher);
+        let researcher = if self.protocol(owner, owner).is_some() {
+            None
+        } else {
+            own.into_iter().next()
+        };
         self.protocol_json(owner, researcher.unwrap_or(owner))
     }
 
@@ -95,14 +127,23 @@ impl Ledger {
             })
         });
         let mut shown = protocol_json(owner, researcher, protocol);
-        shown["owed"] =
-            crate::Asset { amount: self.owed((owner, researcher)).units(), ..protocol.fund }.to_string().into();
+        shown["owed"] = crate::Asset {
+            amount: self.owed((owner, researcher)).units(),
+            ..protocol.fund
+        }
+        .to_string()
+        .into();
         shown["admitted"] = admitted.collect();
         shown
     }
 }
 
-fn contribution_json(role: ContributorRole, who: Name, researcher: Name, it: Contribution) -> Value {
+fn contribution_json(
+    role: ContributorRole,
+    who: Name,
+    researcher: Name,
+    it: Contribution,
+) -> Value {
     json!({
         role.word(): who.to_string(),
         "researcher": researcher.to_string(),

@@ -9,7 +9,9 @@ use crate::contract::market::{Purchase, block_price};
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::text::{self, base64, from_hex, hex, uuid};
-use crate::{Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, Name, Offer, Result, public_key_of};
+use crate::{
+    Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, Name, Offer, Result, public_key_of,
+};
 
 /// The states accepted by the filter. EXPIRED never matches: an agreement is settled in the block in which it expires.
 const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
@@ -17,22 +19,38 @@ const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 impl Ledger {
     /// Lists offers. The filters match workers in the same way as a purchase does.
     pub(super) fn market_workers_page(&self, mut query: ViewParameters) -> Result<View> {
-        let (length, price) = (query.take("min_length", value::<u64>)?, query.take("max_price", Asset::money_units)?);
-        let (app_type, is_idle) = (query.take("app_type", value::<String>)?, query.take("idle", value::<bool>)?);
-        let (seller, buyer) = (query.take("account", str::parse::<Name>)?, query.take("to", str::parse::<Name>)?);
+        let (length, price) = (
+            query.take("min_length", value::<u64>)?,
+            query.take("max_price", Asset::money_units)?,
+        );
+        let (app_type, is_idle) = (
+            query.take("app_type", value::<String>)?,
+            query.take("idle", value::<bool>)?,
+        );
+        let (seller, buyer) = (
+            query.take("account", str::parse::<Name>)?,
+            query.take("to", str::parse::<Name>)?,
+        );
         let (after, page) = query.page(value::<u32>)?;
         let is_shown = |offer: &&Offer| {
             Some(offer.index) > after
                 && offer.max_length >= length.unwrap_or(0)
                 && block_price(offer.whole_price()) <= price.unwrap_or(u64::MAX)
-                && (offer.app_type.is_empty() || app_type.as_ref().is_none_or(|wanted| *wanted == offer.app_type))
+                && (offer.app_type.is_empty()
+                    || app_type
+                        .as_ref()
+                        .is_none_or(|wanted| *wanted == offer.app_type))
                 && is_wanted(is_idle, self.leases.is_free(offer.machine.uuid))
                 && is_wanted(seller, offer.seller)
                 && buyer.is_none_or(|buyer| offer.serves(buyer))
         };
         let mut offers: Vec<&Offer> = self.market.offers.values().filter(is_shown).collect();
         offers.sort_by_key(|offer| offer.index);
-        Ok(page.fill(offers.into_iter().map(|offer| (offer.index.to_string(), self.offer_json(offer)))))
+        Ok(page.fill(
+            offers
+                .into_iter()
+                .map(|offer| (offer.index.to_string(), self.offer_json(offer))),
+        ))
     }
 
     /// The offer with this `node_id`, or the only one of this account.
@@ -48,7 +66,10 @@ impl Ledger {
         let mut reputation = json!(self.reputation(offer.seller));
         reputation["score"] = self.reputation(offer.seller).score().into();
         let (machine, [_, memory_price, disk_price]) = (&offer.machine, offer.unit_prices());
-        let reserved = self.reserved(|node| node == machine.node_id).remove(&machine.node_id).unwrap_or_default();
+        let reserved = self
+            .reserved(|node| node == machine.node_id)
+            .remove(&machine.node_id)
+            .unwrap_or_default();
         json!({
             "account": offer.seller.to_string(),
             "index": offer.index,
@@ -79,24 +100,39 @@ impl Ledger {
 
     /// What a purchase would cost now. Testers are drawn only then, so the quote has the dearest ones.
     pub(super) fn quote_json(&self, mut query: ViewParameters) -> Result<View> {
-        let client = query.take("client", str::parse::<Name>)?.unwrap_or_default();
-        let length = require!(query.take("length", value::<u64>)?, "field_invalid", "'length' is missing");
+        let client = query
+            .take("client", str::parse::<Name>)?
+            .unwrap_or_default();
+        let length = require!(
+            query.take("length", value::<u64>)?,
+            "field_invalid",
+            "'length' is missing"
+        );
         let purchase = Purchase {
             client,
             length,
             redundancy: query.take("redundancy", value::<u32>)?.unwrap_or(1),
             max_price: query.take("max_price", Asset::money_units)?,
             app_type: query.take("app_type", value::<String>)?.unwrap_or_default(),
-            workers: query.take("workers", |text| text.split(',').map(str::parse).collect())?.unwrap_or_default(),
+            workers: query
+                .take("workers", |text| text.split(',').map(str::parse).collect())?
+                .unwrap_or_default(),
         };
         let deal = self
             .find_deal(&purchase)
             .map_err(|reason| crate::Rejection::new(reason, format!("no workers fit: {reason}")))?;
-        let mut testers: Vec<Offer> = self.tester_candidates(client, &deal.workers).into_iter().cloned().collect();
+        let mut testers: Vec<Offer> = self
+            .tester_candidates(client, &deal.workers)
+            .into_iter()
+            .cloned()
+            .collect();
         testers.sort_by_key(|offer| std::cmp::Reverse(offer.cpu_price().hourly().amount));
         testers.truncate(self.market.rules.tester_count);
-        let testing =
-            require!(self.testing_cost(&testers, length), "amount_overflow", "the cost exceeds 2^62 - 1 units");
+        let testing = require!(
+            self.testing_cost(&testers, length),
+            "amount_overflow",
+            "the cost exceeds 2^62 - 1 units"
+        );
         query.row(json!({
             "workers": deal.workers.iter().map(|offer| offer.seller.to_string()).collect::<Value>(),
             "work": Asset::money(deal.cost).to_string(),
@@ -114,17 +150,36 @@ impl Ledger {
         let (after, page) = query.page(address)?;
         let is_shown = |agreement: &Agreement| {
             is_wanted(client, agreement.client)
-                && worker.is_none_or(|wanted| agreement.workers.iter().any(|worker| worker.account == wanted))
-                && tester.is_none_or(|wanted| agreement.testers.iter().any(|tester| tester.account == wanted))
-                && states.as_ref().is_none_or(|states| states.contains(&agreement.state.word()))
+                && worker.is_none_or(|wanted| {
+                    agreement
+                        .workers
+                        .iter()
+                        .any(|worker| worker.account == wanted)
+                })
+                && tester.is_none_or(|wanted| {
+                    agreement
+                        .testers
+                        .iter()
+                        .any(|tester| tester.account == wanted)
+                })
+                && states
+                    .as_ref()
+                    .is_none_or(|states| states.contains(&agreement.state.word()))
         };
-        let agreements = after_key(&self.market.agreements, after).filter(|(_, agreement)| is_shown(agreement));
-        Ok(page.fill(agreements.map(|(at, agreement)| (text::address(*at), self.deal_json(*at, agreement)))))
+        let agreements =
+            after_key(&self.market.agreements, after).filter(|(_, agreement)| is_shown(agreement));
+        Ok(page.fill(
+            agreements.map(|(at, agreement)| (text::address(*at), self.deal_json(*at, agreement))),
+        ))
     }
 
     pub(super) fn agreement_json(&self, text: &str) -> Result<Value> {
         let at = address(text)?;
-        let agreement = require!(self.agreement(at), "agreement_unknown", "there is no agreement {text}");
+        let agreement = require!(
+            self.agreement(at),
+            "agreement_unknown",
+            "there is no agreement {text}"
+        );
         Ok(self.deal_json(at, agreement))
     }
 
@@ -159,7 +214,9 @@ impl Ledger {
             })
         });
         let shown = agreement.workers.iter().filter(|worker| !worker.is_no_show);
-        let price = shown.map(|worker| block_price(lease(worker.lease).price)).fold(0, u64::saturating_add);
+        let price = shown
+            .map(|worker| block_price(lease(worker.lease).price))
+            .fold(0, u64::saturating_add);
         json!({
             "address": text::address(at),
             "client": agreement.client.to_string(),
@@ -178,12 +235,22 @@ impl Ledger {
     }
 
     /// Letters to one key.
-    pub(super) fn letters_page(&self, mailbox: &Mailbox, mut query: ViewParameters) -> Result<View> {
+    pub(super) fn letters_page(
+        &self,
+        mailbox: &Mailbox,
+        mut query: ViewParameters,
+    ) -> Result<View> {
         let to = query.take("to", public_key_of)?;
-        let to = require!(to, "field_invalid", "'to' is missing: the recipient's public key");
+        let to = require!(
+            to,
+            "field_invalid",
+            "'to' is missing: the recipient's public key"
+        );
         let topic = query.take("topic", address)?;
         let (after, page) = query.page(letter_id)?;
-        let letters = mailbox.read(to, topic, self.height()).filter(|(id, _)| Some(**id) > after);
+        let letters = mailbox
+            .read(to, topic, self.height())
+            .filter(|(id, _)| Some(**id) > after);
         Ok(page.fill(letters.map(|(id, letter)| {
             let row = json!({
                 "id": hex(id),
@@ -199,9 +266,17 @@ impl Ledger {
 }
 
 fn letter_id(text: &str) -> Result<Digest> {
-    Ok(require!(from_hex(text), "field_invalid", "'{text}' is not the id of a letter"))
+    Ok(require!(
+        from_hex(text),
+        "field_invalid",
+        "'{text}' is not the id of a letter"
+    ))
 }
 
 fn address(text: &str) -> Result<Address> {
-    Ok(require!(text::from_address(text), "field_invalid", "'{text}' is not an address: 0x and 40 hex digits"))
+    Ok(require!(
+        text::from_address(text),
+        "field_invalid",
+        "'{text}' is not an address: 0x and 40 hex digits"
+    ))
 }

@@ -14,39 +14,68 @@ impl Ledger {
     pub(super) fn reservations_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
         let states = query.take("state", |text| words(text, &NextAction::WORDS))?;
-        let (epoch, cursor) = (query.take("epoch", value::<u64>)?, query.take("cursor", value::<u32>)?);
+        let (epoch, cursor) = (
+            query.take("epoch", value::<u64>)?,
+            query.take("cursor", value::<u32>)?,
+        );
         let (after, page) = query.page(value::<u32>)?;
         self.reservations.expect_started()?;
         let is_shown = |reservation: &Reservation| {
-            node.as_ref().is_none_or(|node| reservation.data.workloads.iter().any(|it| it.nodes.contains(node)))
-                && states.as_ref().is_none_or(|states| states.contains(&reservation.next_action.word()))
+            node.as_ref().is_none_or(|node| {
+                reservation
+                    .data
+                    .workloads
+                    .iter()
+                    .any(|it| it.nodes.contains(node))
+            }) && states
+                .as_ref()
+                .is_none_or(|states| states.contains(&reservation.next_action.word()))
                 && epoch.is_none_or(|epoch| reservation.epoch > epoch)
         };
-        let rows = self.reservations_from(cursor.unwrap_or(0)).skip_while(|(id, _)| Some(*id) <= after);
+        let rows = self
+            .reservations_from(cursor.unwrap_or(0))
+            .skip_while(|(id, _)| Some(*id) <= after);
         let rows = rows.filter(|(_, reservation)| is_shown(reservation));
-        Ok(page.fill(rows.map(|(id, reservation)| (id.to_string(), self.shown_reservation(id, reservation)))))
+        Ok(page.fill(
+            rows.map(|(id, reservation)| (id.to_string(), self.shown_reservation(id, reservation))),
+        ))
     }
 
     pub(super) fn reservation_json(&self, id: &str) -> Result<Value> {
         self.reservations.expect_started()?;
-        let id = require!(id.parse().ok(), "reservation_unknown", "there is no reservation {id}");
+        let id = require!(
+            id.parse().ok(),
+            "reservation_unknown",
+            "there is no reservation {id}"
+        );
         Ok(self.shown_reservation(id, self.reservations.find(id)?))
     }
 
     /// The workloads that nodes have to provide or delete.
     pub(super) fn workloads_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
-        let (epoch, cursor) = (query.take("epoch", value::<u64>)?, query.take("cursor", value::<u32>)?);
+        let (epoch, cursor) = (
+            query.take("epoch", value::<u64>)?,
+            query.take("cursor", value::<u32>)?,
+        );
         let (after, page) = query.page(parse_gwid)?;
         self.reservations.expect_started()?;
-        let first = cursor.unwrap_or(0).max(after.map_or(0, |(reservation, _)| reservation));
-        let active = self
-            .reservations_from(first)
-            .filter(|(_, reservation)| reservation.is_active() && epoch.is_none_or(|epoch| reservation.epoch > epoch));
-        let is_asked = |workload: &Workload| node.as_ref().is_none_or(|node| workload.nodes.contains(node));
+        let first = cursor
+            .unwrap_or(0)
+            .max(after.map_or(0, |(reservation, _)| reservation));
+        let active = self.reservations_from(first).filter(|(_, reservation)| {
+            reservation.is_active() && epoch.is_none_or(|epoch| reservation.epoch > epoch)
+        });
+        let is_asked = |workload: &Workload| {
+            node.as_ref()
+                .is_none_or(|node| workload.nodes.contains(node))
+        };
         let rows = active.flat_map(|(id, reservation)| {
-            let rows = reservation.workloads_json(id, |workload| is_asked(workload) && Some((id, workload.id)) > after);
-            rows.into_iter().map(move |(workload, row)| (format!("{id}-{}", workload.id), row))
+            let rows = reservation.workloads_json(id, |workload| {
+                is_asked(workload) && Some((id, workload.id)) > after
+            });
+            rows.into_iter()
+                .map(move |(workload, row)| (format!("{id}-{}", workload.id), row))
         });
         Ok(page.fill(rows))
     }
@@ -56,12 +85,21 @@ impl Ledger {
         let (id, number) = parse_gwid(gwid)?;
         let (reservation, _) = self.reservations.find_workload((id, number))?;
         let found = reservation.workloads_json(id, |workload| workload.id == number);
-        Ok(found.into_iter().next().map(|(_, row)| row).unwrap_or_default())
+        Ok(found
+            .into_iter()
+            .next()
+            .map(|(_, row)| row)
+            .unwrap_or_default())
     }
 
     fn shown_reservation(&self, id: u32, reservation: &Reservation) -> Value {
         let signature = |it: &ReservationSignature| json!({ "tid": it.tid, "signature": hex(&it.signature), "epoch": number_json(it.epoch) });
-        let signatures = |purpose| reservation.signatures[purpose as usize].iter().map(signature).collect::<Value>();
+        let signatures = |purpose| {
+            reservation.signatures[purpose as usize]
+                .iter()
+                .map(signature)
+                .collect::<Value>()
+        };
         let results = reservation.results.iter().map(|((workload, node), result)| {
             json!({
                 "category": result.category.word(),
@@ -75,8 +113,16 @@ impl Ledger {
                 "epoch": number_json(result.epoch),
             })
         });
-        let leases = || reservation.nodes.values().filter_map(|node| self.leases.all.get(&node.lease?));
-        let hourly = reservation.nodes.values().map(|node| node.price.hourly().amount as u64);
+        let leases = || {
+            reservation
+                .nodes
+                .values()
+                .filter_map(|node| self.leases.all.get(&node.lease?))
+        };
+        let hourly = reservation
+            .nodes
+            .values()
+            .map(|node| node.price.hourly().amount as u64);
         json!({
             "id": id,
             "json": reservation.json,

@@ -18,7 +18,13 @@ impl Ledger {
     pub(super) fn task_json(&self, id: &str) -> Result<Value> {
         let id = require!(id.parse().ok(), "task_unknown", "no task {id}");
         let mut row = self.task_row(id, self.task(id)?);
-        row["results"] = self.tasks.runs.values().filter(|run| run.task == id).count().into();
+        row["results"] = self
+            .tasks
+            .runs
+            .values()
+            .filter(|run| run.task == id)
+            .count()
+            .into();
         Ok(row)
     }
 
@@ -42,12 +48,21 @@ impl Ledger {
 
     pub(super) fn runs_page(&self, mut query: ViewParameters) -> Result<View> {
         let task = query.take("task_id", value::<u64>)?;
-        let job = query.take("job", |text| Ok(require!(from_uuid(text), "field_invalid", "'{text}' is not a UUID")))?;
+        let job = query.take("job", |text| {
+            Ok(require!(
+                from_uuid(text),
+                "field_invalid",
+                "'{text}' is not a UUID"
+            ))
+        })?;
         let is_newest_first = query.take("last", value::<bool>)?.unwrap_or(false);
         let (after, page) = query.page(value::<u64>)?;
         let rows: Box<dyn Iterator<Item = _>> = if let Some(job) = job {
             let id = self.tasks.runs_by_job.get(&job).filter(|_| after.is_none());
-            Box::new(id.and_then(|id| self.tasks.runs.get_key_value(id)).into_iter())
+            Box::new(
+                id.and_then(|id| self.tasks.runs.get_key_value(id))
+                    .into_iter(),
+            )
         } else if is_newest_first {
             Box::new(self.tasks.runs.range(..after.unwrap_or(u64::MAX)).rev())
         } else {
@@ -71,7 +86,10 @@ impl View {
             true => self.body.as_array_mut().into_iter().flatten().collect(),
             false => vec![&mut self.body],
         };
-        for run in rows.into_iter().filter(|row| row.get("result_id").is_some() && row.get("parameters").is_some()) {
+        for run in rows
+            .into_iter()
+            .filter(|row| row.get("result_id").is_some() && row.get("parameters").is_some())
+        {
             if !run["job"].as_str().is_some_and(&is_own) {
                 (run["command"], run["parameters"]) = (json!([]), json!({}));
             }
@@ -80,8 +98,11 @@ impl View {
 }
 
 fn run_json(id: u64, run: &TaskRun) -> Value {
-    let parameters: serde_json::Map<_, _> =
-        run.parameters.iter().map(|(name, value)| (name.clone(), Value::from(value.as_str()))).collect();
+    let parameters: serde_json::Map<_, _> = run
+        .parameters
+        .iter()
+        .map(|(name, value)| (name.clone(), Value::from(value.as_str())))
+        .collect();
     json!({
         "result_id": id,
         "task_id": run.task,

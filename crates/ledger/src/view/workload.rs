@@ -7,11 +7,19 @@ use crate::{NextAction, Reservation, Workload};
 
 impl Reservation {
     /// Views of the selected workloads. `id` is the reservation's id.
-    pub(super) fn workloads_json(&self, id: u32, is_wanted: impl Fn(&Workload) -> bool) -> Vec<(&Workload, Value)> {
+    pub(super) fn workloads_json(
+        &self,
+        id: u32,
+        is_wanted: impl Fn(&Workload) -> bool,
+    ) -> Vec<(&Workload, Value)> {
         let show = |(workload, mut content): (_, Value)| {
             let workload: &Workload = workload;
             content["reservation_id"] = id.into();
-            let mounts = content.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+            let mounts = content
+                .get_mut("volumes")
+                .and_then(Value::as_array_mut)
+                .into_iter()
+                .flatten();
             for volume in mounts.map(|mount| &mut mount["volume_id"]) {
                 if let Some(own) = volume.as_str().filter(|volume| volume.starts_with('-')) {
                     *volume = format!("{id}{own}").into();

@@ -4,10 +4,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use ed25519_dalek::{Signer, SigningKey};
-use ledger::{Admission, Applied, Asset, Genesis, Kind, Ledger, Name, NodeUuid, OwnedWorker, PublicKey};
+use ledger::{
+    Admission, Applied, Asset, Genesis, Kind, Ledger, Name, NodeUuid, OwnedWorker, PublicKey,
+};
 
-pub const CLUSTER: [u8; 16] =
-    [0, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x99, 0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff];
+pub const CLUSTER: [u8; 16] = [
+    0, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x99, 0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff,
+];
 /// The time of every command, in microseconds.
 pub const NOW: u64 = 1_700_000_000_000_000;
 
@@ -46,8 +49,16 @@ pub fn command(n: u8, sender: &str, nonce: u64, kind: Kind, body: &Body) -> Vec<
 
 /// alice's protocol for her own research.
 pub fn protocol(title: &str, fund: &str, dispatcher_pay: i64, pay: i64) -> Body {
-    let body = Body::default().text(title).name("alice").name("alice").text("hdfs:///pi").name("alice");
-    body.asset(fund).name("zgtoken").pay(dispatcher_pay).pay(pay)
+    let body = Body::default()
+        .text(title)
+        .name("alice")
+        .name("alice")
+        .text("hdfs:///pi")
+        .name("alice");
+    body.asset(fund)
+        .name("zgtoken")
+        .pay(dispatcher_pay)
+        .pay(pay)
 }
 
 /// Hourly rates, named by the units that they pay per microsecond.
@@ -87,18 +98,34 @@ pub fn node_of(worker: &str) -> NodeUuid {
 /// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the specification.
 pub fn machine(worker: &str) -> OwnedWorker {
     let uuid = node_of(worker);
-    let node_id = if worker == account_of(43) { NODE.into() } else { ledger::node_id(&uuid) };
-    OwnedWorker { uuid, node_id, name: worker.into(), cpus: 8, memory: 16_384 }
+    let node_id = if worker == account_of(43) {
+        NODE.into()
+    } else {
+        ledger::node_id(&uuid)
+    };
+    OwnedWorker {
+        uuid,
+        node_id,
+        name: worker.into(),
+        cpus: 8,
+        memory: 16_384,
+    }
 }
 
 /// Packs arguments that are given by name.
 pub fn named(kind: Kind, arguments: serde_json::Value) -> Body {
-    Body(ledger::action::encode(kind, arguments.as_object().expect("an object")).expect("valid arguments"))
+    Body(
+        ledger::action::encode(kind, arguments.as_object().expect("an object"))
+            .expect("valid arguments"),
+    )
 }
 
 /// The signature of K(`tid`) over reservation `id` for a purpose.
 pub fn reservation_signature(tid: u8, id: u32, json: &str, purpose: &str) -> Vec<u8> {
-    key(tid).sign(format!("{id}{json}{purpose}{tid}").as_bytes()).to_bytes().to_vec()
+    key(tid)
+        .sign(format!("{id}{json}{purpose}{tid}").as_bytes())
+        .to_bytes()
+        .to_vec()
 }
 
 /// Builds the packed arguments of an action.
@@ -133,7 +160,13 @@ impl Body {
 
     /// Appends an amount of ZIG, given in units of 0.0001 ZIG.
     pub fn pay(self, amount: i64) -> Self {
-        self.raw(&Asset { amount, ..asset("0.0000 ZIG") }.encode())
+        self.raw(
+            &Asset {
+                amount,
+                ..asset("0.0000 ZIG")
+            }
+            .encode(),
+        )
     }
 
     pub fn asset(self, text: &str) -> Self {
@@ -144,13 +177,21 @@ impl Body {
 /// Four accounts: an operator, and the contracts of jobs, registry and token.
 pub fn genesis() -> Genesis {
     let jobs_contract = (name("clusterjobs"), Some(public(1)));
-    Genesis { cluster: CLUSTER, jobs_contract, ..Genesis::new(vec![(name("operator"), public(9))]) }
+    Genesis {
+        cluster: CLUSTER,
+        jobs_contract,
+        ..Genesis::new(vec![(name("operator"), public(9))])
+    }
 }
 
 /// The worker that a command offers, as the masters would look it up.
 pub fn offered(command: &[u8]) -> Option<OwnedWorker> {
     let (seller, node) = Ledger::offered_node(command)?;
-    Some(machine(&if node.is_empty() { seller.to_string() } else { node }))
+    Some(machine(&if node.is_empty() {
+        seller.to_string()
+    } else {
+        node
+    }))
 }
 
 pub struct World {
@@ -169,7 +210,12 @@ impl World {
 
     pub fn of(genesis: &Genesis) -> Self {
         let ledger = Ledger::new(genesis, NOW).0;
-        let mut world = Self { ledger, keys: BTreeMap::new(), nonces: BTreeMap::new(), commands: Vec::new() };
+        let mut world = Self {
+            ledger,
+            keys: BTreeMap::new(),
+            nonces: BTreeMap::new(),
+            commands: Vec::new(),
+        };
         world.keys.insert(name("operator"), key(9));
         world.keys.insert(name("clusterjobs"), key(1));
         world.register("alice", 2);
@@ -184,20 +230,39 @@ impl World {
     pub fn with_money_of(genesis: &Genesis) -> Self {
         let mut world = Self::of(genesis);
         world.register("bob", 3);
-        let create = Body::default().name("zgtoken").name("operator").asset("1000000.0000 ZIG");
+        let create = Body::default()
+            .name("zgtoken")
+            .name("operator")
+            .asset("1000000.0000 ZIG");
         world.accept("operator", Kind::CreateToken, create);
-        let issue = Body::default().name("zgtoken").name("alice").asset("1000.0000 ZIG").text("");
+        let issue = Body::default()
+            .name("zgtoken")
+            .name("alice")
+            .asset("1000.0000 ZIG")
+            .text("");
         world.accept("operator", Kind::IssueToken, issue);
         // Sent by the operator, so that clusterjobs can send C-1 with nonce 1.
-        world.accept("operator", Kind::ConnectRegistry, Body::default().name("clusterreg"));
+        world.accept(
+            "operator",
+            Kind::ConnectRegistry,
+            Body::default().name("clusterreg"),
+        );
         world
     }
 
     /// Like `with_money`, but adds a protocol owned by alice and registers bob as a worker for it.
     pub fn with_protocol(fund: &str, dispatcher_pay: i64, pay: i64) -> Self {
         let mut world = Self::with_money();
-        world.accept("alice", Kind::AddProtocol, protocol("Pi ⅔", fund, dispatcher_pay, pay));
-        world.accept("operator", Kind::RegisterWorker, Body::default().name("bob").name("alice"));
+        world.accept(
+            "alice",
+            Kind::AddProtocol,
+            protocol("Pi ⅔", fund, dispatcher_pay, pay),
+        );
+        world.accept(
+            "operator",
+            Kind::RegisterWorker,
+            Body::default().name("bob").name("alice"),
+        );
         world
     }
 
@@ -208,8 +273,16 @@ impl World {
         for tid in 6..=43 {
             world.register(&account_of(tid), if tid < 10 { tid + 100 } else { tid });
         }
-        world.ledger.add_key(name(&account_of(43)), public(44), [44; 32], NOW).reply.outcome.expect("a new key");
-        world.offer(&account_of(43), serde_json::json!({ "disk": 200, "sign_orders": true }));
+        world
+            .ledger
+            .add_key(name(&account_of(43)), public(44), [44; 32], NOW)
+            .reply
+            .outcome
+            .expect("a new key");
+        world.offer(
+            &account_of(43),
+            serde_json::json!({ "disk": 200, "sign_orders": true }),
+        );
         world
     }
 
@@ -220,20 +293,34 @@ impl World {
     pub fn register_with(&mut self, account: &str, key: SigningKey) {
         let public = key.verifying_key().to_bytes();
         self.keys.insert(name(account), key);
-        let body = Body::default().name(account).raw(&public).u16(0).text("").text("").text("");
+        let body = Body::default()
+            .name(account)
+            .raw(&public)
+            .u16(0)
+            .text("")
+            .text("")
+            .text("");
         self.accept(account, Kind::RegisterAccount, body);
     }
 
     /// Offers a worker, which is named as for `node_of`.
     pub fn offer(&mut self, worker: &str, mut terms: serde_json::Value) {
         terms["node"] = worker.into();
-        self.accept(worker.split('/').next().expect("an account"), Kind::OfferNode, named(Kind::OfferNode, terms));
+        self.accept(
+            worker.split('/').next().expect("an account"),
+            Kind::OfferNode,
+            named(Kind::OfferNode, terms),
+        );
     }
 
     /// Registers a reservation that its customer has signed, and returns its id.
     pub fn reserve(&mut self, json: &str, customer: u8) -> u32 {
         let signature = key(customer).sign(json.as_bytes()).to_bytes();
-        let body = Body::default().text(json).u32(customer.into()).raw(&[1]).raw(&signature);
+        let body = Body::default()
+            .text(json)
+            .u32(customer.into())
+            .raw(&[1])
+            .raw(&signature);
         let returned = self.accept(&account_of(customer), Kind::RegisterReservation, body);
         u32::from_le_bytes(*returned.first_chunk().expect("the id comes first"))
     }
@@ -250,7 +337,12 @@ impl World {
 
     /// Transfers `units` from alice to an account.
     pub fn give(&mut self, account: &str, units: u64) {
-        let body = Body::default().name("zgtoken").name("alice").name(account).pay(units as i64).text("");
+        let body = Body::default()
+            .name("zgtoken")
+            .name("alice")
+            .name(account)
+            .pay(units as i64)
+            .text("");
         self.accept("alice", Kind::Transfer, body);
     }
 
@@ -263,7 +355,10 @@ impl World {
 
     /// An account's balance of its first token, in units.
     pub fn units(&self, account: &str) -> i64 {
-        self.ledger.balances(name(account)).next().map_or(0, |(_, asset)| asset.amount)
+        self.ledger
+            .balances(name(account))
+            .next()
+            .map_or(0, |(_, asset)| asset.amount)
     }
 
     /// Signs the next command of an account.
@@ -276,21 +371,31 @@ impl World {
 
     pub fn apply(&mut self, command: &[u8]) -> Applied {
         self.commands.push(command.to_vec());
-        let applied = self.ledger.apply_on(command, offered(command).as_ref(), NOW);
+        let applied = self
+            .ledger
+            .apply_on(command, offered(command).as_ref(), NOW);
         self.ledger.check_invariants();
         applied
     }
 
     /// Applies a command, and returns its result or the code of its rejection.
-    pub fn submit(&mut self, sender: &str, kind: Kind, body: Body) -> Result<Vec<u8>, &'static str> {
+    pub fn submit(
+        &mut self,
+        sender: &str,
+        kind: Kind,
+        body: Body,
+    ) -> Result<Vec<u8>, &'static str> {
         let command = self.command(sender, kind, body);
         assert_eq!(self.ledger.admit(&command), Admission::Propose);
         let before = self.ledger.clone();
         let applied = self.apply(&command);
-        let outcome = applied.reply.outcome.map_err(|rejection| match rejection.code {
-            Cow::Borrowed(code) => code,
-            Cow::Owned(code) => code.leak(),
-        });
+        let outcome = applied
+            .reply
+            .outcome
+            .map_err(|rejection| match rejection.code {
+                Cow::Borrowed(code) => code,
+                Cow::Owned(code) => code.leak(),
+            });
         if outcome.is_err() {
             let balances = before.balances(name("alice"));
             assert!(applied.events.is_empty() && balances.eq(self.ledger.balances(name("alice"))));
@@ -300,6 +405,7 @@ impl World {
 
     /// Applies a command that has to succeed, and returns its result.
     pub fn accept(&mut self, sender: &str, kind: Kind, body: Body) -> Vec<u8> {
-        self.submit(sender, kind, body).unwrap_or_else(|code| panic!("{sender} {kind:?}: {code}"))
+        self.submit(sender, kind, body)
+            .unwrap_or_else(|code| panic!("{sender} {kind:?}: {code}"))
     }
 }

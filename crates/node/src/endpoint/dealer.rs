@@ -59,12 +59,17 @@ struct NamedHost {
 impl Dealer {
     /// Time of the next lookup of its host name.
     pub(super) fn lookup_at(&self) -> Option<Instant> {
-        self.name.as_ref().filter(|_| self.is_needed && !self.is_connected).map(|host| host.lookup_at)
+        self.name
+            .as_ref()
+            .filter(|_| self.is_needed && !self.is_connected)
+            .map(|host| host.lookup_at)
     }
 
     /// The address for libzmq. `None` until the host name is resolved.
     fn numeric_address(&self) -> Option<String> {
-        let Some(host) = &self.name else { return Some(self.address.clone()) };
+        let Some(host) = &self.name else {
+            return Some(self.address.clone());
+        };
         Some(HostAddress::split(&self.address)?.with_host(&host.tried?.0.to_string()))
     }
 }
@@ -72,13 +77,20 @@ impl Dealer {
 impl NamedHost {
     /// Chooses among the addresses of the name. Returns true if the choice has changed.
     fn choose(&mut self, addresses: &[IpAddr], now: Instant) -> bool {
-        let before = self.tried.and_then(|(ip, since)| Some((addresses.iter().position(|it| *it == ip)?, since)));
+        let before = self
+            .tried
+            .and_then(|(ip, since)| Some((addresses.iter().position(|it| *it == ip)?, since)));
         let position = match before {
-            Some((_, since)) if addresses.len() == 1 || now.since(since) < ADDRESS_TIME => return false,
+            Some((_, since)) if addresses.len() == 1 || now.since(since) < ADDRESS_TIME => {
+                return false;
+            }
             Some((position, _)) => (position + 1) % addresses.len(),
             None => 0,
         };
-        addresses.get(position).map(|ip| self.tried = Some((*ip, now))).is_some()
+        addresses
+            .get(position)
+            .map(|ip| self.tried = Some((*ip, now)))
+            .is_some()
     }
 }
 
@@ -105,20 +117,45 @@ impl Endpoint {
         role: Role,
         class: PeerClass,
     ) -> Result<PeerId, EndpointError> {
-        match (SocketAddress::parse(address)?.protection, server_key, self.keys) {
-            (Protection::Curve, None, _) => return Err(EndpointError::ServerKeyMissing { address: address.into() }),
-            (Protection::Curve, _, None) => return Err(EndpointError::SecretMissing { address: address.into() }),
+        match (
+            SocketAddress::parse(address)?.protection,
+            server_key,
+            self.keys,
+        ) {
+            (Protection::Curve, None, _) => {
+                return Err(EndpointError::ServerKeyMissing {
+                    address: address.into(),
+                });
+            }
+            (Protection::Curve, _, None) => {
+                return Err(EndpointError::SecretMissing {
+                    address: address.into(),
+                });
+            }
             (Protection::Curve | Protection::Path | Protection::Token, ..) => {}
         }
-        let host = |name: &str| NamedHost { name: name.into(), tried: None, lookup_at: Instant(0), has_failed: false };
+        let host = |name: &str| NamedHost {
+            name: name.into(),
+            tried: None,
+            lookup_at: Instant(0),
+            has_failed: false,
+        };
         let dealer = Dealer {
             link: None,
             address: address.into(),
-            name: HostAddress::split(address).and_then(|address| address.name()).map(host),
+            name: HostAddress::split(address)
+                .and_then(|address| address.name())
+                .map(host),
             is_needed: false,
             server: server_key,
             grant: Grant::Server { role },
-            identity: Identity { role, node: None, key: server_key.unwrap_or_default(), class, is_account: false },
+            identity: Identity {
+                role,
+                node: None,
+                key: server_key.unwrap_or_default(),
+                class,
+                is_account: false,
+            },
             is_connected: false,
             opened_at: None,
             is_refused: false,
@@ -132,7 +169,13 @@ impl Endpoint {
 
     /// Starts to establish a connection of `connect_on_demand`. Does nothing for other peers.
     pub fn need(&mut self, peer: PeerId) -> Result<(), EndpointError> {
-        let Some(dealer) = self.dealers.get_mut(&peer).filter(|dealer| !dealer.is_needed) else { return Ok(()) };
+        let Some(dealer) = self
+            .dealers
+            .get_mut(&peer)
+            .filter(|dealer| !dealer.is_needed)
+        else {
+            return Ok(());
+        };
         dealer.is_needed = true;
         self.open_link(peer)
     }
@@ -140,12 +183,19 @@ impl Endpoint {
     /// Gives a connection a new socket, if its numeric address is known.
     fn open_link(&mut self, peer: PeerId) -> Result<(), EndpointError> {
         let dealer = self.dealers.get_mut(&peer).expect("the connection exists");
-        let Some(address) = dealer.numeric_address() else { return Ok(()) };
+        let Some(address) = dealer.numeric_address() else {
+            return Ok(());
+        };
         let parsed = SocketAddress::parse(&address)?;
-        let curve = self.keys.as_ref().zip(dealer.server).filter(|_| parsed.protection == Protection::Curve);
+        let curve = self
+            .keys
+            .as_ref()
+            .zip(dealer.server)
+            .filter(|_| parsed.protection == Protection::Curve);
         let routing_id = socket::fresh_routing_id(self.node, self.boot, parsed.token.as_ref());
-        let (socket, monitor) = socket::dealer(&self.shared.context, &parsed.zmq, curve, &routing_id)
-            .map_err(|source| EndpointError::Connect { address, source })?;
+        let (socket, monitor) =
+            socket::dealer(&self.shared.context, &parsed.zmq, curve, &routing_id)
+                .map_err(|source| EndpointError::Connect { address, source })?;
         dealer.link = Some(DealerLink { socket, monitor });
         dealer.is_connected = false;
         // Another node may answer at this address now.
@@ -159,8 +209,15 @@ impl Endpoint {
     pub(super) fn follow_connections(&mut self, now: Instant) {
         let mut replaced = Vec::new();
         for (peer, dealer) in &mut self.dealers {
-            while let Some(change) = dealer.link.as_mut().and_then(|link| link.monitor.next_change()) {
-                let was_connected = std::mem::replace(&mut dealer.is_connected, change == ConnectionChange::Connected);
+            while let Some(change) = dealer
+                .link
+                .as_mut()
+                .and_then(|link| link.monitor.next_change())
+            {
+                let was_connected = std::mem::replace(
+                    &mut dealer.is_connected,
+                    change == ConnectionChange::Connected,
+                );
                 tracing::debug!(address = dealer.address, ?change, "connection");
                 dealer.opened_at = (change == ConnectionChange::Opened).then_some(now);
                 dealer.is_refused &= !dealer.is_connected;
@@ -168,8 +225,14 @@ impl Endpoint {
                     replaced.push(*peer);
                 }
             }
-            let is_unanswered = dealer.opened_at.is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX);
-            dealer.is_refused |= is_unanswered && dealer.link.as_ref().is_some_and(|link| link.monitor.is_welcomed());
+            let is_unanswered = dealer
+                .opened_at
+                .is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX);
+            dealer.is_refused |= is_unanswered
+                && dealer
+                    .link
+                    .as_ref()
+                    .is_some_and(|link| link.monitor.is_welcomed());
             if dealer.lookup_at().is_some_and(|at| at <= now)
                 && let Some(host) = &mut dealer.name
             {
@@ -178,11 +241,19 @@ impl Endpoint {
             }
         }
         while let Some((name, addresses)) = self.resolver.next() {
-            for (peer, dealer) in self.dealers.iter_mut().filter(|(_, dealer)| dealer.lookup_at().is_some()) {
-                let Some(host) = dealer.name.as_mut().filter(|host| host.name == name) else { continue };
+            for (peer, dealer) in self
+                .dealers
+                .iter_mut()
+                .filter(|(_, dealer)| dealer.lookup_at().is_some())
+            {
+                let Some(host) = dealer.name.as_mut().filter(|host| host.name == name) else {
+                    continue;
+                };
                 match &addresses {
                     Ok(addresses) => replaced.extend(host.choose(addresses, now).then_some(*peer)),
-                    Err(error) if !host.has_failed => tracing::warn!(name, %error, "cannot resolve a host name"),
+                    Err(error) if !host.has_failed => {
+                        tracing::warn!(name, %error, "cannot resolve a host name")
+                    }
                     Err(_) => {}
                 }
                 host.has_failed = addresses.is_err();
@@ -204,9 +275,15 @@ mod tests {
     #[test]
     fn the_addresses_of_a_name_are_tried_in_turn() {
         let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        let mut host = NamedHost { name: "m1".into(), tried: None, lookup_at: Instant(0), has_failed: false };
+        let mut host = NamedHost {
+            name: "m1".into(),
+            tried: None,
+            lookup_at: Instant(0),
+            has_failed: false,
+        };
         let mut choose = |addresses: &[IpAddr], seconds: u64| {
-            host.choose(addresses, Instant(seconds * 1_000_000)).then(|| host.tried.expect("chosen").0)
+            host.choose(addresses, Instant(seconds * 1_000_000))
+                .then(|| host.tried.expect("chosen").0)
         };
         assert_eq!(choose(&[], 0), None);
         assert_eq!(choose(&[one, two], 0), Some(one));

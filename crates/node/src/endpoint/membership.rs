@@ -42,16 +42,31 @@ impl Endpoint {
         if masters.is_empty() {
             return Ok(Vec::new());
         }
-        let of_settings =
-            |server: &settings::Server| MasterAddress { endpoint: server.endpoint.clone(), key: server.key };
+        let of_settings = |server: &settings::Server| MasterAddress {
+            endpoint: server.endpoint.clone(),
+            key: server.key,
+        };
         let mut addresses: Vec<MasterAddress> = masters.iter().map(of_settings).collect();
         let saved = contacts::load(dir);
-        addresses
-            .extend(saved.masters.iter().filter(|it| !masters.iter().any(|own| of_settings(own) == **it)).cloned());
+        addresses.extend(
+            saved
+                .masters
+                .iter()
+                .filter(|it| !masters.iter().any(|own| of_settings(own) == **it))
+                .cloned(),
+        );
         self.admit_listed(&saved.keys);
         self.standing.saved = saved;
         let connect = |address: MasterAddress| {
-            Ok((self.connect(&address.endpoint, Some(address.key), Role::Master, PeerClass::Control)?, address))
+            Ok((
+                self.connect(
+                    &address.endpoint,
+                    Some(address.key),
+                    Role::Master,
+                    PeerClass::Control,
+                )?,
+                address,
+            ))
         };
         addresses.into_iter().map(connect).collect()
     }
@@ -100,8 +115,12 @@ impl Endpoint {
             tracing::warn!("no leading master answers: waiting for one. See: zg doctor");
         }
         let is_refused = link.peers().any(|peer| self.is_refused(peer));
-        self.standing.refused_since = is_refused.then(|| self.standing.refused_since.unwrap_or(now));
-        if self.standing.refused_since.is_some_and(|since| now.since(since) >= REFUSED_MIN)
+        self.standing.refused_since =
+            is_refused.then(|| self.standing.refused_since.unwrap_or(now));
+        if self
+            .standing
+            .refused_since
+            .is_some_and(|since| now.since(since) >= REFUSED_MIN)
             && !std::mem::replace(&mut self.standing.is_refusal_logged, true)
         {
             tracing::error!(
@@ -111,7 +130,11 @@ impl Endpoint {
             );
         }
         let is_new = |master: &MasterAddress| !self.standing.saved.masters.contains(master);
-        match contacts::load(&self.standing.dir).masters.iter().any(is_new) {
+        match contacts::load(&self.standing.dir)
+            .masters
+            .iter()
+            .any(is_new)
+        {
             true => Err(StartAfresh("a master has a new address").into()),
             false => Ok(()),
         }

@@ -24,7 +24,9 @@ impl Endpoint {
         let routing_id = socket.receive_routing_id()?;
         let received = if routing_id.has_more() {
             // A REQ socket sends an empty frame first.
-            socket.receive(wire::limit::FRAMES_MAX + 1).expect("libzmq hands out whole messages")
+            socket
+                .receive(wire::limit::FRAMES_MAX + 1)
+                .expect("libzmq hands out whole messages")
         } else {
             ReceivedMessage::default()
         };
@@ -32,8 +34,14 @@ impl Endpoint {
             Some(Frame::Message(message)) => message.connection(),
             Some(Frame::Bytes(_) | Frame::Shared(_)) | None => None,
         };
-        self.routers[router].unread.note_read(connection, received.count, received.size);
-        let ReceivedMessage { mut frames, mut count, .. } = received;
+        self.routers[router]
+            .unread
+            .note_read(connection, received.count, received.size);
+        let ReceivedMessage {
+            mut frames,
+            mut count,
+            ..
+        } = received;
         let has_delimiter = count > 1 && frames.first().is_some_and(|frame| frame.is_empty());
         if has_delimiter {
             frames.remove(0);
@@ -50,7 +58,11 @@ impl Endpoint {
         let inbound = self.inbound.get_mut(peer).expect("inserted above");
         inbound.has_delimiter = has_delimiter;
         inbound.last_turn = turn;
-        let (key, bound, class) = (inbound.identity.key, inbound.identity.node, inbound.identity.class);
+        let (key, bound, class) = (
+            inbound.identity.key,
+            inbound.identity.node,
+            inbound.identity.class,
+        );
         let list = &self.allow_list;
         let is_bound_elsewhere = |node| list.owner(node).is_some_and(|owner| owner != key);
         let first = frames.first().map_or(&[][..], |frame| frame);
@@ -59,12 +71,24 @@ impl Endpoint {
             Some(grant) => admission::admit(first, count, grant, class, bound, is_bound_elsewhere),
             None => {
                 let detail = match self.routers[router].protection {
-                    Protection::Token => "this connection has no valid token, or its node has no certificate here",
-                    Protection::Curve | Protection::Path => "the certificate of this connection is no longer admitted",
+                    Protection::Token => {
+                        "this connection has no valid token, or its node has no certificate here"
+                    }
+                    Protection::Curve | Protection::Path => {
+                        "the certificate of this connection is no longer admitted"
+                    }
                 };
                 let kind = first.first().and_then(|number| Kind::from_number(*number));
-                let code = if list.is_answered(key) { ErrorCode::Excluded } else { ErrorCode::NotAllowed };
-                Err(Refusal { code, kind, detail: detail.into() })
+                let code = if list.is_answered(key) {
+                    ErrorCode::Excluded
+                } else {
+                    ErrorCode::NotAllowed
+                };
+                Err(Refusal {
+                    code,
+                    kind,
+                    detail: detail.into(),
+                })
             }
         };
         match verdict {
@@ -95,18 +119,27 @@ impl Endpoint {
         each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
     ) -> Option<bool> {
         let dealer = self.dealers.get_mut(&peer)?;
-        let ReceivedMessage { frames, count, .. } =
-            dealer.link.as_mut()?.socket.receive(wire::limit::FRAMES_MAX + 1)?;
+        let ReceivedMessage { frames, count, .. } = dealer
+            .link
+            .as_mut()?
+            .socket
+            .receive(wire::limit::FRAMES_MAX + 1)?;
         let first = frames.first().map_or(&[][..], |frame| frame);
         let (class, bound) = (dealer.identity.class, dealer.identity.node);
         match admission::admit(first, count, dealer.grant, class, bound, |_| false) {
             Ok(admitted) => {
                 dealer.identity.node = Some(admitted.node);
-                let is_from_master = dealer.identity.role == Role::Master && class == PeerClass::Control;
-                self.is_removed |= is_from_master && admitted.kind == Kind::Error && is_exclusion(first);
-                if is_from_master && self.standing.saved.generation > 0 && admitted.kind != Kind::Error {
+                let is_from_master =
+                    dealer.identity.role == Role::Master && class == PeerClass::Control;
+                self.is_removed |=
+                    is_from_master && admitted.kind == Kind::Error && is_exclusion(first);
+                if is_from_master
+                    && self.standing.saved.generation > 0
+                    && admitted.kind != Kind::Error
+                {
                     // `MasterLink::screen` cannot see that an old master has taken over the address of a new one.
-                    dealer.has_generation = dealer.has_generation || MasterLink::generation_in(first).is_some();
+                    dealer.has_generation =
+                        dealer.has_generation || MasterLink::generation_in(first).is_some();
                     if !dealer.has_generation {
                         return Some(false);
                     }
@@ -167,7 +200,13 @@ impl Endpoint {
             user: user.to_owned(),
             grant,
             version,
-            identity: Identity { role, node, key, class: self.routers[router].class, is_account },
+            identity: Identity {
+                role,
+                node,
+                key,
+                class: self.routers[router].class,
+                is_account,
+            },
             has_delimiter: false,
             queue: SendQueue::new(self.queued_total.clone()),
             has_logged_refusal: false,
@@ -177,24 +216,45 @@ impl Endpoint {
         peer
     }
 
-    fn grant(&self, router: usize, routing_id: &[u8], user: &str) -> (Option<Grant>, ClientKey, bool) {
+    fn grant(
+        &self,
+        router: usize,
+        routing_id: &[u8],
+        user: &str,
+    ) -> (Option<Grant>, ClientKey, bool) {
         let key = match self.routers[router].protection {
             Protection::Path => return (Some(Grant::Local), ClientKey::default(), false),
             Protection::Token => self.key_by_token(routing_id),
             Protection::Curve => parse_z85(user).map(ClientKey),
         };
-        let Some(key) = key else { return (None, ClientKey::default(), false) };
+        let Some(key) = key else {
+            return (None, ClientKey::default(), false);
+        };
         let entry = self.allow_list.find(key);
         let is_account = entry.is_some_and(|entry| entry.is_account);
-        (entry.map(|entry| Grant::Certificate { role: entry.role, node: entry.node }), key, is_account)
+        (
+            entry.map(|entry| Grant::Certificate {
+                role: entry.role,
+                node: entry.node,
+            }),
+            key,
+            is_account,
+        )
     }
 
     /// The key of the node that owns the token in this routing id. The token grants the same rights as the node's
     /// certificate.
     fn key_by_token(&self, routing_id: &[u8]) -> Option<ClientKey> {
         let (node, token) = socket::token_of(routing_id)?;
-        let is_valid = self.token_check.as_ref().is_some_and(|check| check(node, &token));
-        if is_valid { self.allow_list.owner(node) } else { None }
+        let is_valid = self
+            .token_check
+            .as_ref()
+            .is_some_and(|check| check(node, &token));
+        if is_valid {
+            self.allow_list.owner(node)
+        } else {
+            None
+        }
     }
 }
 

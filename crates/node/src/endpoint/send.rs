@@ -11,7 +11,15 @@ impl Endpoint {
     /// Sends a message. If libzmq does not accept it at once, it is queued and sent by a later `drain`, in order.
     pub fn send(&mut self, to: PeerId, frames: impl Into<Frames>) -> Result<(), SendError> {
         let frames = frames.into();
-        let (kind, bytes) = (frames.0.first().and_then(|frame| frame.first()).copied().unwrap_or(0), frames.size());
+        let (kind, bytes) = (
+            frames
+                .0
+                .first()
+                .and_then(|frame| frame.first())
+                .copied()
+                .unwrap_or(0),
+            frames.size(),
+        );
         if kind != Kind::Error as u8 && self.is_revoked(to) {
             return Err(SendError::Unreachable);
         }
@@ -22,7 +30,9 @@ impl Endpoint {
 
     /// True if the peer connected with a key that is no longer admitted. It may get errors, but no work and no data.
     fn is_revoked(&mut self, peer: PeerId) -> bool {
-        let Some(inbound) = self.inbound.get_mut(peer) else { return false };
+        let Some(inbound) = self.inbound.get_mut(peer) else {
+            return false;
+        };
         let key = inbound.identity.key;
         match inbound.version == self.allow_list.version() {
             true => inbound.grant.is_none(),
@@ -34,20 +44,41 @@ impl Endpoint {
         assert!(!frames.0.is_empty(), "a message has at least one frame");
         // On an oversized frame, the peer would close the connection without an error message.
         let largest = frames.0.iter().map(|frame| frame.len()).max().unwrap_or(0);
-        assert!(largest <= wire::limit::FRAME_SIZE_MAX, "a frame of {largest} bytes exceeds FRAME_SIZE_MAX");
-        assert!(frames.0.len() <= wire::limit::FRAMES_MAX, "{} frames exceed FRAMES_MAX", frames.0.len());
+        assert!(
+            largest <= wire::limit::FRAME_SIZE_MAX,
+            "a frame of {largest} bytes exceeds FRAME_SIZE_MAX"
+        );
+        assert!(
+            frames.0.len() <= wire::limit::FRAMES_MAX,
+            "{} frames exceed FRAMES_MAX",
+            frames.0.len()
+        );
 
         self.need(to).map_err(|_| SendError::Unreachable)?;
         if let Some(dealer) = self.dealers.get_mut(&to) {
             let link = dealer.link.as_mut().filter(|_| dealer.queue.is_empty());
-            let is_sent = link.is_some_and(|link| link.socket.send([].into_iter(), &mut frames) == SendStatus::Sent);
-            let is_kept = is_sent || dealer.queue.push(frames, self.clock.now(), self.queue_limits);
-            return if is_kept { Ok(()) } else { Err(SendError::Full) };
+            let is_sent = link.is_some_and(|link| {
+                link.socket.send([].into_iter(), &mut frames) == SendStatus::Sent
+            });
+            let is_kept = is_sent
+                || dealer
+                    .queue
+                    .push(frames, self.clock.now(), self.queue_limits);
+            return if is_kept {
+                Ok(())
+            } else {
+                Err(SendError::Full)
+            };
         }
-        let Some(inbound) = self.inbound.get_mut(to) else { return Err(SendError::Unreachable) };
+        let Some(inbound) = self.inbound.get_mut(to) else {
+            return Err(SendError::Unreachable);
+        };
         if inbound.queue.is_empty() {
             let socket = &mut self.routers[inbound.router].socket;
-            match socket.send(envelope(&inbound.routing_id, inbound.has_delimiter), &mut frames) {
+            match socket.send(
+                envelope(&inbound.routing_id, inbound.has_delimiter),
+                &mut frames,
+            ) {
                 SendStatus::Sent => return Ok(()),
                 SendStatus::NoRoom => {}
                 SendStatus::Gone => {
@@ -56,7 +87,10 @@ impl Endpoint {
                 }
             }
         }
-        if !inbound.queue.push(frames, self.clock.now(), self.queue_limits) {
+        if !inbound
+            .queue
+            .push(frames, self.clock.now(), self.queue_limits)
+        {
             return Err(SendError::Full);
         }
         self.waiting.insert(to);
@@ -76,10 +110,14 @@ impl Endpoint {
             }
         }
         for peer in std::mem::take(&mut self.waiting) {
-            let Some(inbound) = self.inbound.get_mut(peer) else { continue };
+            let Some(inbound) = self.inbound.get_mut(peer) else {
+                continue;
+            };
             let socket = &mut self.routers[inbound.router].socket;
             let is_gone = loop {
-                let Some(frames) = inbound.queue.front(now) else { break false };
+                let Some(frames) = inbound.queue.front(now) else {
+                    break false;
+                };
                 match socket.send(envelope(&inbound.routing_id, inbound.has_delimiter), frames) {
                     SendStatus::Sent => inbound.queue.pop(),
                     SendStatus::NoRoom => {
@@ -98,5 +136,7 @@ impl Endpoint {
 
 /// The frames that a ROUTER socket needs before those of the message.
 fn envelope(routing_id: &[u8], has_delimiter: bool) -> impl ExactSizeIterator<Item = &[u8]> {
-    [routing_id, b""].into_iter().take(1 + usize::from(has_delimiter))
+    [routing_id, b""]
+        .into_iter()
+        .take(1 + usize::from(has_delimiter))
 }

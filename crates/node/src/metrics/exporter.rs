@@ -29,7 +29,10 @@ const REQUEST_SIZE_MAX: usize = 8 * wire::limit::KIB;
 #[derive(Debug, thiserror::Error)]
 pub enum MetricsError {
     #[error("metrics = \"{address}\": cannot listen on this address: {source}")]
-    Bind { address: SocketAddr, source: io::Error },
+    Bind {
+        address: SocketAddr,
+        source: io::Error,
+    },
     #[error("cannot start the thread for metrics: {0}")]
     Thread(io::Error),
 }
@@ -57,31 +60,53 @@ struct OwnerMetrics {
 
 impl Exporter {
     /// Listens on `address`, if there is one. `bell` wakes the owner, which must call `publish` in each turn.
-    pub fn start(address: Option<SocketAddr>, about: About, bell: Bell) -> Result<Self, MetricsError> {
-        let Some(address) = address else { return Ok(Self { channels: None }) };
-        let listener = TcpListener::bind(address).map_err(|source| MetricsError::Bind { address, source })?;
+    pub fn start(
+        address: Option<SocketAddr>,
+        about: About,
+        bell: Bell,
+    ) -> Result<Self, MetricsError> {
+        let Some(address) = address else {
+            return Ok(Self { channels: None });
+        };
+        let listener =
+            TcpListener::bind(address).map_err(|source| MetricsError::Bind { address, source })?;
         let bound = listener.local_addr().unwrap_or(address);
         tracing::info!("metrics: http://{bound}/metrics");
         let (requests, requested) = channel::to_owner(1, &bell);
         let (written, answers) = channel::unbounded();
         let serve = move || serve(&listener, &about, &requests, &answers);
-        std::thread::Builder::new().name("metrics".into()).spawn(serve).map_err(MetricsError::Thread)?;
-        Ok(Self { channels: Some((requested, written)) })
+        std::thread::Builder::new()
+            .name("metrics".into())
+            .spawn(serve)
+            .map_err(MetricsError::Thread)?;
+        Ok(Self {
+            channels: Some((requested, written)),
+        })
     }
 
     /// Calls `write` if metrics have been requested.
     pub fn publish(&self, write: impl FnOnce(&mut Metrics)) {
-        let Some((requested, written)) = &self.channels else { return };
+        let Some((requested, written)) = &self.channels else {
+            return;
+        };
         if requested.try_recv().is_ok() {
             let mut metrics = Metrics::default();
             write(&mut metrics);
             // The HTTP thread runs until the process ends.
-            let _ = written.send(OwnerMetrics { written_at: Clock.now(), text: metrics.text });
+            let _ = written.send(OwnerMetrics {
+                written_at: Clock.now(),
+                text: metrics.text,
+            });
         }
     }
 }
 
-fn serve(listener: &TcpListener, about: &About, requests: &Outbox<()>, answers: &Receiver<OwnerMetrics>) {
+fn serve(
+    listener: &TcpListener,
+    about: &About,
+    requests: &Outbox<()>,
+    answers: &Receiver<OwnerMetrics>,
+) {
     let mut latest = None;
     loop {
         let page = || {
@@ -101,10 +126,17 @@ fn serve(listener: &TcpListener, about: &About, requests: &Outbox<()>, answers: 
 }
 
 /// Requests new metrics from the owner, unless the latest ones are recent.
-fn refresh(latest: &mut Option<OwnerMetrics>, requests: &Outbox<()>, answers: &Receiver<OwnerMetrics>) {
+fn refresh(
+    latest: &mut Option<OwnerMetrics>,
+    requests: &Outbox<()>,
+    answers: &Receiver<OwnerMetrics>,
+) {
     // The owner may have answered after the timeout.
     *latest = answers.try_iter().last().or(latest.take());
-    if latest.as_ref().is_none_or(|latest| Clock.now().since(latest.written_at) >= AGE_MAX) {
+    if latest
+        .as_ref()
+        .is_none_or(|latest| Clock.now().since(latest.written_at) >= AGE_MAX)
+    {
         // The channel is full if the owner has not taken the last request yet.
         let _ = requests.try_send(());
         *latest = answers.recv_timeout(OWNER_TIMEOUT).ok().or(latest.take());
@@ -118,13 +150,22 @@ fn answer(mut stream: TcpStream, text: impl FnOnce() -> String) -> io::Result<()
     let (method, path) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
     let (status, kind, body) = match (method, path.split('?').next()) {
         ("GET", Some("/metrics")) => ("200 OK", super::CONTENT_TYPE, text()),
-        ("GET", _) => ("404 Not Found", "text/plain", "Not found. Use /metrics.\n".to_owned()),
-        _ => ("405 Method Not Allowed", "text/plain", "Only GET is allowed.\n".to_owned()),
+        ("GET", _) => (
+            "404 Not Found",
+            "text/plain",
+            "Not found. Use /metrics.\n".to_owned(),
+        ),
+        _ => (
+            "405 Method Not Allowed",
+            "text/plain",
+            "Only GET is allowed.\n".to_owned(),
+        ),
     };
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     let length = body.len();
-    let head =
-        format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+    );
     stream.write_all((head + &body).as_bytes())
 }
 
@@ -143,22 +184,61 @@ fn request(stream: &mut TcpStream) -> io::Result<String> {
         }
         bytes.extend(&piece[..count]);
     }
-    let line = bytes.split(|byte| *byte == b'\r').next().unwrap_or_default();
+    let line = bytes
+        .split(|byte| *byte == b'\r')
+        .next()
+        .unwrap_or_default();
     Ok(String::from_utf8_lossy(line).into_owned())
 }
 
 /// Builds the text: metrics of the process, then those of the owner.
 fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
     let mut metrics = Metrics::default();
-    let build = labels(&[("version", &env!("CARGO_PKG_VERSION")), ("role", &about.role), ("name", &about.name)]);
-    metrics.family("ziggurat_build", "info", "_info", "Version, role and name of the process.", [(build, 1)]);
+    let build = labels(&[
+        ("version", &env!("CARGO_PKG_VERSION")),
+        ("role", &about.role),
+        ("name", &about.name),
+    ]);
+    metrics.family(
+        "ziggurat_build",
+        "info",
+        "_info",
+        "Version, role and name of the process.",
+        [(build, 1)],
+    );
     let process = ProcessUsage::read();
-    metrics.family("process_cpu_seconds", "counter", "_total", "CPU time used.", one(process.cpu_seconds));
-    metrics.family("process_resident_memory_bytes", "gauge", "", "Resident memory.", one(process.resident_bytes));
+    metrics.family(
+        "process_cpu_seconds",
+        "counter",
+        "_total",
+        "CPU time used.",
+        one(process.cpu_seconds),
+    );
+    metrics.family(
+        "process_resident_memory_bytes",
+        "gauge",
+        "",
+        "Resident memory.",
+        one(process.resident_bytes),
+    );
     let help = "Start time of the process, in seconds since 1970.";
-    metrics.family("process_start_time_seconds", "gauge", "", help, one(process.started_at));
-    metrics.gauge("disk_free_bytes", "Free space on the disk with the data directory.", disk::free_bytes(&about.dir));
-    metrics.gauge("disk_size_bytes", "Size of the disk with the data directory.", disk::total_bytes(&about.dir));
+    metrics.family(
+        "process_start_time_seconds",
+        "gauge",
+        "",
+        help,
+        one(process.started_at),
+    );
+    metrics.gauge(
+        "disk_free_bytes",
+        "Free space on the disk with the data directory.",
+        disk::free_bytes(&about.dir),
+    );
+    metrics.gauge(
+        "disk_size_bytes",
+        "Size of the disk with the data directory.",
+        disk::total_bytes(&about.dir),
+    );
     if let Some(OwnerMetrics { written_at, text }) = latest {
         let age = Clock.now().since(*written_at).as_secs_f64();
         metrics.gauge(
@@ -188,11 +268,23 @@ impl ProcessUsage {
     fn read() -> Self {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         // The name of the program may contain anything; the numbers follow its last parenthesis. See proc(5).
-        let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+        let fields: Vec<&str> = stat
+            .rsplit(')')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
+        let field = |number: usize| {
+            fields
+                .get(number - 3)
+                .and_then(|field| field.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
         let seconds = |count: u64| count as f64 / rustix::param::clock_ticks_per_second() as f64;
         let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
-        let booted_at = system.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
+        let booted_at = system
+            .lines()
+            .find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
         Self {
             cpu_seconds: seconds(field(14) + field(15)),
             started_at: booted_at.unwrap_or(0.0) + seconds(field(22)),
@@ -209,8 +301,15 @@ mod tests {
         let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = free.local_addr().unwrap();
         drop(free);
-        let about = About { role: Role::Storage, name: "s1".into(), dir: "/".into() };
-        (Exporter::start(Some(address), about, bell.clone()).unwrap(), address)
+        let about = About {
+            role: Role::Storage,
+            name: "s1".into(),
+            dir: "/".into(),
+        };
+        (
+            Exporter::start(Some(address), about, bell.clone()).unwrap(),
+            address,
+        )
     }
 
     fn ask(address: SocketAddr, request: &str) -> String {
@@ -226,8 +325,14 @@ mod tests {
         let (exporter, address) = start(&Bell::new().unwrap());
         let get = move || ask(address, "GET /metrics HTTP/1.1\r\n\r\n");
         let stuck = get();
-        assert!(stuck.starts_with("HTTP/1.1 200 OK\r\n") && stuck.ends_with("\n# EOF\n"), "{stuck}");
-        assert!(stuck.contains("ziggurat_build_info{version=") && !stuck.contains("ziggurat_files"), "{stuck}");
+        assert!(
+            stuck.starts_with("HTTP/1.1 200 OK\r\n") && stuck.ends_with("\n# EOF\n"),
+            "{stuck}"
+        );
+        assert!(
+            stuck.contains("ziggurat_build_info{version=") && !stuck.contains("ziggurat_files"),
+            "{stuck}"
+        );
 
         let asker = std::thread::spawn(get);
         while !asker.is_finished() {
@@ -236,7 +341,8 @@ mod tests {
         }
         let written = asker.join().unwrap();
         assert!(
-            written.contains("\nziggurat_files 3\n") && written.contains("\nziggurat_numbers_age_seconds 0."),
+            written.contains("\nziggurat_files 3\n")
+                && written.contains("\nziggurat_numbers_age_seconds 0."),
             "{written}"
         );
         exporter.publish(|_| panic!("there was no request"));
@@ -257,8 +363,17 @@ mod tests {
     fn an_address_in_use_is_an_error() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = taken.local_addr().unwrap();
-        let about = About { role: Role::Storage, name: "s1".into(), dir: "/".into() };
-        let refused = Exporter::start(Some(address), about, Bell::new().unwrap()).unwrap_err().to_string();
-        assert!(refused.contains(&format!("metrics = \"{address}\"")), "{refused}");
+        let about = About {
+            role: Role::Storage,
+            name: "s1".into(),
+            dir: "/".into(),
+        };
+        let refused = Exporter::start(Some(address), about, Bell::new().unwrap())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.contains(&format!("metrics = \"{address}\"")),
+            "{refused}"
+        );
     }
 }

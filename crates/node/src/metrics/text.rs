@@ -14,8 +14,13 @@ pub struct Buckets {
 impl Buckets {
     /// The last count is for the bucket without an upper bound.
     pub fn new(bounds_us: &[u64], counts: impl IntoIterator<Item = u64>, sum_us: u64) -> Self {
-        let bounds = bounds_us.iter().map(|bound| format!("{:?}", *bound as f64 / 1e6));
-        Self { counts: bounds.chain(["+Inf".to_owned()]).zip(counts).collect(), sum_us }
+        let bounds = bounds_us
+            .iter()
+            .map(|bound| format!("{:?}", *bound as f64 / 1e6));
+        Self {
+            counts: bounds.chain(["+Inf".to_owned()]).zip(counts).collect(),
+            sum_us,
+        }
     }
 }
 
@@ -36,7 +41,12 @@ impl Metrics {
     }
 
     /// Adds several samples of a gauge, each with its `labels` and its value.
-    pub fn gauges<V: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (String, V)>) {
+    pub fn gauges<V: Display>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (String, V)>,
+    ) {
         self.family(&format!("ziggurat_{name}"), "gauge", "", help, samples);
     }
 
@@ -45,8 +55,19 @@ impl Metrics {
         self.counters(name, help, [(String::new(), value)]);
     }
 
-    pub fn counters<V: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (String, V)>) {
-        self.family(&format!("ziggurat_{name}"), "counter", "_total", help, samples);
+    pub fn counters<V: Display>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (String, V)>,
+    ) {
+        self.family(
+            &format!("ziggurat_{name}"),
+            "counter",
+            "_total",
+            help,
+            samples,
+        );
     }
 
     /// Adds a histogram of durations.
@@ -58,22 +79,50 @@ impl Metrics {
             (labels(&[("le", &bound)]), so_far)
         });
         self.family(&name, "histogram", "_bucket", help, samples);
-        let _ = writeln!(self.text, "{name}_count {so_far}\n{name}_sum {}", buckets.sum_us as f64 / 1e6);
+        let _ = writeln!(
+            self.text,
+            "{name}_count {so_far}\n{name}_sum {}",
+            buckets.sum_us as f64 / 1e6
+        );
     }
 
     /// Adds the cluster's totals since its creation.
     pub fn totals(&mut self, totals: &Totals) {
-        let Totals { finished, failed, canceled, aborted, .. } = *totals;
-        let ended = [("finished", finished), ("failed", failed), ("canceled", canceled), ("aborted", aborted)];
+        let Totals {
+            finished,
+            failed,
+            canceled,
+            aborted,
+            ..
+        } = *totals;
+        let ended = [
+            ("finished", finished),
+            ("failed", failed),
+            ("canceled", canceled),
+            ("aborted", aborted),
+        ];
         let ended = ended.map(|(outcome, count)| (labels(&[("outcome", &outcome)]), count));
         self.counters("chunks_ended", "Chunks that have ended, by outcome.", ended);
-        let buckets =
-            |durations: &DurationCounts| Buckets::new(&DURATION_BOUNDS_US, durations.counts, durations.sum_us);
+        let buckets = |durations: &DurationCounts| {
+            Buckets::new(&DURATION_BOUNDS_US, durations.counts, durations.sum_us)
+        };
         let help = "Time from the submission of a job to the start of each chunk.";
         self.histogram("chunk_wait_seconds", help, buckets(&totals.waited));
-        self.histogram("chunk_run_seconds", "Run time of each attempt of a chunk.", buckets(&totals.ran));
-        self.counter("chunk_cpu_seconds", "CPU time of all attempts.", totals.cpu_us as f64 / 1e6);
-        self.counter("chunk_output_bytes", "Size of the stored outputs.", totals.output_bytes);
+        self.histogram(
+            "chunk_run_seconds",
+            "Run time of each attempt of a chunk.",
+            buckets(&totals.ran),
+        );
+        self.counter(
+            "chunk_cpu_seconds",
+            "CPU time of all attempts.",
+            totals.cpu_us as f64 / 1e6,
+        );
+        self.counter(
+            "chunk_output_bytes",
+            "Size of the stored outputs.",
+            totals.output_bytes,
+        );
     }
 
     /// Writes a metric under its full name. Errors are ignored, because writing to a string cannot fail.
@@ -88,7 +137,10 @@ impl Metrics {
         let to = &mut self.text;
         let _ = writeln!(to, "# TYPE {name} {kind}");
         for unit in ["seconds", "bytes"] {
-            if name.strip_suffix(unit).is_some_and(|before| before.ends_with('_')) {
+            if name
+                .strip_suffix(unit)
+                .is_some_and(|before| before.ends_with('_'))
+            {
                 let _ = writeln!(to, "# UNIT {name} {unit}");
             }
         }
@@ -107,9 +159,17 @@ impl Metrics {
 
 /// Formats the labels of a sample.
 pub fn labels(pairs: &[(&str, &dyn Display)]) -> String {
-    let escaped =
-        |value: &dyn Display| value.to_string().replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-    let pairs: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(*value))).collect();
+    let escaped = |value: &dyn Display| {
+        value
+            .to_string()
+            .replace('\\', r"\\")
+            .replace('"', "\\\"")
+            .replace('\n', r"\n")
+    };
+    let pairs: Vec<String> = pairs
+        .iter()
+        .map(|(name, value)| format!("{name}=\"{}\"", escaped(*value)))
+        .collect();
     format!("{{{}}}", pairs.join(","))
 }
 
@@ -124,7 +184,11 @@ mod tests {
     fn metrics_are_written_as_openmetrics() {
         let mut metrics = Metrics::default();
         metrics.gauge("jobs", "Jobs.", 3);
-        metrics.counters("sent_bytes", "Sent.", [(labels(&[("to", &"a \"b\"\n\\")]), 7)]);
+        metrics.counters(
+            "sent_bytes",
+            "Sent.",
+            [(labels(&[("to", &"a \"b\"\n\\")]), 7)],
+        );
         let histogram = Histogram::default();
         histogram.observe(Duration::from_micros(200));
         histogram.observe(Duration::from_secs(60));
@@ -142,7 +206,10 @@ mod tests {
             "ziggurat_write_seconds_count 2",
             "ziggurat_write_seconds_sum 60.0002",
         ] {
-            assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
+            assert!(
+                text.lines().any(|other| other == line),
+                "{line} is not in\n{text}"
+            );
         }
         assert!(text.ends_with("\n# EOF\n"));
     }

@@ -62,7 +62,10 @@ pub struct ProcessSettings {
 /// A master in the settings. Only other masters need its uuid.
 #[derive(Clone, Debug, Serialize)]
 pub struct MasterEntry {
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "optional_text")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "optional_text"
+    )]
     pub node: Option<NodeId>,
     pub endpoint: String,
     #[serde(serialize_with = "key")]
@@ -71,14 +74,22 @@ pub struct MasterEntry {
 
 impl From<&Server> for MasterEntry {
     fn from(server: &Server) -> Self {
-        Self { node: None, endpoint: server.endpoint.clone(), key: server.key }
+        Self {
+            node: None,
+            endpoint: server.endpoint.clone(),
+            key: server.key,
+        }
     }
 }
 
 impl ProcessSettings {
     /// The settings of a process in its own directory. `binds` are the addresses of its control socket and of its
     /// second one, if its role has one. An empty address is not bound.
-    pub fn new(own: &Certificate, (bind, second): (String, String), masters: Vec<MasterEntry>) -> Self {
+    pub fn new(
+        own: &Certificate,
+        (bind, second): (String, String),
+        masters: Vec<MasterEntry>,
+    ) -> Self {
         let common = Self {
             dir: ".".into(),
             name: own.name().unwrap_or_default().to_owned(),
@@ -89,8 +100,16 @@ impl ProcessSettings {
             ..Self::default()
         };
         match own.role() {
-            Some(Role::Master) => Self { raft_bind: second, receipt_key: RECEIPT_KEY.into(), ..common },
-            Some(Role::Storage) => Self { bulk_bind: second, receipt_key: RECEIPT_KEY.into(), ..common },
+            Some(Role::Master) => Self {
+                raft_bind: second,
+                receipt_key: RECEIPT_KEY.into(),
+                ..common
+            },
+            Some(Role::Storage) => Self {
+                bulk_bind: second,
+                receipt_key: RECEIPT_KEY.into(),
+                ..common
+            },
             Some(Role::LoadBalancer | Role::Worker | Role::Gateway | Role::Client) | None => common,
         }
     }
@@ -102,7 +121,10 @@ impl ProcessSettings {
 
 /// Returns the settings `new`, with the values that `old` has for these keys.
 pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String> {
-    let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| error.to_string());
+    let parse = |text: &str| {
+        text.parse::<toml::Table>()
+            .map_err(|error| error.to_string())
+    };
     let (mut new, mut old) = (parse(new)?, parse(old)?);
     new.extend(keys.iter().filter_map(|key| old.remove_entry(*key)));
     Ok(new.to_string())
@@ -111,9 +133,15 @@ pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String>
 /// Formats the `masters` setting for a client's TOML file.
 pub fn masters_line(masters: &[Server]) -> String {
     let entry = |Server { endpoint, key }: &Server| {
-        format!("    {{ endpoint = \"{endpoint}\", key = \"{}\" }},\n", z85(&key.0))
+        format!(
+            "    {{ endpoint = \"{endpoint}\", key = \"{}\" }},\n",
+            z85(&key.0)
+        )
     };
-    format!("masters = [\n{}]\n", masters.iter().map(entry).collect::<String>())
+    format!(
+        "masters = [\n{}]\n",
+        masters.iter().map(entry).collect::<String>()
+    )
 }
 
 /// The default port of a role's control socket. Its second socket uses the next port.
@@ -131,7 +159,9 @@ pub fn default_port(role: Role) -> u16 {
 pub fn free_port(role: Role) -> u16 {
     let is_free = |port: u16| TcpListener::bind(("0.0.0.0", port)).is_ok();
     let mut candidates = (0..PORTS_TRIED).map(|step| default_port(role) + 10 * step);
-    candidates.find(|port| is_free(*port) && is_free(port + 1) && claim(*port)).unwrap_or(default_port(role))
+    candidates
+        .find(|port| is_free(*port) && is_free(port + 1) && claim(*port))
+        .unwrap_or(default_port(role))
 }
 
 /// Keeps other processes from choosing this port while this one runs: a port is chosen some time before it is bound.
@@ -147,8 +177,15 @@ fn claim(port: u16) -> bool {
 /// The addresses to bind for a control socket at `port`, and a second one at the next, on all interfaces. `host` is an
 /// address of this machine or of a peer; it decides between IPv4 and IPv6.
 pub fn binds_on_all_interfaces(port: u16, host: Option<&str>) -> (String, String) {
-    let any = if host.is_some_and(|host| host.contains(':')) { "[::]" } else { "0.0.0.0" };
-    (format!("tcp://{any}:{port}"), format!("tcp://{any}:{}", port + 1))
+    let any = if host.is_some_and(|host| host.contains(':')) {
+        "[::]"
+    } else {
+        "0.0.0.0"
+    };
+    (
+        format!("tcp://{any}:{port}"),
+        format!("tcp://{any}:{}", port + 1),
+    )
 }
 
 fn text<S: Serializer>(node: &NodeId, to: S) -> Result<S::Ok, S::Error> {

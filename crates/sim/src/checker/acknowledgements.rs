@@ -25,36 +25,63 @@ pub struct AcknowledgementChecker {
 
 impl AcknowledgementChecker {
     pub fn on_client(&mut self, host: Host, client: &Client, history: &History) {
-        assert_eq!(client.unexpected_errors, [""; 0], "a valid request was refused");
+        assert_eq!(
+            client.unexpected_errors, [""; 0],
+            "a valid request was refused"
+        );
         let (seen, state) = (self.seen.entry(host).or_default(), &history.state);
-        while let Some(Acknowledgement { request, index, began_at, at }) = client.acknowledgements.get(*seen) {
+        while let Some(Acknowledgement {
+            request,
+            index,
+            began_at,
+            at,
+        }) = client.acknowledgements.get(*seen)
+        {
             *seen += 1;
             let before = self.highest.partition_point(|(at, _)| at < began_at);
             let earlier = before.checked_sub(1).map_or(0, |last| self.highest[last].1);
-            let is_new_entry = matches!(request, ClientRequest::Submit { .. } | ClientRequest::SubmitGraph { .. });
+            let is_new_entry = matches!(
+                request,
+                ClientRequest::Submit { .. } | ClientRequest::SubmitGraph { .. }
+            );
             assert!(
                 *index > earlier || (*index == earlier && !is_new_entry),
                 "{request:?} has index {index}, but index {earlier} was acknowledged before it was sent"
             );
             let check_job = |job: &JobId| match state.jobs.get(job) {
                 Some(known) => {
-                    assert_eq!(known.index, *index, "job {job} was acknowledged with a wrong index");
+                    assert_eq!(
+                        known.index, *index,
+                        "job {job} was acknowledged with a wrong index"
+                    );
                     let is_same = known.is_repeated_by(&client.jobs[job].frame);
                     assert!(is_same, "job {job} differs from the submitted one");
                 }
-                None => assert!(state.is_forgotten(*job), "job {job} was acknowledged but is not in the log"),
+                None => assert!(
+                    state.is_forgotten(*job),
+                    "job {job} was acknowledged but is not in the log"
+                ),
             };
             match request {
                 ClientRequest::Submit { job } => check_job(job),
                 ClientRequest::SubmitGraph { jobs } => jobs.iter().for_each(check_job),
                 ClientRequest::Record { file } => {
-                    assert!(history.files_seen.contains(&file.file), "{file:?} was acknowledged but never recorded");
+                    assert!(
+                        history.files_seen.contains(&file.file),
+                        "{file:?} was acknowledged but never recorded"
+                    );
                 }
                 ClientRequest::Cancel { job } => {
-                    assert!(!state.jobs_live.contains(job), "job {job} was canceled but is still live");
+                    assert!(
+                        !state.jobs_live.contains(job),
+                        "job {job} was canceled but is still live"
+                    );
                 }
                 ClientRequest::Forget { job } => {
-                    assert!(state.is_forgotten(*job), "job {job} was forgotten but is still known");
+                    assert!(
+                        state.is_forgotten(*job),
+                        "job {job} was forgotten but is still known"
+                    );
                 }
                 // No check: a later request may already have stored the file again or undrained the node.
                 ClientRequest::Remove { .. }
@@ -69,24 +96,44 @@ impl AcknowledgementChecker {
                 ClientRequest::Query { .. } => continue,
             }
             self.count += 1;
-            let highest = self.highest.last().map_or(0, |(_, index)| *index).max(*index);
+            let highest = self
+                .highest
+                .last()
+                .map_or(0, |(_, index)| *index)
+                .max(*index);
             self.highest.push((*at, highest));
         }
     }
 
     pub fn check_end(&self, machines: &[Machine], history: &History) {
         for machine in machines {
-            let Some(Process::Client(client)) = machine.process.as_ref() else { continue };
-            assert!(client.is_settled(), "{} still waits for an answer", machine.name);
-            client.ledger_client.check_end(history.state.ledger.as_ref());
+            let Some(Process::Client(client)) = machine.process.as_ref() else {
+                continue;
+            };
+            assert!(
+                client.is_settled(),
+                "{} still waits for an answer",
+                machine.name
+            );
+            client
+                .ledger_client
+                .check_end(history.state.ledger.as_ref());
             for (id, job) in &client.jobs {
-                let (number, _) = job.accepted.unwrap_or_else(|| panic!("job {id} was never accepted"));
+                let (number, _) = job
+                    .accepted
+                    .unwrap_or_else(|| panic!("job {id} was never accepted"));
                 let Some(known) = history.state.jobs.get(id) else {
-                    assert!(job.is_forgotten && history.state.is_forgotten(*id), "job {id} is unknown");
+                    assert!(
+                        job.is_forgotten && history.state.is_forgotten(*id),
+                        "job {id} is unknown"
+                    );
                     continue;
                 };
                 assert_eq!(known.number, number);
-                assert!(known.is_repeated_by(&job.frame), "job {id} differs from the submitted one");
+                assert!(
+                    known.is_repeated_by(&job.frame),
+                    "job {id} differs from the submitted one"
+                );
             }
         }
     }

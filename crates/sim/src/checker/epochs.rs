@@ -20,16 +20,28 @@ pub struct EpochChecker {
 
 impl EpochChecker {
     pub fn on_sent(&mut self, machine: &Machine, message: &Message<'_>) {
-        let Some(epoch) = epoch_of(message) else { return };
+        let Some(epoch) = epoch_of(message) else {
+            return;
+        };
         let sender = (machine.host, machine.boots);
         let known = *self.primaries.entry(epoch).or_insert(sender);
-        assert_eq!(known, sender, "two load balancers send commands in epoch {epoch}");
+        assert_eq!(
+            known, sender,
+            "two load balancers send commands in epoch {epoch}"
+        );
     }
 
     pub fn on_worker(&mut self, shell: &WorkerShell, machine: &Machine) {
-        let highest = self.epochs.entry((machine.host, machine.boots)).or_default();
+        let highest = self
+            .epochs
+            .entry((machine.host, machine.boots))
+            .or_default();
         let epoch = shell.core.epoch();
-        assert!(epoch >= *highest, "{} went back from epoch {highest} to {epoch}", machine.name);
+        assert!(
+            epoch >= *highest,
+            "{} went back from epoch {highest} to {epoch}",
+            machine.name
+        );
         *highest = epoch;
     }
 }
@@ -53,15 +65,24 @@ pub struct StaleCommandCheck {
 
 impl StaleCommandCheck {
     pub fn of(machine: &Machine, message: &Message<'_>) -> Self {
-        let Some(Process::Worker(shell)) = machine.process.as_ref() else { return Self::default() };
+        let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+            return Self::default();
+        };
         let is_stale = epoch_of(message).is_some_and(|epoch| epoch < shell.core.epoch());
-        Self { before: is_stale.then(|| (shell.core.epoch(), shell.held_count())) }
+        Self {
+            before: is_stale.then(|| (shell.core.epoch(), shell.held_count())),
+        }
     }
 
     /// Checks that the command had no effect.
     pub fn check(self, process: &Process) {
-        let (Some(before), Process::Worker(shell)) = (self.before, process) else { return };
+        let (Some(before), Process::Worker(shell)) = (self.before, process) else {
+            return;
+        };
         let after = (shell.core.epoch(), shell.held_count());
-        assert_eq!(after, before, "the worker executed a command of an earlier epoch");
+        assert_eq!(
+            after, before,
+            "the worker executed a command of an earlier epoch"
+        );
     }
 }

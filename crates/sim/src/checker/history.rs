@@ -11,8 +11,8 @@ use master::core::state::State;
 use wire::event::LogEvent;
 use wire::record::{ChunkItem, ChunkRecord};
 use wire::{
-    BootNonce, BuildName, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId, Kind, Message, NodeId,
-    Role, StatusState, log,
+    BootNonce, BuildName, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId,
+    Kind, Message, NodeId, Role, StatusState, log,
 };
 
 use super::records::RecordChecker;
@@ -101,7 +101,10 @@ impl History {
             self.state.set_copies(self.copies);
         }
         let (recovered, known) = (shell.core.state().index, self.state.index);
-        assert!(recovered <= known, "a master starts at index {recovered}, but only {known} entries were ever applied");
+        assert!(
+            recovered <= known,
+            "a master starts at index {recovered}, but only {known} entries were ever applied"
+        );
         self.checked_to.insert(host, recovered);
         self.compared.remove(&host);
     }
@@ -113,8 +116,14 @@ impl History {
             return;
         }
         let worker = machines[to.0].node;
-        for leader_term in self.leader_terms.values_mut().filter(|leader_term| leader_term.leader == from) {
-            leader_term.timely.retain(|(node, _, batch)| (*node, *batch) != (worker, error.request));
+        for leader_term in self
+            .leader_terms
+            .values_mut()
+            .filter(|leader_term| leader_term.leader == from)
+        {
+            leader_term
+                .timely
+                .retain(|(node, _, batch)| (*node, *batch) != (worker, error.request));
         }
     }
 
@@ -127,8 +136,13 @@ impl History {
         now: Instant,
     ) {
         // Only messages to a leader count.
-        let leader_term = self.leader_terms.get_mut(&shell.core.term()).filter(|_| shell.core.is_ready());
-        let Some(leader_term) = leader_term else { return };
+        let leader_term = self
+            .leader_terms
+            .get_mut(&shell.core.term())
+            .filter(|_| shell.core.is_ready());
+        let Some(leader_term) = leader_term else {
+            return;
+        };
         let sender = message.header().sender();
         if let Message::WorkerStatus(status, _) = message {
             let boot = status.boot;
@@ -140,11 +154,17 @@ impl History {
             leader_term.last_received.insert((sender, hello.boot), now);
         } else if let Message::Lost(lost, _) = message {
             let worker = (lost.worker_uuid, lost.worker_boot);
-            let received_at = leader_term.last_received.get(&worker).copied().unwrap_or(leader_term.since);
+            let received_at = leader_term
+                .last_received
+                .get(&worker)
+                .copied()
+                .unwrap_or(leader_term.since);
             let statement = (machines[from.0].boot, lost.request);
             if is_alive(machines, worker.0, worker.1) && now.since(received_at) < GRACE {
                 if !leader_term.accepted_losses.contains(&statement) {
-                    leader_term.early_losses.insert(statement, received_at + GRACE);
+                    leader_term
+                        .early_losses
+                        .insert(statement, received_at + GRACE);
                 }
             } else {
                 leader_term.early_losses.remove(&statement);
@@ -175,10 +195,16 @@ impl History {
                 continue;
             }
             let entry = shell.disk.entry(next);
-            let entry = entry.unwrap_or_else(|| panic!("{name} applied entry {next}, which is not on its disk"));
+            let entry = entry
+                .unwrap_or_else(|| panic!("{name} applied entry {next}, which is not on its disk"));
             // A change of the members has the bytes in `context`.
-            let bytes = if entry.context.is_empty() { &entry.data } else { &entry.context };
-            let (build, data) = log::split_build(bytes).map_or((None, &bytes[..]), |(build, data)| (Some(build), data));
+            let bytes = if entry.context.is_empty() {
+                &entry.data
+            } else {
+                &entry.context
+            };
+            let (build, data) = log::split_build(bytes)
+                .map_or((None, &bytes[..]), |(build, data)| (Some(build), data));
             let own = shell.core.build();
             assert!(
                 build.as_ref().is_none_or(|it| it == own),
@@ -186,7 +212,10 @@ impl History {
             );
             let mark = (trace::fold(0, data), entry.term);
             match self.entries.get((next - self.base) as usize - 1) {
-                Some(known) => assert_eq!(*known, mark, "entry {next} of {name} differs from another master's"),
+                Some(known) => assert_eq!(
+                    *known, mark,
+                    "entry {next} of {name} differs from another master's"
+                ),
                 None => {
                     assert_eq!(next, self.state.index + 1, "{name} skipped an entry");
                     self.entries.push(mark);
@@ -232,7 +261,10 @@ impl History {
     /// Checks that a master which has applied all entries has the expected state.
     pub fn check_equal(&self, shell: &MasterShell, name: &str) {
         let index = self.state.index;
-        assert!(shell.core.state() == &self.state, "{name} has a wrong state at index {index}");
+        assert!(
+            shell.core.state() == &self.state,
+            "{name} has a wrong state at index {index}"
+        );
     }
 
     fn apply(
@@ -247,29 +279,47 @@ impl History {
         let index = self.state.index + 1;
         let applied = self.state.apply(index, entry);
         if let Some(next) = &applied.switch {
-            assert_ne!(*next, context::build(BROKEN_BUILD), "entry {index} switches to a build that has refused");
+            assert_ne!(
+                *next,
+                context::build(BROKEN_BUILD),
+                "entry {index} switches to a build that has refused"
+            );
             self.build = Some(next.clone());
             self.switches.push(index);
         }
         let mut records = &applied.journal[..];
         while let Some(record) = JournalRecord::decode(&mut records) {
-            self.replay.take(record).expect("the ledger's journal is complete");
+            self.replay
+                .take(record)
+                .expect("the ledger's journal is complete");
         }
         for event in &applied.events {
             self.on_event(event, index, journal, machines);
         }
-        let Ok((_, frames)) = log::decode_entry(entry) else { return };
+        let Ok((_, frames)) = log::decode_entry(entry) else {
+            return;
+        };
         for (frame, outcome) in frames.into_iter().zip(&applied.outcomes) {
-            let is_effective = matches!(outcome, master::core::state::RequestOutcome::Changed { .. });
+            let is_effective =
+                matches!(outcome, master::core::state::RequestOutcome::Changed { .. });
             match LogRequest::decode(frame) {
                 Ok(LogRequest::Lost(lost, items)) if is_effective => {
                     self.on_lost(&lost, items, term, machines, now, effects);
                 }
-                Ok(LogRequest::Results(results)) if is_effective && results.state == StatusState::Succeeded => {
+                Ok(LogRequest::Results(results))
+                    if is_effective && results.state == StatusState::Succeeded =>
+                {
                     let batch = (results.worker, results.boot, results.batch);
-                    if !self.leader_terms.get(&term).is_some_and(|leader_term| leader_term.timely.contains(&batch)) {
+                    if !self
+                        .leader_terms
+                        .get(&term)
+                        .is_some_and(|leader_term| leader_term.timely.contains(&batch))
+                    {
                         let ranges = results.runs.iter().map(|run| run.range());
-                        effects.extend(ranges.map(|range| Effect::LateResult { job: results.job, range }));
+                        effects.extend(ranges.map(|range| Effect::LateResult {
+                            job: results.job,
+                            range,
+                        }));
                     }
                 }
                 Ok(LogRequest::RecordFile(recorded)) if is_effective => {
@@ -280,8 +330,16 @@ impl History {
         }
     }
 
-    fn on_event(&mut self, event: &LogEvent<'_>, index: u64, journal: &RunJournal, machines: &[Machine]) {
-        let LogEvent::ChunksEnded { job, state, ranges } = event else { return };
+    fn on_event(
+        &mut self,
+        event: &LogEvent<'_>,
+        index: u64,
+        journal: &RunJournal,
+        machines: &[Machine],
+    ) {
+        let LogEvent::ChunksEnded { job, state, ranges } = event else {
+            return;
+        };
         let ended = self.ended.entry(*job).or_default();
         for range in ranges {
             for (before, set) in ended.iter() {
@@ -298,21 +356,41 @@ impl History {
         }
         // Redundant copies of a job are deleted as soon as they are compared.
         let is_kept = self.state.jobs.contains_key(job);
-        for range in ranges.iter().filter(|_| *state == ChunkState::Finished && is_kept) {
+        for range in ranges
+            .iter()
+            .filter(|_| *state == ChunkState::Finished && is_kept)
+        {
             self.check_finished(*job, *range, journal, machines);
         }
     }
 
     /// Checks that a finished chunk ran successfully on the worker that its result names.
-    fn check_finished(&self, job: JobId, range: ChunkRange, journal: &RunJournal, machines: &[Machine]) {
-        let records = || self.records.of(job, range).filter(|record| record.result.is_some());
-        assert_eq!(records().count(), range.count as usize, "each finished chunk of job {job} has one result");
+    fn check_finished(
+        &self,
+        job: JobId,
+        range: ChunkRange,
+        journal: &RunJournal,
+        machines: &[Machine],
+    ) {
+        let records = || {
+            self.records
+                .of(job, range)
+                .filter(|record| record.result.is_some())
+        };
+        assert_eq!(
+            records().count(),
+            range.count as usize,
+            "each finished chunk of job {job} has one result"
+        );
         for ChunkRecord { chunk, node, .. } in records() {
             let (chunk, node) = (*chunk, *node);
             let is_it = |run: &&crate::process::RunEntry| {
                 Some(run.worker) == node && matches!(run.ended, Some((_, Ending::Succeeded)))
             };
-            let name = machines.iter().find(|machine| Some(machine.node) == node).map(|machine| &machine.name);
+            let name = machines
+                .iter()
+                .find(|machine| Some(machine.node) == node)
+                .map(|machine| &machine.name);
             assert!(
                 journal.of_chunk(job, chunk).any(|run| is_it(&run)),
                 "chunk {chunk} of job {job} is finished, but never ran successfully on {name:?}"
@@ -331,91 +409,161 @@ impl History {
     ) {
         let statement = (lost.boot, lost.request);
         // The leader may have asked the other masters first, so the grace period may have ended meanwhile.
-        let until = self.leader_terms.get(&term).and_then(|leader_term| leader_term.early_losses.get(&statement));
+        let until = self
+            .leader_terms
+            .get(&term)
+            .and_then(|leader_term| leader_term.early_losses.get(&statement));
         assert!(
             until.is_none_or(|until| *until <= now),
             "a worker was declared lost within the grace period: {lost:?}"
         );
         if is_alive(machines, lost.worker_uuid, lost.worker_boot) {
-            effects.extend(items.iter().map(|item| Effect::Lost { job: item.job(), range: item.range() }));
+            effects.extend(items.iter().map(|item| Effect::Lost {
+                job: item.job(),
+                range: item.range(),
+            }));
         }
     }
 
     pub fn ended_state(&self, job: JobId, chunk: u32) -> Option<ChunkState> {
-        self.state.jobs.get(&job).and_then(|job| job.ended_state(chunk))
+        self.state
+            .jobs
+            .get(&job)
+            .and_then(|job| job.ended_state(chunk))
     }
 
     pub fn attempt(&self, job: JobId, chunk: u32) -> u32 {
-        self.state.jobs.get(&job).map_or(1, |job| job.tries.of(chunk).attempt)
+        self.state
+            .jobs
+            .get(&job)
+            .map_or(1, |job| job.tries.of(chunk).attempt)
     }
 
     pub fn check_end(&self, machines: &[Machine], journal: &RunJournal) {
         let live = &self.state.jobs_live;
-        let stuck: Vec<String> = live.iter().take(STUCK_LISTED_MAX).map(|job| self.stuck(*job, machines)).collect();
-        assert!(live.is_empty(), "{} jobs have not ended: {}", live.len(), stuck.join("; "));
+        let stuck: Vec<String> = live
+            .iter()
+            .take(STUCK_LISTED_MAX)
+            .map(|job| self.stuck(*job, machines))
+            .collect();
+        assert!(
+            live.is_empty(),
+            "{} jobs have not ended: {}",
+            live.len(),
+            stuck.join("; ")
+        );
         for (job, ended) in &self.ended {
-            let Some(known) = self.state.jobs.get(job) else { continue };
+            let Some(known) = self.state.jobs.get(job) else {
+                continue;
+            };
             let sets: BTreeMap<_, _> = known.ended_sets().collect();
             let reported: BTreeMap<_, _> = ended.iter().map(|(state, set)| (*state, set)).collect();
-            assert!(sets == reported, "the ended chunks of job {job} differ from the events");
-            for range in ended.get(&ChunkState::Finished).into_iter().flat_map(ChunkSet::ranges) {
+            assert!(
+                sets == reported,
+                "the ended chunks of job {job} differ from the events"
+            );
+            for range in ended
+                .get(&ChunkState::Finished)
+                .into_iter()
+                .flat_map(ChunkSet::ranges)
+            {
                 self.check_finished(*job, range, journal, machines);
             }
         }
         let untidy = self.untidy(machines);
-        assert!(untidy.is_empty(), "copies of files differ from the log: {untidy:?}");
+        assert!(
+            untidy.is_empty(),
+            "copies of files differ from the log: {untidy:?}"
+        );
         let short: Vec<_> = self.short_of_copies(machines).collect();
-        assert!(short.is_empty(), "{} files have too few copies: {:?}", short.len(), &short[..short.len().min(9)]);
+        assert!(
+            short.is_empty(),
+            "{} files have too few copies: {:?}",
+            short.len(),
+            &short[..short.len().min(9)]
+        );
         self.records.check(&self.state, machines);
         metering::check_end(&self.state, &self.records, journal);
     }
 
     /// Lists files that have too few copies. No file needs more copies than there are storage nodes.
     pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
-        let storages = machines.iter().filter(|machine| machine.role == Role::Storage).count();
+        let storages = machines
+            .iter()
+            .filter(|machine| machine.role == Role::Storage)
+            .count();
         let copies = storages.min(self.copies as usize);
         let all = self.state.files.all_after(FileId::NIL);
-        all.filter(move |(_, known)| !known.is_condemned && known.copies.len() < copies).map(|(file, _)| file)
+        all.filter(move |(_, known)| !known.is_condemned && known.copies.len() < copies)
+            .map(|(file, _)| file)
     }
 
     /// Lists files whose copies on disk differ from the copies in the log, and files that are still to be deleted.
     pub fn untidy(&self, machines: &[Machine]) -> Vec<(FileId, String)> {
         let mut untidy = Vec::new();
         for machine in machines {
-            let Some(Process::Storage(storage)) = machine.process.as_ref() else { continue };
+            let Some(Process::Storage(storage)) = machine.process.as_ref() else {
+                continue;
+            };
             let here: BTreeSet<FileId> = storage.disk.list().collect();
             let all = self.state.files.all_after(FileId::NIL);
-            let listed: BTreeSet<FileId> =
-                all.filter(|(_, known)| known.copies.contains(&machine.node)).map(|(file, _)| file).collect();
-            untidy.extend(here.difference(&listed).map(|file| (*file, format!("only on {}", machine.name))));
-            untidy.extend(listed.difference(&here).map(|file| (*file, format!("not on {}", machine.name))));
+            let listed: BTreeSet<FileId> = all
+                .filter(|(_, known)| known.copies.contains(&machine.node))
+                .map(|(file, _)| file)
+                .collect();
+            untidy.extend(
+                here.difference(&listed)
+                    .map(|file| (*file, format!("only on {}", machine.name))),
+            );
+            untidy.extend(
+                listed
+                    .difference(&here)
+                    .map(|file| (*file, format!("not on {}", machine.name))),
+            );
         }
         let all = self.state.files.all_after(FileId::NIL);
-        untidy.extend(all.filter(|(_, known)| known.is_condemned).map(|(file, _)| (file, "to be deleted".into())));
+        untidy.extend(
+            all.filter(|(_, known)| known.is_condemned)
+                .map(|(file, _)| (file, "to be deleted".into())),
+        );
         untidy
     }
 
     pub fn on_discarded(&self, machine: &Machine, file: FileId) {
         let known = self.state.files.get(file);
         let is_kept = known.is_some_and(|known| known.copies.contains(&machine.node));
-        assert!(!is_kept, "{} has deleted {file}, but the log lists its copy", machine.name);
+        assert!(
+            !is_kept,
+            "{} has deleted {file}, but the log lists its copy",
+            machine.name
+        );
     }
 
     /// Describes a job that has not ended.
     fn stuck(&self, id: JobId, machines: &[Machine]) -> String {
         let job = &self.state.jobs[&id];
         let mut text = format!("job {} ({id}) has {:?} open", job.number, job.open);
-        let balancers = machines.iter().filter_map(|machine| match machine.process.as_ref() {
-            Some(Process::LoadBalancer(shell)) => Some(shell),
-            Some(_) | None => None,
-        });
+        let balancers = machines
+            .iter()
+            .filter_map(|machine| match machine.process.as_ref() {
+                Some(Process::LoadBalancer(shell)) => Some(shell),
+                Some(_) | None => None,
+            });
         let balancer = balancers.max_by_key(|shell| shell.core.epoch());
         for machine in machines {
-            if let (Some(balancer), Some(Process::Worker(worker))) = (balancer, machine.process.as_ref()) {
+            if let (Some(balancer), Some(Process::Worker(worker))) =
+                (balancer, machine.process.as_ref())
+            {
                 let assigned = balancer.core.held_by(machine.node, id);
-                let held: Vec<u32> =
-                    job.open.iter().filter(|chunk| worker.core.holding_of(id, *chunk).is_some()).collect();
-                text += &format!(", {} holds {held:?}, and {assigned:?} according to the load balancer", machine.name);
+                let held: Vec<u32> = job
+                    .open
+                    .iter()
+                    .filter(|chunk| worker.core.holding_of(id, *chunk).is_some())
+                    .collect();
+                text += &format!(
+                    ", {} holds {held:?}, and {assigned:?} according to the load balancer",
+                    machine.name
+                );
             }
         }
         text
@@ -424,5 +572,7 @@ impl History {
 
 /// True while this boot of a worker runs, paused or not.
 pub fn is_alive(machines: &[Machine], worker: NodeId, boot: BootNonce) -> bool {
-    machines.iter().any(|machine| machine.node == worker && machine.boot == boot && machine.is_up())
+    machines
+        .iter()
+        .any(|machine| machine.node == worker && machine.boot == boot && machine.is_up())
 }

@@ -15,20 +15,42 @@ pub fn check_runs(shell: &WorkerShell, machine: &Machine) {
     let mut devices = BTreeMap::new();
     for run in shell.uses.values() {
         sum.add(&run.resources, 1);
-        assert_eq!(run.devices.len() as u64, run.resources.gpus_milli.div_ceil(WHOLE), "{name} gives other GPUs");
+        assert_eq!(
+            run.devices.len() as u64,
+            run.resources.gpus_milli.div_ceil(WHOLE),
+            "{name} gives other GPUs"
+        );
         for device in &run.devices {
             let (account, used) = devices.entry(*device).or_insert((run.account, 0));
             *used += run.resources.gpus_milli.min(WHOLE);
-            assert_eq!(*account, run.account, "GPU {device} of {name} serves two accounts");
-            assert!(*used <= WHOLE && *device < machine.hardware.offer.gpus, "GPU {device} of {name} is overcommitted");
+            assert_eq!(
+                *account, run.account,
+                "GPU {device} of {name} serves two accounts"
+            );
+            assert!(
+                *used <= WHOLE && *device < machine.hardware.offer.gpus,
+                "GPU {device} of {name} is overcommitted"
+            );
         }
     }
-    assert!(machine.hardware.kind().total.covers(&sum), "{name} is overcommitted: it runs {sum:?}");
+    assert!(
+        machine.hardware.kind().total.covers(&sum),
+        "{name} is overcommitted: it runs {sum:?}"
+    );
 }
 
 /// Checks that all chunks on a worker can run at once, except the prefetched ones.
 pub fn check_assigned(shell: &WorkerShell, machine: &Machine, now: Instant) {
     let mut sum = Resources::default();
-    shell.core.credit(now).jobs.iter().for_each(|job| sum.add(&job.held, 1));
-    assert!(machine.hardware.kind().total.covers(&sum), "{} is overcommitted: it was sent {sum:?}", machine.name);
+    shell
+        .core
+        .credit(now)
+        .jobs
+        .iter()
+        .for_each(|job| sum.add(&job.held, 1));
+    assert!(
+        machine.hardware.kind().total.covers(&sum),
+        "{} is overcommitted: it was sent {sum:?}",
+        machine.name
+    );
 }

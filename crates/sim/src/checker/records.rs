@@ -19,7 +19,11 @@ pub struct RecordChecker {
 impl RecordChecker {
     pub fn on_ended(&mut self, job: &AcceptedJob, range: ChunkRange) {
         let known = self.by_job.entry(job.job).or_default();
-        known.extend(kept(job, range).into_iter().map(|record| (record.chunk, record)));
+        known.extend(
+            kept(job, range)
+                .into_iter()
+                .map(|record| (record.chunk, record)),
+        );
     }
 
     pub fn of(&self, job: JobId, range: ChunkRange) -> impl Iterator<Item = &ChunkRecord> {
@@ -34,22 +38,41 @@ impl RecordChecker {
     /// Checks that the records on the masters and in segments together equal those that `on_ended` saved.
     pub fn check(&self, state: &State, machines: &[Machine]) {
         for (id, known) in &self.by_job {
-            let Some(job) = state.jobs.get(id) else { continue };
+            let Some(job) = state.jobs.get(id) else {
+                continue;
+            };
             let mut found: Vec<ChunkRecord> = Vec::new();
             for (range, file) in job.segments.iter() {
                 let bytes = read(state, file, machines);
                 let segment = Segment::decode(bytes).expect("segments on storage are intact");
-                assert_eq!((segment.job, segment.range()), (*id, range), "file {file} is another segment");
+                assert_eq!(
+                    (segment.job, segment.range()),
+                    (*id, range),
+                    "file {file} is another segment"
+                );
                 found.extend(segment.records);
             }
             for gap in job.segments.gaps(job.range()) {
-                found.extend(kept(job, gap).into_iter().filter(|record| record.state.is_terminal()));
+                found.extend(
+                    kept(job, gap)
+                        .into_iter()
+                        .filter(|record| record.state.is_terminal()),
+                );
             }
             found.sort_by_key(|record| record.chunk);
             for (found, known) in found.iter().zip(known.values()) {
-                assert_eq!(found, known, "the record of chunk {} of job {} has changed", known.chunk, job.number);
+                assert_eq!(
+                    found, known,
+                    "the record of chunk {} of job {} has changed",
+                    known.chunk, job.number
+                );
             }
-            assert_eq!(found.len(), known.len(), "job {} has missing or surplus records", job.number);
+            assert_eq!(
+                found.len(),
+                known.len(),
+                "job {} has missing or surplus records",
+                job.number
+            );
         }
     }
 }
@@ -59,14 +82,25 @@ fn kept(job: &AcceptedJob, range: ChunkRange) -> Vec<ChunkRecord> {
     let accepted = job.results.read(range);
     let mut accepted = accepted.iter().peekable();
     let ended = range.chunks().filter(|chunk| !job.open.contains(*chunk));
-    ended.map(|chunk| job.ended_record(chunk, accepted.next_if(|accepted| accepted.chunk == chunk))).collect()
+    ended
+        .map(|chunk| job.ended_record(chunk, accepted.next_if(|accepted| accepted.chunk == chunk)))
+        .collect()
 }
 
 fn read<'a>(state: &State, file: FileId, machines: &'a [Machine]) -> &'a [u8] {
-    let holders = &state.files.get(file).expect("segments of a job are not deleted").copies;
-    let held = machines.iter().filter(|machine| holders.contains(&machine.node)).find_map(|machine| {
-        let Some(Process::Storage(storage)) = machine.process.as_ref() else { return None };
-        storage.disk.read(file)
-    });
+    let holders = &state
+        .files
+        .get(file)
+        .expect("segments of a job are not deleted")
+        .copies;
+    let held = machines
+        .iter()
+        .filter(|machine| holders.contains(&machine.node))
+        .find_map(|machine| {
+            let Some(Process::Storage(storage)) = machine.process.as_ref() else {
+                return None;
+            };
+            storage.disk.read(file)
+        });
     held.unwrap_or_else(|| panic!("segment {file} is missing on its storage nodes"))
 }

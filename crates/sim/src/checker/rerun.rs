@@ -70,7 +70,9 @@ impl Reruns {
         if epoch != view.epoch.map(|(epoch, _)| epoch) {
             view.epoch = epoch.map(|epoch| (epoch, now));
         }
-        let Some((epoch, since)) = view.epoch else { return };
+        let Some((epoch, since)) = view.epoch else {
+            return;
+        };
         if now.since(since) < GRACE || self.grace_ended_in >= epoch {
             return;
         }
@@ -79,22 +81,45 @@ impl Reruns {
             if view.has_inventory(machine, epoch) {
                 continue;
             }
-            let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
-            for job in history.state.jobs_live.iter().map(|job| &history.state.jobs[job]) {
-                let held = job.open.iter().filter(|chunk| holds(shell, job.job, *chunk).is_some());
+            let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+                continue;
+            };
+            for job in history
+                .state
+                .jobs_live
+                .iter()
+                .map(|job| &history.state.jobs[job])
+            {
+                let held = job
+                    .open
+                    .iter()
+                    .filter(|chunk| holds(shell, job.job, *chunk).is_some());
                 self.may_rerun.extend(held.map(|chunk| (job.job, chunk)));
             }
         }
     }
 
-    pub fn on_arrival_at_load_balancer(&mut self, machines: &[Machine], from: Host, to: Host, message: &Message<'_>) {
-        let Message::Inventory(inventory, _) = message else { return };
+    pub fn on_arrival_at_load_balancer(
+        &mut self,
+        machines: &[Machine],
+        from: Host,
+        to: Host,
+        message: &Message<'_>,
+    ) {
+        let Message::Inventory(inventory, _) = message else {
+            return;
+        };
         let (machine, view) = (&machines[from.0], self.views.entry(to).or_default());
-        if view.epoch.is_some_and(|(epoch, _)| epoch == inventory.epoch) && machine.boot == inventory.boot {
+        if view
+            .epoch
+            .is_some_and(|(epoch, _)| epoch == inventory.epoch)
+            && machine.boot == inventory.boot
+        {
             let epoch = inventory.epoch;
             // Do not replace an inventory that the load balancer has already used.
             if !view.has_inventory(machine, epoch) {
-                view.inventories.insert((from, machine.boots), (epoch, inventory.confirmed_index));
+                view.inventories
+                    .insert((from, machine.boots), (epoch, inventory.confirmed_index));
             }
             if view.has_inventory(machine, epoch) {
                 self.reassigned.remove(&from);
@@ -103,21 +128,38 @@ impl Reruns {
     }
 
     /// Called when a primary assigns a range of chunks to a worker.
-    pub fn on_dispatch(&mut self, machines: &[Machine], from: Host, to: Host, request: &WorkerRequest, now: Instant) {
+    pub fn on_dispatch(
+        &mut self,
+        machines: &[Machine],
+        from: Host,
+        to: Host,
+        request: &WorkerRequest,
+        now: Instant,
+    ) {
         let (epoch, sequence) = (request.epoch, request.sequence);
-        let number = self.numbers.entry((epoch, to, request.worker_boot)).or_default();
+        let number = self
+            .numbers
+            .entry((epoch, to, request.worker_boot))
+            .or_default();
         if sequence <= *number {
             return;
         }
         *number = sequence;
         let view = self.views.entry(from).or_default();
-        let Some((_, since)) = view.epoch.filter(|(reign, _)| *reign == epoch) else { return };
+        let Some((_, since)) = view.epoch.filter(|(reign, _)| *reign == epoch) else {
+            return;
+        };
         if now.since(since) < GRACE {
             return;
         }
-        let (job, range) = (request.job_uuid, ChunkRange::new(request.first, request.count));
+        let (job, range) = (
+            request.job_uuid,
+            ChunkRange::new(request.first, request.count),
+        );
         for machine in machines.iter().filter(|machine| machine.host != to) {
-            let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
+            let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+                continue;
+            };
             if view.has_inventory(machine, epoch) {
                 continue;
             }
@@ -125,7 +167,10 @@ impl Reruns {
                 if holds(shell, job, chunk).is_some() {
                     self.may_rerun.insert((job, chunk));
                 } else {
-                    self.reassigned.entry(machine.host).or_default().insert((job, chunk));
+                    self.reassigned
+                        .entry(machine.host)
+                        .or_default()
+                        .insert((job, chunk));
                 }
             }
         }
@@ -133,22 +178,39 @@ impl Reruns {
 
     /// Called when a request arrives at a worker.
     pub fn on_request_arriving(&mut self, machine: &Machine, request: &WorkerRequest) {
-        let Some(Process::Worker(shell)) = machine.process.as_ref() else { return };
-        let Some(reassigned) = self.reassigned.get(&machine.host) else { return };
+        let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+            return;
+        };
+        let Some(reassigned) = self.reassigned.get(&machine.host) else {
+            return;
+        };
         if request.epoch < shell.core.epoch() || request.worker_boot != machine.boot {
             return;
         }
-        let (job, range) = (request.job_uuid, ChunkRange::new(request.first, request.count));
-        let taken = range.chunks().map(|chunk| (job, chunk)).filter(|place| reassigned.contains(place));
+        let (job, range) = (
+            request.job_uuid,
+            ChunkRange::new(request.first, request.count),
+        );
+        let taken = range
+            .chunks()
+            .map(|chunk| (job, chunk))
+            .filter(|place| reassigned.contains(place));
         self.may_rerun.extend(taken);
     }
 
     pub fn on_effect(&mut self, effect: Effect) {
         let (Effect::Lost { job, range } | Effect::LateResult { job, range }) = effect;
-        self.may_rerun.extend(range.chunks().map(|chunk| (job, chunk)));
+        self.may_rerun
+            .extend(range.chunks().map(|chunk| (job, chunk)));
     }
 
-    pub fn on_run(&mut self, run: &RunEntry, machines: &[Machine], journal: &RunJournal, history: &History) {
+    pub fn on_run(
+        &mut self,
+        run: &RunEntry,
+        machines: &[Machine],
+        journal: &RunJournal,
+        history: &History,
+    ) {
         let (job, chunk) = (run.job, run.chunk);
         // A worker that has not learnt of a restore yet goes on with the work of the lost time.
         let is_current = |machine: &Machine| machine.generation == history.state.generation();
@@ -156,13 +218,25 @@ impl Reruns {
             return;
         }
         let is_twin = |other: &&RunEntry| {
-            (other.host, other.boot) == (run.host, run.boot) && other.ended.is_none() && *other != run
+            (other.host, other.boot) == (run.host, run.boot)
+                && other.ended.is_none()
+                && *other != run
         };
         let twin = journal.of_chunk(job, chunk).find(is_twin);
-        assert!(twin.is_none(), "chunk {chunk} of job {job} runs twice at the same time on one worker: {twin:?}");
+        assert!(
+            twin.is_none(),
+            "chunk {chunk} of job {job} runs twice at the same time on one worker: {twin:?}"
+        );
         // A worker may still start a chunk of a job that was canceled and forgotten.
-        let is_blocked = history.state.jobs.get(&job).is_some_and(|job| job.dependencies.blocks(chunk));
-        assert!(!is_blocked, "chunk {chunk} of job {job} starts before the job that it follows");
+        let is_blocked = history
+            .state
+            .jobs
+            .get(&job)
+            .is_some_and(|job| job.dependencies.blocks(chunk));
+        assert!(
+            !is_blocked,
+            "chunk {chunk} of job {job} starts before the job that it follows"
+        );
         let is_excused = self.may_rerun.contains(&(job, chunk));
         let mut why = None;
         if history.ended_state(job, chunk) == Some(ChunkState::Finished) {
@@ -170,13 +244,21 @@ impl Reruns {
         }
         let current = history.attempt(job, chunk);
         if history.ended_state(job, chunk).is_none() {
-            for machine in machines.iter().filter(|machine| machine.host != run.host && is_current(machine)) {
-                let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
+            for machine in machines
+                .iter()
+                .filter(|machine| machine.host != run.host && is_current(machine))
+            {
+                let Some(Process::Worker(shell)) = machine.process.as_ref() else {
+                    continue;
+                };
                 // A failed earlier attempt does not count: the worker holds it only until the failure is confirmed.
                 if let Some((state, attempt)) = holds(shell, job, chunk)
                     && (state != holding::ENDED_BADLY || attempt >= current)
                 {
-                    why = Some(format!("{} holds it (state {state}, attempt {attempt})", machine.name));
+                    why = Some(format!(
+                        "{} holds it (state {state}, attempt {attempt})",
+                        machine.name
+                    ));
                 }
             }
         }

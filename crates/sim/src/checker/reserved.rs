@@ -38,46 +38,101 @@ struct HeldUntil {
 }
 
 impl ReservedRoom {
-    pub fn on_dispatch(&mut self, from: &Machine, to: &Machine, request: &WorkerRequest, state: &State, now: Instant) {
-        let Some(Process::LoadBalancer(balancer)) = &from.process else { return };
-        let Some((credit, acked)) = balancer.core.credit_of(to.node) else { return };
+    pub fn on_dispatch(
+        &mut self,
+        from: &Machine,
+        to: &Machine,
+        request: &WorkerRequest,
+        state: &State,
+        now: Instant,
+    ) {
+        let Some(Process::LoadBalancer(balancer)) = &from.process else {
+            return;
+        };
+        let Some((credit, acked)) = balancer.core.credit_of(to.node) else {
+            return;
+        };
         let (kind, sequence) = (to.hardware.kind(), request.sequence);
-        let sent = self.sent.entry((request.epoch, to.host, request.worker_boot)).or_default();
+        let sent = self
+            .sent
+            .entry((request.epoch, to.host, request.worker_boot))
+            .or_default();
         sent.retain(|number, _| *number > acked);
         if request.count == 0 || sent.contains_key(&sequence) {
             return;
         }
         let new = state.jobs.get(&request.job_uuid).map(|job| {
-            let (shape, limit_ms) = (job.shape(), Some(request.time_limit_ms).filter(|limit| *limit != u64::MAX));
+            let (shape, limit_ms) = (
+                job.shape(),
+                Some(request.time_limit_ms).filter(|limit| *limit != u64::MAX),
+            );
             let end = limit_ms.map(|limit| now + Duration::from_millis(limit) + shape.grace);
-            let each = HeldUntil { resources: shape.need_on(&kind, job.owner).resources, end };
-            SentChunks { job: job.job, count: request.count, behind: request.behind, each }
+            let each = HeldUntil {
+                resources: shape.need_on(&kind, job.owner).resources,
+                end,
+            };
+            SentChunks {
+                job: job.job,
+                count: request.count,
+                behind: request.behind,
+                each,
+            }
         });
         let earlier: Option<Vec<SentChunks>> = sent.values().cloned().collect();
         sent.insert(sequence, new.clone());
-        let kept = balancer.core.kept_for(to.node).filter(|kept| kept.first_sequence <= sequence);
+        let kept = balancer
+            .core
+            .kept_for(to.node)
+            .filter(|kept| kept.first_sequence <= sequence);
         let kept = kept.and_then(|kept| state.jobs.get(&kept.job));
-        let (Some(kept), Some(new), Some(earlier)) = (kept, new, earlier) else { return };
-        assert_eq!(new.behind, 0, "chunks are prefetched on {}, which is kept for job {}", to.name, kept.number);
+        let (Some(kept), Some(new), Some(earlier)) = (kept, new, earlier) else {
+            return;
+        };
+        assert_eq!(
+            new.behind, 0,
+            "chunks are prefetched on {}, which is kept for job {}",
+            to.name, kept.number
+        );
 
         let mut held = Vec::new();
         let mut counts = BTreeMap::new();
         for job in &credit.jobs {
             let resources = job.held.part(job.holding.into());
-            let until = |chunk| HeldUntil { resources: resources.clone(), end: job.ends_at.get(chunk).copied() };
+            let until = |chunk| HeldUntil {
+                resources: resources.clone(),
+                end: job.ends_at.get(chunk).copied(),
+            };
             held.extend((0..job.holding as usize).map(until));
             counts.insert(job.job, job.holding);
         }
-        for SentChunks { job, count, behind, each } in earlier {
+        for SentChunks {
+            job,
+            count,
+            behind,
+            each,
+        } in earlier
+        {
             let holding: &mut u32 = counts.entry(job).or_default();
-            let more = if behind == 0 { count } else { behind.saturating_sub(*holding).min(count) };
+            let more = if behind == 0 {
+                count
+            } else {
+                behind.saturating_sub(*holding).min(count)
+            };
             *holding += more;
-            let each = HeldUntil { end: each.end.filter(|_| behind == 0), ..each };
+            let each = HeldUntil {
+                end: each.end.filter(|_| behind == 0),
+                ..each
+            };
             held.extend(std::iter::repeat_n(each, more as usize));
         }
         let need = kept.shape().need_on(&kind, kept.owner).resources;
         // Credit does not say on which device a fraction is, so the time of the room is not exact.
-        if held.iter().map(|it| &it.resources).chain([&need]).any(|it| !it.gpus_milli.is_multiple_of(WHOLE)) {
+        if held
+            .iter()
+            .map(|it| &it.resources)
+            .chain([&need])
+            .any(|it| !it.gpus_milli.is_multiple_of(WHOLE))
+        {
             return;
         }
         let before = ExpectedRoom::of(&kind.total, &held, &need, now);
@@ -107,12 +162,21 @@ impl ExpectedRoom {
     fn of(total: &Resources, held: &[HeldUntil], need: &Resources, now: Instant) -> Self {
         let free_at = |at: Instant| {
             let mut free = total.clone();
-            held.iter().filter(|it| it.end.is_none_or(|end| at < end)).for_each(|it| free.subtract(&it.resources, 1));
+            held.iter()
+                .filter(|it| it.end.is_none_or(|end| at < end))
+                .for_each(|it| free.subtract(&it.resources, 1));
             free
         };
-        let times = held.iter().filter_map(|it| it.end).chain([now]).map(|at| at.max(now));
+        let times = held
+            .iter()
+            .filter_map(|it| it.end)
+            .chain([now])
+            .map(|at| at.max(now));
         let mut lack = need.clone();
         lack.subtract(&free_at(Instant(0)), 1);
-        times.filter(|at| free_at(*at).covers(need)).min().map_or(Self::Lacks(lack), Self::At)
+        times
+            .filter(|at| free_at(*at).covers(need))
+            .min()
+            .map_or(Self::Lacks(lack), Self::At)
     }
 }

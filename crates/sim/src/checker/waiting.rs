@@ -47,7 +47,13 @@ struct Sample<'a> {
 }
 
 impl Waits {
-    pub fn check(&mut self, machines: &[Machine], state: &State, journal: &RunJournal, now: Instant) {
+    pub fn check(
+        &mut self,
+        machines: &[Machine],
+        state: &State,
+        journal: &RunJournal,
+        now: Instant,
+    ) {
         if !self.is_calm || now < self.sample_at {
             return;
         }
@@ -62,12 +68,29 @@ impl Waits {
                 _ => {}
             }
         }
-        let sample = Sample { state, journal, primary: &primary.expect("there is a primary").core, workers, now };
-        for account in sample.workers.iter().flat_map(|(_, shell)| shell.uses.values().map(|run| run.account)) {
-            assert!(sample.allows(account, &Resources::default()), "{account} exceeds a limit, or a pool is exceeded");
+        let sample = Sample {
+            state,
+            journal,
+            primary: &primary.expect("there is a primary").core,
+            workers,
+            now,
+        };
+        for account in sample
+            .workers
+            .iter()
+            .flat_map(|(_, shell)| shell.uses.values().map(|run| run.account))
+        {
+            assert!(
+                sample.allows(account, &Resources::default()),
+                "{account} exceeds a limit, or a pool is exceeded"
+            );
         }
         let before = std::mem::take(&mut self.since);
-        for start in state.jobs_live.iter().flat_map(|job| sample.possible_starts(&state.jobs[job])) {
+        for start in state
+            .jobs_live
+            .iter()
+            .flat_map(|job| sample.possible_starts(&state.jobs[job]))
+        {
             let since = before.get(&start).copied().unwrap_or(now);
             assert!(
                 now.since(since) < WAIT_MAX,
@@ -89,26 +112,67 @@ impl Sample<'_> {
         if control.is_held || control.begin_at.is_some() {
             return Vec::new();
         }
-        let is_held = |chunk: &u32| self.workers.iter().any(|(_, it)| it.core.holding_of(job.job, *chunk).is_some());
-        let ready = job.open.iter().filter(|chunk| !job.dependencies.blocks(*chunk));
+        let is_held = |chunk: &u32| {
+            self.workers
+                .iter()
+                .any(|(_, it)| it.core.holding_of(job.job, *chunk).is_some())
+        };
+        let ready = job
+            .open
+            .iter()
+            .filter(|chunk| !job.dependencies.blocks(*chunk));
         let (held, waiting): (Vec<u32>, Vec<u32>) = ready.partition(is_held);
-        let is_capped = control.running_max.is_some_and(|max| held.len() >= max as usize);
-        let Some(&chunk) = waiting.first().filter(|_| !is_capped) else { return Vec::new() };
-        let workers = self.workers.iter().filter(|(machine, shell)| self.has_room(machine, shell, job));
+        let is_capped = control
+            .running_max
+            .is_some_and(|max| held.len() >= max as usize);
+        let Some(&chunk) = waiting.first().filter(|_| !is_capped) else {
+            return Vec::new();
+        };
+        let workers = self
+            .workers
+            .iter()
+            .filter(|(machine, shell)| self.has_room(machine, shell, job));
         let attempt = job.tries.of(chunk).attempt;
-        workers.map(|(machine, _)| PossibleStart { job: job.job, chunk, attempt, worker: machine.host }).collect()
+        workers
+            .map(|(machine, _)| PossibleStart {
+                job: job.job,
+                chunk,
+                attempt,
+                worker: machine.host,
+            })
+            .collect()
     }
 
     fn has_room(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
-        let (shape, kind, credit) = (job.shape(), machine.hardware.kind(), shell.core.credit(self.now));
+        let (shape, kind, credit) = (
+            job.shape(),
+            machine.hardware.kind(),
+            shell.core.credit(self.now),
+        );
         let time_limit = job.control.time_limit_ms.map(Duration::from_millis);
-        let demand = JobDemand { shape: &shape, owner: job.owner, time_limit, pools: &self.state.quotas.pools };
+        let demand = JobDemand {
+            shape: &shape,
+            owner: job.owner,
+            time_limit,
+            pools: &self.state.quotas.pools,
+        };
         let time_left = credit.ends_at.map(|end| end.since(self.now));
         let need = shape.need_on(&kind, job.owner);
-        self.state.nodes.get(&machine.node).is_some_and(|record| record.state != NodeState::Draining)
-            && demand.fits(WorkerFacts { node: machine.node, name: &machine.name, kind: &kind, time_left })
+        self.state
+            .nodes
+            .get(&machine.node)
+            .is_some_and(|record| record.state != NodeState::Draining)
+            && demand.fits(WorkerFacts {
+                node: machine.node,
+                name: &machine.name,
+                kind: &kind,
+                time_left,
+            })
             && credit.room.count_of(&need) > 0
-            && self.primary.kept_for(machine.node).is_none_or(|kept| kept.job == job.job)
+            && self
+                .primary
+                .kept_for(machine.node)
+                .is_none_or(|kept| kept.job == job.job)
             && self.allows(job.owner, &need.resources)
             && !self.may_pause(job.job, machine.host)
     }
@@ -116,20 +180,36 @@ impl Sample<'_> {
     /// True if the limits of the account and the pools of the cluster allow `more` beside what runs.
     fn allows(&self, account: AccountId, more: &Resources) -> bool {
         let (mut own, mut all) = (more.clone(), more.clone());
-        for run in self.workers.iter().flat_map(|(_, shell)| shell.uses.values()) {
+        for run in self
+            .workers
+            .iter()
+            .flat_map(|(_, shell)| shell.uses.values())
+        {
             own.add(&run.resources, (run.account == account).into());
             all.add(&run.resources, 1);
         }
         let quotas = &self.state.quotas;
-        let is_within = |kind, amount| quotas.limit(account, kind).is_none_or(|limit| amount <= limit);
+        let is_within = |kind, amount| {
+            quotas
+                .limit(account, kind)
+                .is_none_or(|limit| amount <= limit)
+        };
         is_within(LimitKind::Cpus, own.cpus_milli)
             && is_within(LimitKind::Gpus, own.gpus_milli)
-            && quotas.pools.iter().all(|(name, size)| all.named.get(name).is_none_or(|held| held <= size))
+            && quotas
+                .pools
+                .iter()
+                .all(|(name, size)| all.named.get(name).is_none_or(|held| held <= size))
     }
 
     /// A restarted worker or load balancer knows nothing of earlier successes, so only the latest runs count.
     fn may_pause(&self, job: JobId, worker: Host) -> bool {
-        let runs = self.journal.runs.iter().rev().filter(|run| run.job == job && run.host == worker);
+        let runs = self
+            .journal
+            .runs
+            .iter()
+            .rev()
+            .filter(|run| run.job == job && run.host == worker);
         let has_failed = |run: &&RunEntry| !matches!(run.ended, Some((_, Ending::Succeeded)));
         runs.take_while(has_failed).count() >= FAILURES_MAX
     }

@@ -35,7 +35,12 @@ pub struct Guests {
 
 impl Guests {
     pub fn new(host: Host) -> Self {
-        Self { host, number: 1, step: GuestStep::Invite, is_waiting: false }
+        Self {
+            host,
+            number: 1,
+            step: GuestStep::Invite,
+            is_waiting: false,
+        }
     }
 
     /// The key that a step of this guest registers.
@@ -49,22 +54,54 @@ impl Guests {
     /// Returns the next request and its sender's key. The key is all zeros if the sender is an operator.
     pub fn frame(&mut self, operator: NodeId, request: u64) -> (Vec<u8>, ClientKey) {
         self.is_waiting = true;
-        let digits: String = self.number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
+        let digits: String = self
+            .number
+            .to_string()
+            .bytes()
+            .map(|digit| char::from(digit - b'0' + b'a'))
+            .collect();
         let account = format!("guest.{}{digits}", char::from(b'a' + self.host.0 as u8));
         let account = account.parse().expect("it is a valid name");
         let (own, nobody) = (self.key(GuestStep::Join), ClientKey::default());
         let node = |step| NodeId(*self.key(step).0.first_chunk().expect("a key is longer"));
-        let invite = |role| AccessChange::Invite(NewInvitation::new(account, self.key(self.step), role, 3_600));
+        let invite = |role| {
+            AccessChange::Invite(NewInvitation::new(
+                account,
+                self.key(self.step),
+                role,
+                3_600,
+            ))
+        };
         let (change, key, sender) = match self.step {
             GuestStep::Invite => (invite(Role::Client), nobody, operator),
             GuestStep::Join | GuestStep::JoinAgain => {
-                let join = AccessChange::Join { key: self.key(self.step), node: node(self.step), is_guest: false };
+                let join = AccessChange::Join {
+                    key: self.key(self.step),
+                    node: node(self.step),
+                    is_guest: false,
+                };
                 (join, self.key(GuestStep::Invite), node(self.step))
             }
-            GuestStep::Use | GuestStep::UseAgain => (invite(Role::Worker), own, node(GuestStep::Join)),
-            GuestStep::Revoke => (AccessChange::Revoke { key: own, with_joined: false }, nobody, operator),
+            GuestStep::Use | GuestStep::UseAgain => {
+                (invite(Role::Worker), own, node(GuestStep::Join))
+            }
+            GuestStep::Revoke => (
+                AccessChange::Revoke {
+                    key: own,
+                    with_joined: false,
+                },
+                nobody,
+                operator,
+            ),
         };
-        (ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &change.to_record()), key)
+        (
+            ChangeAccess {
+                request,
+                ..ChangeAccess::DEFAULT
+            }
+            .frame(sender, &change.to_record()),
+            key,
+        )
     }
 
     /// Handles the answer to the current request. Returns false if the request was wrongly accepted or refused.

@@ -28,11 +28,24 @@ const TASK: &str = "sim";
 /// The initial ledger of a simulated cluster. Every client is an operator.
 pub fn genesis(roles: &[Role]) -> Genesis {
     let clients = hosts(roles, Role::Client);
-    Genesis::new(clients.map(|host| (name(&account("client", host)), action::public_key(&secret(host)))).collect())
+    Genesis::new(
+        clients
+            .map(|host| {
+                (
+                    name(&account("client", host)),
+                    action::public_key(&secret(host)),
+                )
+            })
+            .collect(),
+    )
 }
 
 fn hosts(roles: &[Role], wanted: Role) -> impl Iterator<Item = Host> {
-    roles.iter().enumerate().filter(move |(_, role)| **role == wanted).map(|(host, _)| Host(host))
+    roles
+        .iter()
+        .enumerate()
+        .filter(move |(_, role)| **role == wanted)
+        .map(|(host, _)| Host(host))
 }
 
 fn letter(host: Host) -> char {
@@ -77,14 +90,24 @@ impl LedgerClient {
     pub fn new(host: Host, cluster: [u8; 16], roles: &[Role]) -> Self {
         let me = account("client", host);
         let is_researcher = hosts(roles, Role::Client).next() == Some(host);
-        let token = json!({ "contract": CONTRACT, "issuer": me, "maximum_supply": coins(host, 1 << 40) });
+        let token =
+            json!({ "contract": CONTRACT, "issuer": me, "maximum_supply": coins(host, 1 << 40) });
         let mut setup = VecDeque::from([(Kind::CreateToken, token)]);
         let mut add = |kind, arguments| setup.push_back((kind, arguments));
         if is_researcher {
             let fund = coins(host, FUND);
-            add(Kind::IssueToken, json!({ "contract": CONTRACT, "to": me, "quantity": fund }));
-            add(Kind::GrantCode, json!({ "account": me, "code": "clusterreg" }));
-            add(Kind::ConnectRegistry, json!({ "registry_contract": "clusterreg" }));
+            add(
+                Kind::IssueToken,
+                json!({ "contract": CONTRACT, "to": me, "quantity": fund }),
+            );
+            add(
+                Kind::GrantCode,
+                json!({ "account": me, "code": "clusterreg" }),
+            );
+            add(
+                Kind::ConnectRegistry,
+                json!({ "registry_contract": "clusterreg" }),
+            );
             let pay = format!("{}/cpu-hour", coins(host, 1));
             let protocol = json!({
                 "title": "Pi", "owner": me, "researcher": me, "fundaccount": me, "fund": fund, "tokencontract": CONTRACT,
@@ -114,7 +137,11 @@ impl LedgerClient {
             "task_id": 1, "status": "READY", "digest": text::hex(&file.hash.0), "size": file.length, "error": tasks::PROGRAM,
         });
         let importing = json!({ "task_id": 1, "status": "IMPORTING" });
-        let steps = [(Kind::CreateTask, create), (Kind::SetTaskStatus, importing), (Kind::SetTaskStatus, ready)];
+        let steps = [
+            (Kind::CreateTask, create),
+            (Kind::SetTaskStatus, importing),
+            (Kind::SetTaskStatus, ready),
+        ];
         self.setup.extend(steps);
         self.has_task = true;
     }
@@ -133,14 +160,22 @@ impl LedgerClient {
             None if self.has_task && random.happens(RUNS_PER_MILLE) => {
                 let times = random.between(1, 6);
                 self.runs.push(times);
-                let behaviour = Behaviour { fail_per_mille: 100, ..Behaviour::default() };
-                let command: Vec<_> = behaviour.arguments()[1..].iter().map(|it| wire::bytes_text(it)).collect();
-                let run = json!({ "task_id": 1, "times": times, "command": command, "researcher": me });
+                let behaviour = Behaviour {
+                    fail_per_mille: 100,
+                    ..Behaviour::default()
+                };
+                let command: Vec<_> = behaviour.arguments()[1..]
+                    .iter()
+                    .map(|it| wire::bytes_text(it))
+                    .collect();
+                let run =
+                    json!({ "task_id": 1, "times": times, "command": command, "researcher": me });
                 (Kind::RunTask, run)
             }
             None => {
                 self.coins += 1;
-                let one = json!({ "contract": CONTRACT, "to": me, "quantity": coins(self.host, 1) });
+                let one =
+                    json!({ "contract": CONTRACT, "to": me, "quantity": coins(self.host, 1) });
                 (Kind::IssueToken, one)
             }
         };
@@ -148,19 +183,46 @@ impl LedgerClient {
         let account = name(&me);
         let body = action::encode(kind, arguments.as_object().expect("it is an object"))
             .unwrap_or_else(|rejection| panic!("{kind:?} {arguments}: {rejection:?}"));
-        let command = action::sign(self.cluster, account, self.nonce, kind, &body, &secret(self.host));
-        LedgerCommand { request, ..LedgerCommand::DEFAULT }.frame(sender, &command)
+        let command = action::sign(
+            self.cluster,
+            account,
+            self.nonce,
+            kind,
+            &body,
+            &secret(self.host),
+        );
+        LedgerCommand {
+            request,
+            ..LedgerCommand::DEFAULT
+        }
+        .frame(sender, &command)
     }
 
     /// Checks the ledger after all commands are answered and all jobs have ended.
     pub fn check_end(&self, ledger: Option<&Ledger>) {
-        let Some(ledger) = ledger else { return assert_eq!(self.coins, 0, "coins were issued without a ledger") };
+        let Some(ledger) = ledger else {
+            return assert_eq!(self.coins, 0, "coins were issued without a ledger");
+        };
         let me = account("client", self.host);
-        let is_own = |of: &ledger::Asset| of.to_string().ends_with(&format!(" {}", token(self.host)));
-        let has: i64 = ledger.balances(name(&me)).filter(|(_, of)| is_own(of)).map(|(_, of)| of.amount).sum();
-        let fund = ledger.protocol(name(&me), name(&me)).map_or(0, |protocol| protocol.fund.amount);
-        assert_eq!(has + fund, self.coins as i64, "balance of {me}, and its fund");
-        let known: Vec<u64> = (1..).map_while(|id| ledger.run(id).ok()).map(|run| run.times).collect();
+        let is_own =
+            |of: &ledger::Asset| of.to_string().ends_with(&format!(" {}", token(self.host)));
+        let has: i64 = ledger
+            .balances(name(&me))
+            .filter(|(_, of)| is_own(of))
+            .map(|(_, of)| of.amount)
+            .sum();
+        let fund = ledger
+            .protocol(name(&me), name(&me))
+            .map_or(0, |protocol| protocol.fund.amount);
+        assert_eq!(
+            has + fund,
+            self.coins as i64,
+            "balance of {me}, and its fund"
+        );
+        let known: Vec<u64> = (1..)
+            .map_while(|id| ledger.run(id).ok())
+            .map(|run| run.times)
+            .collect();
         assert!(
             !self.is_researcher || known == self.runs,
             "runs {:?} were requested, but the ledger has {known:?}",

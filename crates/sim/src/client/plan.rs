@@ -20,12 +20,24 @@ pub struct JobPlan {
 
 impl JobPlan {
     pub fn new(chunk_count: u32, behaviour: Behaviour) -> Self {
-        Self { chunk_count, behaviour, spec: JobSpec::default(), input: None, owner: AccountId::Operators }
+        Self {
+            chunk_count,
+            behaviour,
+            spec: JobSpec::default(),
+            input: None,
+            owner: AccountId::Operators,
+        }
     }
 
     /// One chunk that takes this long, fails at its first attempt, and is retried once.
     pub fn failing_once(duration: Duration) -> Self {
-        let mut plan = Self::new(1, Behaviour { fail_attempt_max: 1, ..Behaviour::lasting(duration) });
+        let mut plan = Self::new(
+            1,
+            Behaviour {
+                fail_attempt_max: 1,
+                ..Behaviour::lasting(duration)
+            },
+        );
         plan.spec.retry.count = 1;
         plan
     }
@@ -40,7 +52,11 @@ impl JobPlan {
         };
         let chunk_count = random.between(low, high) as u32;
         let is_long = size < long_per_cent;
-        let (duration_min_us, duration_max_us) = if is_long { (200_000, 1_500_000) } else { (500, 25_000) };
+        let (duration_min_us, duration_max_us) = if is_long {
+            (200_000, 1_500_000)
+        } else {
+            (500, 25_000)
+        };
         let behaviour = Behaviour {
             duration_min_us,
             duration_max_us,
@@ -67,13 +83,19 @@ impl JobPlan {
 
     /// Gives the job random needs.
     pub fn draw_needs(&mut self, random: &mut Random) {
-        let JobSpec { limits, requirements, start, .. } = &mut self.spec;
+        let JobSpec {
+            limits,
+            requirements,
+            start,
+            ..
+        } = &mut self.spec;
         start.waits_for_workers = true;
         limits.cpus_milli = *random.pick(&[250, 1_000, 1_000, 1_000, 2_000, 4_000]);
         limits.memory = *random.pick(&[None, None, Some(GIB / 2), Some(3 * GIB)]);
         limits.grace_ms = *random.pick(&[100, 100, 2_000]);
         if limits.time_limit_ms.is_none() && random.happens(700) {
-            limits.time_limit_ms = Some(self.behaviour.duration_max_us / 1_000 + random.between(50, 500));
+            limits.time_limit_ms =
+                Some(self.behaviour.duration_max_us / 1_000 + random.between(50, 500));
         }
         match random.between(0, 20) {
             0..3 => requirements.gpus_milli = *random.pick(&[300, 500, 1_000, 2_000]),
@@ -89,7 +111,10 @@ impl JobPlan {
 
     pub(super) fn frame(&self, sender: NodeId, job: JobId, request: u64) -> Vec<u8> {
         let mut spec = self.spec.clone();
-        spec.array = ArraySpec { running_max: spec.array.running_max, ..ArraySpec::plain(self.chunk_count) };
+        spec.array = ArraySpec {
+            running_max: spec.array.running_max,
+            ..ArraySpec::plain(self.chunk_count)
+        };
         spec.command.arguments = self.behaviour.arguments();
         let input = |file: &StoredFile| Input {
             hash: file.hash,

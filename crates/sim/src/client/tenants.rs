@@ -21,12 +21,32 @@ pub fn key_of(account: AccountId) -> ClientKey {
 pub fn creation(account: AccountId) -> [AccessChange; 2] {
     let mut invitation_key = key_of(account);
     invitation_key.0[31] = 0xff;
-    let token = NewToken { account, key: key_of(account), scope: Scope::Write, seconds: None, note: String::new() };
-    [AccessChange::Invite(NewInvitation::new(account, invitation_key, Role::Client, 60)), AccessChange::AddToken(token)]
+    let token = NewToken {
+        account,
+        key: key_of(account),
+        scope: Scope::Write,
+        seconds: None,
+        note: String::new(),
+    };
+    [
+        AccessChange::Invite(NewInvitation::new(
+            account,
+            invitation_key,
+            Role::Client,
+            60,
+        )),
+        AccessChange::AddToken(token),
+    ]
 }
 
 pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
-    QuotaChange::Limit { account: Some(account), kind, setting: Some(LimitSetting { amount: Some(amount) }) }
+    QuotaChange::Limit {
+        account: Some(account),
+        kind,
+        setting: Some(LimitSetting {
+            amount: Some(amount),
+        }),
+    }
 }
 
 /// The requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is within the limits.
@@ -38,6 +58,13 @@ pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
         limit(bob, LimitKind::Gpus, 2_000),
     ];
     changes.retain(|_| random.happens(700));
-    changes.push(QuotaChange::Pool { name: CLUSTER_POOL.into(), amount: Some(2) });
-    creation(ann).into_iter().chain(creation(bob)).chain([AccessChange::SetQuotas { changes }]).collect()
+    changes.push(QuotaChange::Pool {
+        name: CLUSTER_POOL.into(),
+        amount: Some(2),
+    });
+    creation(ann)
+        .into_iter()
+        .chain(creation(bob))
+        .chain([AccessChange::SetQuotas { changes }])
+        .collect()
 }

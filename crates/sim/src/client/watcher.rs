@@ -1,7 +1,9 @@
 //! Watches a job, and checks that each chunk ends once and that the job ends only after all its chunks.
 
 use wire::event::LogEvent;
-use wire::{ChunkRange, ChunkSet, Duration, FixedPart, Instant, JobId, NodeId, Reader, Watch, WatchBatch};
+use wire::{
+    ChunkRange, ChunkSet, Duration, FixedPart, Instant, JobId, NodeId, Reader, Watch, WatchBatch,
+};
 
 /// Time until a watch without an answer is repeated.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -35,7 +37,12 @@ impl Watcher {
     pub fn request_frame(&mut self, sender: NodeId, request: u64, now: Instant) -> Vec<u8> {
         self.request = request;
         self.resend_at = now + ANSWER_TIMEOUT;
-        let fixed = Watch { request, after: self.after, job_uuid: self.job, ..Watch::DEFAULT };
+        let fixed = Watch {
+            request,
+            after: self.after,
+            job_uuid: self.job,
+            ..Watch::DEFAULT
+        };
         fixed.frame(sender, &[])
     }
 
@@ -45,9 +52,16 @@ impl Watcher {
         if is_snapshot {
             self.ended = ChunkSet::new();
         } else {
-            assert_eq!(batch.after, self.after, "the answer starts at another index than the request");
+            assert_eq!(
+                batch.after, self.after,
+                "the answer starts at another index than the request"
+            );
         }
-        assert!(batch.index >= self.after, "the watch of job {} went back", self.job);
+        assert!(
+            batch.index >= self.after,
+            "the watch of job {} went back",
+            self.job
+        );
         self.after = batch.index;
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
@@ -76,7 +90,12 @@ impl Watcher {
 
     fn end(&mut self, ranges: &[ChunkRange]) {
         for range in ranges {
-            assert_eq!(self.ended.count_in(*range), 0, "{range:?} of job {} was reported twice", self.job);
+            assert_eq!(
+                self.ended.count_in(*range),
+                0,
+                "{range:?} of job {} was reported twice",
+                self.job
+            );
             self.ended.insert(*range);
         }
     }

@@ -18,8 +18,14 @@ use crate::random::Random;
 #[derive(Debug)]
 pub enum Write {
     Persist(Persist),
-    Snapshot { ticket: Ticket, index: u64, bytes: Vec<u8> },
-    Compact { index: u64 },
+    Snapshot {
+        ticket: Ticket,
+        index: u64,
+        bytes: Vec<u8>,
+    },
+    Compact {
+        index: u64,
+    },
 }
 
 /// A completed write.
@@ -69,7 +75,10 @@ impl MasterDisk {
     pub fn recover(&mut self) -> Recovered {
         self.torn.clear();
         let (last, mark) = (self.last_write, self.mark);
-        assert!(mark <= last, "the log ends with write {last}, but write {mark} was acknowledged");
+        assert!(
+            mark <= last,
+            "the log ends with write {last}, but write {mark} was acknowledged"
+        );
         self.durable.clone()
     }
 
@@ -87,7 +96,9 @@ impl MasterDisk {
 
     /// True while a log write is pending.
     pub fn is_writing(&self) -> bool {
-        self.pending.iter().any(|write| matches!(write, Write::Persist(_)))
+        self.pending
+            .iter()
+            .any(|write| matches!(write, Write::Persist(_)))
     }
 
     /// True if the oldest pending write is a log write. Only such a write reports `DiskFull` to the core.
@@ -105,11 +116,17 @@ impl MasterDisk {
         match self.pending.pop_front().expect("a write is pending") {
             Write::Persist(persist) => {
                 let ticket = persist.ticket;
-                self.records(persist).into_iter().for_each(|record| self.take(record));
+                self.records(persist)
+                    .into_iter()
+                    .for_each(|record| self.take(record));
                 self.mark = self.last_write;
                 Written::Persist(ticket)
             }
-            Write::Snapshot { ticket, index, bytes } => {
+            Write::Snapshot {
+                ticket,
+                index,
+                bytes,
+            } => {
                 // Keep the newest, whichever was written last: a fetched snapshot may overtake a local one.
                 if index >= self.snapshot_index {
                     self.durable.snapshot = Some(bytes);
@@ -126,10 +143,21 @@ impl MasterDisk {
     }
 
     fn records(&self, persist: Persist) -> Vec<LogRecord> {
-        let Persist { entries, hard_state, snapshot, .. } = persist;
+        let Persist {
+            entries,
+            hard_state,
+            snapshot,
+            ..
+        } = persist;
         let clear = snapshot.map(|_| LogRecord::Clear).into_iter();
         let entries = entries.into_iter().map(LogRecord::Entry);
-        clear.chain(entries).chain([LogRecord::HardState(hard_state), LogRecord::Number(self.last_write + 1)]).collect()
+        clear
+            .chain(entries)
+            .chain([
+                LogRecord::HardState(hard_state),
+                LogRecord::Number(self.last_write + 1),
+            ])
+            .collect()
     }
 
     fn take(&mut self, record: LogRecord) {
@@ -152,15 +180,25 @@ impl MasterDisk {
     /// Returns a durable log entry.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         let first = self.durable.entries.first()?.index;
-        let entry = self.durable.entries.get(usize::try_from(index.checked_sub(first)?).ok()?)?;
+        let entry = self
+            .durable
+            .entries
+            .get(usize::try_from(index.checked_sub(first)?).ok()?)?;
         assert_eq!(entry.index, index, "the log on disk has no gaps");
         Some(entry)
     }
 
     /// Flips a bit of the last entry. The checksum stays valid, so recovery does not detect the change.
     pub fn corrupt_log(&mut self) {
-        let entry = self.durable.entries.last_mut().expect("the log has an entry");
-        assert!(entry.index > self.snapshot_index, "the entry is in the snapshot");
+        let entry = self
+            .durable
+            .entries
+            .last_mut()
+            .expect("the log has an entry");
+        assert!(
+            entry.index > self.snapshot_index,
+            "the entry is in the snapshot"
+        );
         let mut data = entry.data.to_vec();
         *data.last_mut().expect("the entry has data") ^= 1;
         entry.data = data.into();
@@ -180,7 +218,8 @@ impl MasterDisk {
         if let Some(Write::Persist(persist)) = self.pending.pop_front() {
             self.torn = self.records(persist);
             // Always drop at least the last record, the write's number, so that the write is incomplete.
-            self.torn.truncate(random.between(0, self.torn.len() as u64) as usize);
+            self.torn
+                .truncate(random.between(0, self.torn.len() as u64) as usize);
             if random.happens(500) {
                 self.torn.last_mut().into_iter().for_each(garble);
             }

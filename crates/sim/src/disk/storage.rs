@@ -81,7 +81,14 @@ impl StorageDisk {
     /// Queues an order, and returns its number for `perform`.
     pub fn order(&mut self, ticket: DiskTicket, order: DiskOrder, payload: Vec<u8>) -> u64 {
         self.orders += 1;
-        self.pending.insert(self.orders, QueuedDiskOrder { ticket, order, payload });
+        self.pending.insert(
+            self.orders,
+            QueuedDiskOrder {
+                ticket,
+                order,
+                payload,
+            },
+        );
         self.orders
     }
 
@@ -92,10 +99,20 @@ impl StorageDisk {
     }
 
     pub fn perform(&mut self, number: u64) -> StorageWork {
-        let QueuedDiskOrder { ticket, order, payload } =
-            self.pending.remove(&number).expect("each order is performed once");
+        let QueuedDiskOrder {
+            ticket,
+            order,
+            payload,
+        } = self
+            .pending
+            .remove(&number)
+            .expect("each order is performed once");
         let (result, content) = self.result(order, &payload);
-        StorageWork { ticket, result, content }
+        StorageWork {
+            ticket,
+            result,
+            content,
+        }
     }
 
     fn result(&mut self, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<Vec<u8>>) {
@@ -103,26 +120,42 @@ impl StorageDisk {
             DiskOrder::Begin { hash, .. } if self.damaged.contains(&FileId::of(hash)) => {
                 return (Err(DiskError::Unchecked(FileId::of(hash))), Vec::new());
             }
-            DiskOrder::Begin { upload, length: _, hash, is_result: _, is_checked: _ } => {
-                match self.files.get(&FileId::of(hash)) {
-                    Some(bytes) if !hash.is_nil() => DiskOutput::Exists { length: bytes.len() as u64 },
-                    Some(_) | None => {
-                        self.uploads.insert(upload, Vec::new());
-                        DiskOutput::Begun
-                    }
+            DiskOrder::Begin {
+                upload,
+                length: _,
+                hash,
+                is_result: _,
+                is_checked: _,
+            } => match self.files.get(&FileId::of(hash)) {
+                Some(bytes) if !hash.is_nil() => DiskOutput::Exists {
+                    length: bytes.len() as u64,
+                },
+                Some(_) | None => {
+                    self.uploads.insert(upload, Vec::new());
+                    DiskOutput::Begun
                 }
-            }
-            DiskOrder::Write { upload, offset, length: _ } => match self.uploads.get_mut(&upload) {
+            },
+            DiskOrder::Write {
+                upload,
+                offset,
+                length: _,
+            } => match self.uploads.get_mut(&upload) {
                 Some(bytes) => {
                     if offset as usize <= bytes.len() {
                         bytes.truncate(offset as usize);
                         bytes.extend_from_slice(payload);
                     }
-                    DiskOutput::Written { contiguous: bytes.len() as u64 }
+                    DiskOutput::Written {
+                        contiguous: bytes.len() as u64,
+                    }
                 }
                 None => return (Err(refused(ErrorCode::UploadUnknown)), Vec::new()),
             },
-            DiskOrder::Commit { upload, hash, length } => return (self.commit(upload, hash, length), Vec::new()),
+            DiskOrder::Commit {
+                upload,
+                hash,
+                length,
+            } => return (self.commit(upload, hash, length), Vec::new()),
             DiskOrder::Abort { upload } => {
                 self.uploads.remove(&upload);
                 DiskOutput::Aborted
@@ -144,25 +177,48 @@ impl StorageDisk {
                             hasher.update(bytes);
                             range(&hasher.finish().encode(), offset, length)
                         }
-                        AskRange::Unknown { .. } => return (Err(refused(ErrorCode::InvalidRequest)), Vec::new()),
+                        AskRange::Unknown { .. } => {
+                            return (Err(refused(ErrorCode::InvalidRequest)), Vec::new());
+                        }
                     };
-                    return (Ok(DiskOutput::Read { file_length: bytes.len() as u64 }), vec![part]);
+                    return (
+                        Ok(DiskOutput::Read {
+                            file_length: bytes.len() as u64,
+                        }),
+                        vec![part],
+                    );
                 }
                 None => return (Err(refused(ErrorCode::FileUnknown)), Vec::new()),
             },
             DiskOrder::Copy { .. } => unreachable!("the shell performs copies"),
-            DiskOrder::Check { file } => DiskOutput::Checked { is_right: self.check(file) },
+            DiskOrder::Check { file } => DiskOutput::Checked {
+                is_right: self.check(file),
+            },
             DiskOrder::Have { files, is_read } => {
-                let damaged = files.iter().copied().filter(|file| is_read && self.has(*file) && !self.check(*file));
+                let damaged = files
+                    .iter()
+                    .copied()
+                    .filter(|file| is_read && self.has(*file) && !self.check(*file));
                 let damaged = damaged.collect();
                 let is_here = |file: &FileId| self.has(*file) && !self.damaged.contains(file);
-                DiskOutput::Had { bits: wire::bits(files.iter().map(is_here)), damaged }
+                DiskOutput::Had {
+                    bits: wire::bits(files.iter().map(is_here)),
+                    damaged,
+                }
             }
-            DiskOrder::Compare { group: _, after, last, files } => {
+            DiskOrder::Compare {
+                group: _,
+                after,
+                last,
+                files,
+            } => {
                 let here = self.list().filter(|file| *file > after && *file <= last);
                 let listed: BTreeSet<&FileId> = files.iter().collect();
                 let unlisted = here.filter(|file| !listed.contains(file)).collect();
-                DiskOutput::Compared { missing: files.into_iter().filter(|file| !self.has(*file)).collect(), unlisted }
+                DiskOutput::Compared {
+                    missing: files.into_iter().filter(|file| !self.has(*file)).collect(),
+                    unlisted,
+                }
             }
             DiskOrder::Discard { files } => {
                 for file in files {
@@ -175,9 +231,17 @@ impl StorageDisk {
             DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
             DiskOrder::Scrub { after } => {
                 // A simulated run is too short to scrub all files, so check the damaged ones first.
-                let next = self.damaged.first().copied().or_else(|| self.list().find(|file| *file > after));
+                let next = self
+                    .damaged
+                    .first()
+                    .copied()
+                    .or_else(|| self.list().find(|file| *file > after));
                 let is_right = next.is_none_or(|file| self.check(file));
-                DiskOutput::Scrubbed { file: next.unwrap_or(FileId::NIL), length: 0, is_right }
+                DiskOutput::Scrubbed {
+                    file: next.unwrap_or(FileId::NIL),
+                    length: 0,
+                    is_right,
+                }
             }
         };
         (Ok(output), Vec::new())
@@ -212,5 +276,8 @@ impl StorageDisk {
 }
 
 fn refused(code: ErrorCode) -> DiskError {
-    DiskError::Refused(ServeRefusal { code, detail: "simulated".into() })
+    DiskError::Refused(ServeRefusal {
+        code,
+        detail: "simulated".into(),
+    })
 }

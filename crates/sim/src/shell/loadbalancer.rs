@@ -28,10 +28,17 @@ impl LoadBalancerShell {
             endpoint: network::endpoint(identity.host),
             public_key: identity.key,
             pid: 1,
-            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
+            masters: identity
+                .masters
+                .iter()
+                .map(|host| crate::context::master(*host))
+                .collect(),
             timings,
         };
-        Self { core: LoadBalancer::new(config, context.now), notes: Vec::new() }
+        Self {
+            core: LoadBalancer::new(config, context.now),
+            notes: Vec::new(),
+        }
     }
 
     pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
@@ -55,7 +62,13 @@ impl LoadBalancerShell {
                 Action::Send { to, frame } => context.send(to, frame),
                 Action::Connect { address } => {
                     let peer = crate::context::connect(&address);
-                    self.step(Event::Connecting { peer, address: &address }, context);
+                    self.step(
+                        Event::Connecting {
+                            peer,
+                            address: &address,
+                        },
+                        context,
+                    );
                 }
                 Action::Disconnect { .. } => {}
                 Action::Remember { contacts } => context.generation = Some(contacts.generation),

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
-use storage::{Action, CoreConfig, DiskOrder, DiskOutput, DiskTicket, Event, Sealed, Storage, StorageLimits};
+use storage::{
+    Action, CoreConfig, DiskOrder, DiskOutput, DiskTicket, Event, Sealed, Storage, StorageLimits,
+};
 use wire::{ClientKey, Duration, FileId, Instant, NodeId, PeerId, ToClient};
 
 use crate::context::{RECEIPT_KEY, SimFrames, SimSettings, TurnContext};
@@ -56,15 +58,30 @@ impl StorageShell {
                 failure_domain: String::new(),
             },
             receipt_key: RECEIPT_KEY,
-            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
-            limits: StorageLimits { lease: LEASE, ..StorageLimits::default() },
+            masters: identity
+                .masters
+                .iter()
+                .map(|host| crate::context::master(*host))
+                .collect(),
+            limits: StorageLimits {
+                lease: LEASE,
+                ..StorageLimits::default()
+            },
         };
         let (core, transfers) = (Storage::new(config, context.now), identity.number_base);
-        Self { core, disk, node: identity.node, copying: Vec::new(), transfers }
+        Self {
+            core,
+            disk,
+            node: identity.node,
+            copying: Vec::new(),
+            transfers,
+        }
     }
 
     pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
-        let Some((first, content)) = frames.split_first() else { return };
+        let Some((first, content)) = frames.split_first() else {
+            return;
+        };
         // The sender is a storage node that this node connected to.
         let (host, _) = network::resolve(from);
         if network::server(host) == from && self.copying.iter().any(|copying| copying.to == host) {
@@ -76,15 +93,31 @@ impl StorageShell {
             return self.continue_copies(context);
         }
         let payload = content.first().map_or(0, |bytes| bytes.len() as u64);
-        self.step(Event::Received { from, key: ClientKey::default(), frame: first, payload }, content, context);
+        self.step(
+            Event::Received {
+                from,
+                key: ClientKey::default(),
+                frame: first,
+                payload,
+            },
+            content,
+            context,
+        );
     }
 
     pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
         if number == COPIES_DUE {
             return self.continue_copies(context);
         }
-        let StorageWork { ticket, result, content } = self.disk.perform(number);
-        assert!(content.is_empty() || matches!(result, Ok(DiskOutput::Read { .. })), "only reads return content");
+        let StorageWork {
+            ticket,
+            result,
+            content,
+        } = self.disk.perform(number);
+        assert!(
+            content.is_empty() || matches!(result, Ok(DiskOutput::Read { .. })),
+            "only reads return content"
+        );
         self.step(Event::Performed { ticket, result }, &content, context);
     }
 
@@ -94,7 +127,10 @@ impl StorageShell {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let uploads = self.copying.iter().filter_map(|copying| copying.upload.as_ref()?.next_deadline());
+        let uploads = self
+            .copying
+            .iter()
+            .filter_map(|copying| copying.upload.as_ref()?.next_deadline());
         self.core.next_deadline().into_iter().chain(uploads).min()
     }
 
@@ -105,31 +141,53 @@ impl StorageShell {
             while copying.upload.is_none()
                 && let Some(file) = copying.waiting.pop_front()
             {
-                let Some(bytes) = self.disk.read(file) else { continue };
+                let Some(bytes) = self.disk.read(file) else {
+                    continue;
+                };
                 self.transfers += 1;
-                copying.upload =
-                    Some(SimUpload::copy(self.node, self.transfers, bytes.to_vec(), copying.to, context.now));
+                copying.upload = Some(SimUpload::copy(
+                    self.node,
+                    self.transfers,
+                    bytes.to_vec(),
+                    copying.to,
+                    context.now,
+                ));
             }
             let Some(upload) = &mut copying.upload else {
                 completed.push((copying.ticket, false));
                 continue;
             };
             if let Some(stored) = upload.stored() {
-                copying.copied.push(Sealed { file: stored.file, hash: stored.hash, length: stored.length });
+                copying.copied.push(Sealed {
+                    file: stored.file,
+                    hash: stored.hash,
+                    length: stored.length,
+                });
                 copying.upload = None;
                 context.due.push((context.now, COPIES_DUE));
             } else if upload.is_stalled(context.now) {
                 completed.push((copying.ticket, true));
             } else {
                 let to = network::server(copying.to);
-                context.sent.extend(upload.messages(context.now).into_iter().map(|frames| (to, frames)));
+                context.sent.extend(
+                    upload
+                        .messages(context.now)
+                        .into_iter()
+                        .map(|frames| (to, frames)),
+                );
             }
         }
         for (ticket, is_unavailable) in completed {
-            let position =
-                self.copying.iter().position(|copying| copying.ticket == ticket).expect("an order completes once");
+            let position = self
+                .copying
+                .iter()
+                .position(|copying| copying.ticket == ticket)
+                .expect("an order completes once");
             let files = self.copying.remove(position).copied;
-            let result = Ok(DiskOutput::Copied { files, is_unavailable });
+            let result = Ok(DiskOutput::Copied {
+                files,
+                is_unavailable,
+            });
             self.step(Event::Performed { ticket, result }, &[], context);
         }
     }
@@ -146,20 +204,38 @@ impl StorageShell {
                     frames.extend_from_slice(content);
                     context.sent.push((to, frames));
                 }
-                Action::Order { ticket, order: DiskOrder::Copy { to, files, .. } } => {
+                Action::Order {
+                    ticket,
+                    order: DiskOrder::Copy { to, files, .. },
+                } => {
                     let to = network::host_at(&to.endpoint).expect("all endpoints are simulated");
                     let (waiting, copied) = (files.into(), Vec::new());
-                    self.copying.push(Copying { ticket, to, waiting, upload: None, copied });
+                    self.copying.push(Copying {
+                        ticket,
+                        to,
+                        waiting,
+                        upload: None,
+                        copied,
+                    });
                     context.due.push((context.now, COPIES_DUE));
                 }
                 Action::Order { ticket, order } => {
                     let payload = content.first().cloned().unwrap_or_default();
                     let number = self.disk.order(ticket, order, payload);
-                    let at = self.disk.ready_at(context.now, context.disk_pace.draw(context.random));
+                    let at = self
+                        .disk
+                        .ready_at(context.now, context.disk_pace.draw(context.random));
                     context.due.push((at, number));
                 }
                 Action::Connect { address } => {
-                    self.step(Event::Connecting { peer: crate::context::connect(&address), address }, &[], context);
+                    self.step(
+                        Event::Connecting {
+                            peer: crate::context::connect(&address),
+                            address,
+                        },
+                        &[],
+                        context,
+                    );
                 }
                 Action::Disconnect { .. } => {}
                 Action::Remember { contacts } => context.generation = Some(contacts.generation),

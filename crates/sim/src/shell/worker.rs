@@ -6,11 +6,12 @@ use wire::job::Input;
 use wire::record::{NodeRecord, WorkerOffer};
 use wire::result::Bundle;
 use wire::{
-    AccountId, Duration, FileClass, FixedPart, Instant, JobId, PeerId, Resources, Role, SessionReply, ToClient,
-    WallTime,
+    AccountId, Duration, FileClass, FixedPart, Instant, JobId, PeerId, Resources, Role,
+    SessionReply, ToClient, WallTime,
 };
 use worker::core::{
-    Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take, Usage, Worker,
+    Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take,
+    Usage, Worker,
 };
 
 use super::storage::LEASE;
@@ -101,7 +102,10 @@ pub struct WorkerShell {
 
 impl WorkerShell {
     pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
-        let server = |host: &Host| ServerAddress { endpoint: network::endpoint(*host), key: None };
+        let server = |host: &Host| ServerAddress {
+            endpoint: network::endpoint(*host),
+            key: None,
+        };
         let hardware = &identity.hardware;
         let ends_at = hardware.ends_at.filter(|end| context.now < *end);
         let wall_time = |at: Instant| WallTime(context.wall.0 + (at.0 - context.now.0));
@@ -109,17 +113,34 @@ impl WorkerShell {
             generation: identity.generation,
             name: identity.name.clone(),
             public_key: identity.key,
-            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
+            masters: identity
+                .masters
+                .iter()
+                .map(|host| crate::context::master(*host))
+                .collect(),
             load_balancers: identity.load_balancers.iter().map(server).collect(),
             receipt_age_max: LEASE / 2,
-            grace_max: if identity.is_random { Duration::from_secs(2) } else { Duration::from_secs(120) },
+            grace_max: if identity.is_random {
+                Duration::from_secs(2)
+            } else {
+                Duration::from_secs(120)
+            },
             memory: hardware.memory,
-            offer: WorkerOffer { ends_at: ends_at.map(wall_time), ..hardware.offer.clone() },
+            offer: WorkerOffer {
+                ends_at: ends_at.map(wall_time),
+                ..hardware.offer.clone()
+            },
             ends_at,
             ..CoreConfig::new(identity.node, identity.boot, hardware.cpus)
         };
-        let settings =
-            if identity.is_random { CoreConfig { save_interval: SAVE_INTERVAL, ..settings } } else { settings };
+        let settings = if identity.is_random {
+            CoreConfig {
+                save_interval: SAVE_INTERVAL,
+                ..settings
+            }
+        } else {
+            settings
+        };
         Self {
             core: Worker::new(settings, context.now),
             identity: identity.clone(),
@@ -142,11 +163,15 @@ impl WorkerShell {
 
     /// Number of chunks that are queued, running, or have unconfirmed results.
     pub fn held_count(&self) -> u64 {
-        self.core.queued_count() + self.core.running_count() as u64 + self.core.unconfirmed_count() as u64
+        self.core.queued_count()
+            + self.core.running_count() as u64
+            + self.core.unconfirmed_count() as u64
     }
 
     pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
-        let Some((first, content)) = frames.split_first() else { return };
+        let Some((first, content)) = frames.split_first() else {
+            return;
+        };
         let (host, _) = network::resolve(from);
         if self.storages.contains(&host) {
             return self.receive_from_storage(host, first, content, context);
@@ -158,18 +183,31 @@ impl WorkerShell {
         match self.delayed.remove(&number).expect("a timer expires once") {
             Delayed::Connecting { server } => {
                 let endpoint = &network::endpoint(server);
-                self.step(Event::Connecting { peer: network::server(server), endpoint }, context);
+                self.step(
+                    Event::Connecting {
+                        peer: network::server(server),
+                        endpoint,
+                    },
+                    context,
+                );
             }
             Delayed::Connected { server } => self.connected(server, context),
             Delayed::Exited { run, end } => self.exited(run, end, context),
-            Delayed::Collected { run, is_kept } => self.step(Event::Collected { run, is_kept }, context),
+            Delayed::Collected { run, is_kept } => {
+                self.step(Event::Collected { run, is_kept }, context)
+            }
             Delayed::Staged { job } => self.step(Event::Staged { job }, context),
         }
     }
 
     pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_transfers(context);
-        self.step(Event::Tick { at: WallTime(context.wall.0) }, context);
+        self.step(
+            Event::Tick {
+                at: WallTime(context.wall.0),
+            },
+            context,
+        );
         if self.core.is_over() {
             // Another process takes its place, as in the next allocation of a batch system.
             self.stop(context);
@@ -185,13 +223,30 @@ impl WorkerShell {
 
     fn connected(&mut self, server: Host, context: &mut TurnContext<'_>) {
         let endpoint = &network::endpoint(server);
-        self.step(Event::Connected { peer: network::server(server), endpoint }, context);
+        self.step(
+            Event::Connected {
+                peer: network::server(server),
+                endpoint,
+            },
+            context,
+        );
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let upload = self.upload.as_ref().and_then(|(upload, _)| upload.next_deadline());
-        let downloads = self.staging.values().filter_map(|staging| staging.download.as_ref()?.next_deadline());
-        self.core.next_deadline().into_iter().chain(upload).chain(downloads).min()
+        let upload = self
+            .upload
+            .as_ref()
+            .and_then(|(upload, _)| upload.next_deadline());
+        let downloads = self
+            .staging
+            .values()
+            .filter_map(|staging| staging.download.as_ref()?.next_deadline());
+        self.core
+            .next_deadline()
+            .into_iter()
+            .chain(upload)
+            .chain(downloads)
+            .min()
     }
 
     pub fn check_invariants(&self) {
@@ -200,14 +255,19 @@ impl WorkerShell {
 
     pub fn crash(self, context: &mut TurnContext<'_>) {
         for program in self.programs.into_values() {
-            context.journal.end(program.number, context.now, Ending::Killed);
+            context
+                .journal
+                .end(program.number, context.now, Ending::Killed);
         }
     }
 
     /// Sends the last messages. The caller then ends the process.
     pub fn stop(&mut self, context: &mut TurnContext<'_>) {
         self.step(Event::Stop, context);
-        self.core.farewell().into_iter().for_each(|(to, frame)| context.send(to, frame));
+        self.core
+            .farewell()
+            .into_iter()
+            .for_each(|(to, frame)| context.send(to, frame));
     }
 
     fn step(&mut self, event: Event<'_>, context: &mut TurnContext<'_>) {
@@ -223,12 +283,23 @@ impl WorkerShell {
             Action::Send { to, frame } => context.send(to, frame),
             Action::ConnectMaster { address } => {
                 let peer = crate::context::connect(&address);
-                self.step(Event::ConnectingMaster { peer, address: &address }, context);
+                self.step(
+                    Event::ConnectingMaster {
+                        peer,
+                        address: &address,
+                    },
+                    context,
+                );
             }
             Action::Connect { server } => {
-                let server = network::host_at(&server.endpoint).expect("all endpoints are simulated");
+                let server =
+                    network::host_at(&server.endpoint).expect("all endpoints are simulated");
                 self.load_balancers.push(server);
-                self.delay_by(Duration::from_micros(1), Delayed::Connecting { server }, context);
+                self.delay_by(
+                    Duration::from_micros(1),
+                    Delayed::Connecting { server },
+                    context,
+                );
                 self.delay(100, 3_000, Delayed::Connected { server }, context);
             }
             Action::Disconnect { .. } | Action::Answered { .. } => {}
@@ -242,7 +313,17 @@ impl WorkerShell {
                 self.jobs.remove(&job);
                 self.staging.remove(&job);
             }
-            Action::Start { run, job, chunk, attempt, slot: _, memory, cpus: _, cpus_milli, gpus } => {
+            Action::Start {
+                run,
+                job,
+                chunk,
+                attempt,
+                slot: _,
+                memory,
+                cpus: _,
+                cpus_milli,
+                gpus,
+            } => {
                 let JobDetails { spec, account, .. } = &self.jobs[&job];
                 let resources = Resources {
                     cpus_milli: cpus_milli.into(),
@@ -250,30 +331,68 @@ impl WorkerShell {
                     gpus_milli: spec.requirements.gpus_milli,
                     named: spec.requirements.named.clone(),
                 };
-                self.uses.insert(run, SimUse { account: *account, resources, devices: gpus });
-                self.try_start(run, SimStart { job, chunk, attempt }, context);
+                self.uses.insert(
+                    run,
+                    SimUse {
+                        account: *account,
+                        resources,
+                        devices: gpus,
+                    },
+                );
+                self.try_start(
+                    run,
+                    SimStart {
+                        job,
+                        chunk,
+                        attempt,
+                    },
+                    context,
+                );
             }
             Action::StartAgain { run, slot: _ } => {
-                let start = self.unstarted.remove(&run).expect("only a failed start is retried");
+                let start = self
+                    .unstarted
+                    .remove(&run)
+                    .expect("only a failed start is retried");
                 self.try_start(run, start, context);
             }
-            Action::Clean { .. } | Action::Evict { .. } => unreachable!("the simulated disk is never full"),
+            Action::Clean { .. } | Action::Evict { .. } => {
+                unreachable!("the simulated disk is never full")
+            }
             // Simulated programs ignore warning signals, and their outputs are collected at once.
             Action::Signal { .. } | Action::StopCollecting { .. } => {}
             Action::Terminate { run, .. } => {
                 // Some programs ignore the signal.
                 if !context.random.happens(100) {
-                    self.delay(100, 5_000, Delayed::Exited { run, end: RunEnd::Signal(15) }, context);
+                    self.delay(
+                        100,
+                        5_000,
+                        Delayed::Exited {
+                            run,
+                            end: RunEnd::Signal(15),
+                        },
+                        context,
+                    );
                 }
             }
             Action::Kill { run, slot: _ } => {
-                self.delay(50, 1_000, Delayed::Exited { run, end: RunEnd::Signal(9) }, context);
+                self.delay(
+                    50,
+                    1_000,
+                    Delayed::Exited {
+                        run,
+                        end: RunEnd::Signal(9),
+                    },
+                    context,
+                );
             }
             Action::Collect { run, take, slot: _ } => {
                 self.unstarted.remove(&run);
                 self.uses.remove(&run);
                 let is_kept = match take {
-                    Take::Everything | Take::Remains | Take::Streams | Take::Heads => self.kept.contains_key(&run),
+                    Take::Everything | Take::Remains | Take::Streams | Take::Heads => {
+                        self.kept.contains_key(&run)
+                    }
                     Take::Nothing => {
                         self.kept.remove(&run);
                         false
@@ -281,7 +400,12 @@ impl WorkerShell {
                 };
                 self.delay(20, 500, Delayed::Collected { run, is_kept }, context);
             }
-            Action::Save { run, save, slot: _, has_files: _ } => {
+            Action::Save {
+                run,
+                save,
+                slot: _,
+                has_files: _,
+            } => {
                 let job = self.programs[&run].job;
                 let written = format!("job {job} so far: {:?}\n", context.now);
                 self.kept.insert(save, written.into_bytes());
@@ -295,11 +419,18 @@ impl WorkerShell {
             Action::Release { run } => {
                 self.kept.remove(&run);
             }
-            Action::Converse { to, request, .. } => {
-                context.send(to, SessionReply { request, ..SessionReply::DEFAULT }.frame(self.identity.node, b""))
-            }
+            Action::Converse { to, request, .. } => context.send(
+                to,
+                SessionReply {
+                    request,
+                    ..SessionReply::DEFAULT
+                }
+                .frame(self.identity.node, b""),
+            ),
             // Simulated programs write only when they end.
-            Action::SendOutput { to, answer, .. } => context.send(to, answer.frame(self.identity.node, b"")),
+            Action::SendOutput { to, answer, .. } => {
+                context.send(to, answer.frame(self.identity.node, b""))
+            }
         }
     }
 
@@ -318,22 +449,52 @@ impl WorkerShell {
         if !self.identity.is_random || !context.random.happens(FAILED_STARTS_PER_MILLE) {
             return self.start_program(run, start, context);
         }
-        let troubles = [StartTrouble::NoResources, StartTrouble::EngineAway, StartTrouble::NoMount];
+        let troubles = [
+            StartTrouble::NoResources,
+            StartTrouble::EngineAway,
+            StartTrouble::NoMount,
+        ];
         let trouble = troubles[context.random.between(0, 2) as usize];
-        context.note(&mut self.notes, || format!("cannot start run {run}: {trouble:?}"));
+        context.note(&mut self.notes, || {
+            format!("cannot start run {run}: {trouble:?}")
+        });
         self.unstarted.insert(run, start);
-        self.step(Event::StartFailed { run, trouble, at: WallTime(context.wall.0) }, context);
+        self.step(
+            Event::StartFailed {
+                run,
+                trouble,
+                at: WallTime(context.wall.0),
+            },
+            context,
+        );
     }
 
     fn start_program(&mut self, run: u64, start: SimStart, context: &mut TurnContext<'_>) {
-        let SimStart { job, chunk, attempt } = start;
+        let SimStart {
+            job,
+            chunk,
+            attempt,
+        } = start;
         let details = self.jobs.get(&job).expect("the core sent the job first");
-        assert!(chunk < details.chunk_count, "job {job} has no chunk {chunk}");
-        let behaviour = match Behaviour::parse(&details.spec.command.arguments).expect("the job's body is intact") {
-            _ if self.identity.hardware.is_broken => Behaviour { fail_per_mille: 1_000, ..Behaviour::default() },
+        assert!(
+            chunk < details.chunk_count,
+            "job {job} has no chunk {chunk}"
+        );
+        let behaviour = match Behaviour::parse(&details.spec.command.arguments)
+            .expect("the job's body is intact")
+        {
+            _ if self.identity.hardware.is_broken => Behaviour {
+                fail_per_mille: 1_000,
+                ..Behaviour::default()
+            },
             behaviour => behaviour,
         };
-        context.note(&mut self.notes, || format!("starts {}[{chunk}], attempt {attempt}", wire::hex(&job.0[12..])));
+        context.note(&mut self.notes, || {
+            format!(
+                "starts {}[{chunk}], attempt {attempt}",
+                wire::hex(&job.0[12..])
+            )
+        });
         let number = context.journal.start(RunEntry {
             host: self.identity.host,
             worker: self.identity.node,
@@ -347,19 +508,35 @@ impl WorkerShell {
         });
         if context.random.happens(behaviour.output_per_mille) {
             let line = format!("job {job} chunk {chunk} attempt {attempt}\n");
-            self.kept.insert(run, line.repeat(context.random.between(1, 20) as usize).into_bytes());
+            self.kept.insert(
+                run,
+                line.repeat(context.random.between(1, 20) as usize)
+                    .into_bytes(),
+            );
         }
-        let fails =
-            context.random.happens(behaviour.fail_per_mille) || u64::from(attempt) <= behaviour.fail_attempt_max;
-        let program = SimProgram { number, job, chunk, behaviour, started_at: context.now };
+        let fails = context.random.happens(behaviour.fail_per_mille)
+            || u64::from(attempt) <= behaviour.fail_attempt_max;
+        let program = SimProgram {
+            number,
+            job,
+            chunk,
+            behaviour,
+            started_at: context.now,
+        };
         self.programs.insert(run, program);
         let end = RunEnd::Code(if fails { 3 } else { 0 });
-        self.delay_by(behaviour.duration(chunk, context.random), Delayed::Exited { run, end }, context);
+        self.delay_by(
+            behaviour.duration(chunk, context.random),
+            Delayed::Exited { run, end },
+            context,
+        );
     }
 
     fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {
         // A program may exit by itself before a signal arrives.
-        let Some(program) = self.programs.get(&run) else { return };
+        let Some(program) = self.programs.get(&run) else {
+            return;
+        };
         if program.behaviour.is_poison {
             context.crashes_machine = true;
             return;
@@ -372,17 +549,36 @@ impl WorkerShell {
         };
         context.journal.end(program.number, context.now, ending);
         context.note(&mut self.notes, || {
-            format!("{}[{}] ended: {ending:?}", wire::hex(&program.job.0[12..]), program.chunk)
+            format!(
+                "{}[{}] ended: {ending:?}",
+                wire::hex(&program.job.0[12..]),
+                program.chunk
+            )
         });
         let duration_us = context.now.since(program.started_at).as_micros() as u64;
         self.programs.remove(&run);
-        let usage = Usage { duration_us, cpu_us: duration_us, max_rss_kib: 1_000 };
-        self.step(Event::Exited { run, end, usage, at: WallTime(context.wall.0) }, context);
+        let usage = Usage {
+            duration_us,
+            cpu_us: duration_us,
+            max_rss_kib: 1_000,
+        };
+        self.step(
+            Event::Exited {
+                run,
+                end,
+                usage,
+                at: WallTime(context.wall.0),
+            },
+            context,
+        );
     }
 
     fn use_storage(&mut self, nodes: &[NodeRecord], context: &mut TurnContext<'_>) {
         if !nodes.is_empty() {
-            self.storages = nodes.iter().filter_map(|node| network::host_at(&node.endpoint)).collect();
+            self.storages = nodes
+                .iter()
+                .filter_map(|node| network::host_at(&node.endpoint))
+                .collect();
         }
         self.continue_transfers(context);
     }
@@ -392,7 +588,13 @@ impl WorkerShell {
         if inputs == 0 {
             return self.delay(50, 1_000, Delayed::Staged { job }, context);
         }
-        self.staging.insert(job, Staging { missing: (0..inputs).collect(), download: None });
+        self.staging.insert(
+            job,
+            Staging {
+                missing: (0..inputs).collect(),
+                download: None,
+            },
+        );
         self.continue_transfers(context);
     }
 
@@ -413,9 +615,19 @@ impl WorkerShell {
         if let Some((upload, _)) = &mut self.upload {
             upload.switch_node_if_stalled(self.identity.node, number, &self.storages, now);
             let storage = network::server(upload.to);
-            context.sent.extend(upload.messages(now).into_iter().map(|frames| (storage, frames)));
+            context.sent.extend(
+                upload
+                    .messages(now)
+                    .into_iter()
+                    .map(|frames| (storage, frames)),
+            );
         }
-        let storages = self.identity.roles.iter().filter(|role| **role == Role::Storage).count();
+        let storages = self
+            .identity
+            .roles
+            .iter()
+            .filter(|role| **role == Role::Storage)
+            .count();
         let jobs: Vec<JobId> = self.staging.keys().copied().collect();
         for job in jobs {
             let first_request = self.next_transfer();
@@ -423,14 +635,26 @@ impl WorkerShell {
             if staging.download.is_none()
                 && let Some(position) = staging.missing.pop_front()
             {
-                let Input { hash, file_length, .. } = self.jobs[&job].spec.inputs.files[position];
-                staging.download = Some(SimDownload::new(self.identity.node, first_request, hash, file_length));
+                let Input {
+                    hash, file_length, ..
+                } = self.jobs[&job].spec.inputs.files[position];
+                staging.download = Some(SimDownload::new(
+                    self.identity.node,
+                    first_request,
+                    hash,
+                    file_length,
+                ));
             }
             if let Some(download) = &mut staging.download {
                 match download.messages(&self.storages, now) {
-                    Ok(messages) => messages.into_iter().for_each(|(storage, frame)| context.send(storage, frame)),
+                    Ok(messages) => messages
+                        .into_iter()
+                        .for_each(|(storage, frame)| context.send(storage, frame)),
                     // This may fail only while the worker's list of storage nodes is incomplete.
-                    Err(error) => assert!(self.storages.len() < storages, "cannot fetch a recorded input: {error}"),
+                    Err(error) => assert!(
+                        self.storages.len() < storages,
+                        "cannot fetch a recorded input: {error}"
+                    ),
                 }
             }
         }
@@ -441,27 +665,52 @@ impl WorkerShell {
         if self.upload.is_some() {
             return;
         }
-        let Some((job, _)) = self.upload_queue.front().copied() else { return };
+        let Some((job, _)) = self.upload_queue.front().copied() else {
+            return;
+        };
         let (mut bytes, mut bundles) = (Vec::new(), Vec::new());
-        while let Some((_, run)) = self.upload_queue.front().copied().filter(|(next, _)| *next == job)
+        while let Some((_, run)) = self
+            .upload_queue
+            .front()
+            .copied()
+            .filter(|(next, _)| *next == job)
             && bundles.len() < RUNS_PER_FILE_MAX
         {
             self.upload_queue.pop_front();
             // The output may have been released meanwhile.
-            let Some(output) = self.kept.get(&run) else { continue };
+            let Some(output) = self.kept.get(&run) else {
+                continue;
+            };
             let (offset, stdout_length) = (bytes.len() as u64, output.len() as u64);
-            let bundle = Bundle { offset, stdout_length, ..Bundle::default() };
+            let bundle = Bundle {
+                offset,
+                stdout_length,
+                ..Bundle::default()
+            };
             bytes.extend_from_slice(output);
             bundles.push((run, bundle));
         }
         if !bundles.is_empty() {
             let number = self.next_transfer();
-            let upload = SimUpload::new(self.identity.node, number, FileClass::Result, bytes, &self.storages, now);
+            let upload = SimUpload::new(
+                self.identity.node,
+                number,
+                FileClass::Result,
+                bytes,
+                &self.storages,
+                now,
+            );
             self.upload = Some((upload, bundles));
         }
     }
 
-    fn receive_from_storage(&mut self, from: Host, frame: &[u8], content: &[Vec<u8>], context: &mut TurnContext<'_>) {
+    fn receive_from_storage(
+        &mut self,
+        from: Host,
+        frame: &[u8],
+        content: &[Vec<u8>],
+        context: &mut TurnContext<'_>,
+    ) {
         let message = ToClient::decode(frame).expect("nodes send valid messages");
         if let Some((upload, _)) = self.upload.as_mut().filter(|(upload, _)| upload.to == from) {
             upload.receive(&message, context.now);
@@ -470,16 +719,27 @@ impl WorkerShell {
             let (_, bundles) = self.upload.take().expect("it was stored above");
             let parcel = |(run, bundle): (u64, Bundle)| Parcel {
                 run,
-                bundle: Some(Bundle { file: file.file, ..bundle }),
+                bundle: Some(Bundle {
+                    file: file.file,
+                    ..bundle
+                }),
                 is_refused: false,
             };
             let parcels: Vec<Parcel> = bundles.into_iter().map(parcel).collect();
-            self.step(Event::Uploaded { file: Some(&file), parcels: &parcels }, context);
+            self.step(
+                Event::Uploaded {
+                    file: Some(&file),
+                    parcels: &parcels,
+                },
+                context,
+            );
         }
         let jobs: Vec<JobId> = self.staging.keys().copied().collect();
         for job in jobs {
             let staging = self.staging.get_mut(&job).expect("listed above");
-            let Some(download) = &mut staging.download else { continue };
+            let Some(download) = &mut staging.download else {
+                continue;
+            };
             download.receive(from, frame, content, context.now);
             if download.is_done() {
                 staging.download = None;

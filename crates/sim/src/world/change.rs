@@ -21,7 +21,10 @@ impl World {
     /// Crashes a machine that ran a program with `is_poison`, and restarts it soon after.
     pub(super) fn crash_and_restart(&mut self, host: Host) {
         self.change(FaultStep::Crash { host });
-        self.plan(self.now + Duration::from_millis(500), FaultStep::Restart { host });
+        self.plan(
+            self.now + Duration::from_millis(500),
+            FaultStep::Restart { host },
+        );
     }
 
     /// Performs a change now.
@@ -56,21 +59,27 @@ impl World {
                     self.start(host);
                 }
             }
-            FaultStep::Switch { build } => self.turn(self.client(1), "switches", |process, context| {
-                if let Process::Client(client) = process {
-                    client.switch(&context::build(build), context);
-                }
-            }),
+            FaultStep::Switch { build } => {
+                self.turn(self.client(1), "switches", |process, context| {
+                    if let Process::Client(client) = process {
+                        client.switch(&context::build(build), context);
+                    }
+                })
+            }
         }
     }
 
     /// Performs `FaultStep::CrashOnWrite` shortly after a write has begun.
     pub(super) fn crash_if_writing(&mut self, host: Host) {
         let machine = &mut self.machines[host.0];
-        let writes = matches!(&machine.process, Some(Process::Master(shell)) if shell.disk.is_writing());
+        let writes =
+            matches!(&machine.process, Some(Process::Master(shell)) if shell.disk.is_writing());
         if machine.crashes_on_write && writes {
             machine.crashes_on_write = false;
-            self.plan(self.now + Duration::from_micros(MOMENT_US), FaultStep::Crash { host });
+            self.plan(
+                self.now + Duration::from_micros(MOMENT_US),
+                FaultStep::Crash { host },
+            );
         }
     }
 
@@ -94,7 +103,11 @@ impl World {
             Some(Process::Storage(shell)) => shell.disk.list_intact().collect(),
             _ => BTreeSet::new(),
         };
-        let elsewhere = self.storages().into_iter().filter(|other| *other != host).flat_map(|other| intact(&other));
+        let elsewhere = self
+            .storages()
+            .into_iter()
+            .filter(|other| *other != host)
+            .flat_map(|other| intact(&other));
         let elsewhere: BTreeSet<_> = elsewhere.collect();
         let files: Vec<_> = intact(&host).intersection(&elsewhere).copied().collect();
         if files.is_empty() {
@@ -117,7 +130,11 @@ impl World {
 
     /// Crashes all machines except clients at the same time, and restarts them one by one.
     fn cut_power(&mut self) {
-        let hosts = self.machines.iter().filter(|machine| machine.role != Role::Client).map(|machine| machine.host);
+        let hosts = self
+            .machines
+            .iter()
+            .filter(|machine| machine.role != Role::Client)
+            .map(|machine| machine.host);
         for host in hosts.collect::<Vec<_>>() {
             self.change(FaultStep::Crash { host });
             let at = self.now + Duration::from_micros(self.random.between(1_000, 2_000_000));
@@ -139,7 +156,9 @@ impl World {
 
     fn crash(&mut self, host: Host) {
         let machine = &mut self.machines[host.0];
-        let Some(process) = machine.process.take() else { return };
+        let Some(process) = machine.process.take() else {
+            return;
+        };
         machine.is_paused = false;
         machine.waiting.clear();
         machine.deadline = None;
@@ -147,11 +166,23 @@ impl World {
         machine.disk = process.crash(&mut context);
         // A server may or may not notice that a caller is gone.
         let peer = network::caller(host, machine.boots.into());
-        for server in self.masters().into_iter().chain(self.load_balancers()).chain(self.storages()) {
+        for server in self
+            .masters()
+            .into_iter()
+            .chain(self.load_balancers())
+            .chain(self.storages())
+        {
             let boots = self.machines[server.0].boots;
             if server != host && self.random.happens(700) {
                 let at = self.now + Duration::from_micros(self.random.between(100, 30_000_000));
-                self.schedule(at, Scheduled::PeerGone { host: server, boots, peer });
+                self.schedule(
+                    at,
+                    Scheduled::PeerGone {
+                        host: server,
+                        boots,
+                        peer,
+                    },
+                );
             }
         }
     }
@@ -177,9 +208,12 @@ impl World {
         let random = self.random.draw() as u32;
         let roles = self.machines.iter().map(|machine| machine.role).collect();
         let nodes = self.machines.iter().map(|machine| machine.node).collect();
-        let (masters, load_balancers, storages) = (self.masters(), self.load_balancers(), self.storages());
+        let (masters, load_balancers, storages) =
+            (self.masters(), self.load_balancers(), self.storages());
         // After a restore, clients are told where the masters are. Nodes keep their settings.
-        let is_known = |master: &Host| self.machines[host.0].role != Role::Client || !self.machines[master.0].is_former;
+        let is_known = |master: &Host| {
+            self.machines[host.0].role != Role::Client || !self.machines[master.0].is_former
+        };
         let masters: Vec<Host> = masters.into_iter().filter(is_known).collect();
         let (is_master, named) = (masters.contains(&host), self.settings.masters_named);
         let machine = &mut self.machines[host.0];
@@ -191,7 +225,11 @@ impl World {
             boot: machine.boot,
             name: machine.name.clone(),
             number_base,
-            masters: masters.iter().copied().take(if is_master { usize::MAX } else { named }).collect(),
+            masters: masters
+                .iter()
+                .copied()
+                .take(if is_master { usize::MAX } else { named })
+                .collect(),
             nodes,
             load_balancers: load_balancers.clone(),
             hardware: machine.hardware.clone(),
@@ -205,8 +243,12 @@ impl World {
         };
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
         let process = match std::mem::replace(&mut machine.disk, MachineDisk::None) {
-            MachineDisk::Master(disk) => Process::Master(Box::new(MasterShell::start(&identity, disk, &mut context))),
-            MachineDisk::Storage(disk) => Process::Storage(Box::new(StorageShell::start(&identity, disk, &context))),
+            MachineDisk::Master(disk) => {
+                Process::Master(Box::new(MasterShell::start(&identity, disk, &mut context)))
+            }
+            MachineDisk::Storage(disk) => {
+                Process::Storage(Box::new(StorageShell::start(&identity, disk, &context)))
+            }
             MachineDisk::None if machine.role == Role::LoadBalancer => {
                 Process::LoadBalancer(Box::new(LoadBalancerShell::start(&identity, &context)))
             }
@@ -215,8 +257,13 @@ impl World {
             }
             MachineDisk::None => {
                 let base = 1 + ((number_base >> 20) << 20);
-                let founders: Vec<NodeId> = identity.masters.iter().map(|host| identity.nodes[host.0]).collect();
-                let ledger_client = LedgerClient::new(host, State::founded(&founders).cluster(), &identity.roles);
+                let founders: Vec<NodeId> = identity
+                    .masters
+                    .iter()
+                    .map(|host| identity.nodes[host.0])
+                    .collect();
+                let ledger_client =
+                    LedgerClient::new(host, State::founded(&founders).cluster(), &identity.roles);
                 Process::Client(Box::new(Client::new(
                     machine.node,
                     base,
@@ -242,7 +289,14 @@ impl World {
             let boots = self.machines[host].boots;
             if boots > 0 && self.random.happens(self.settings.reconnected_per_mille) {
                 let at = self.now + Duration::from_micros(self.random.between(100, 200_000));
-                self.schedule(at, Scheduled::Reconnected { host: Host(host), boots, server });
+                self.schedule(
+                    at,
+                    Scheduled::Reconnected {
+                        host: Host(host),
+                        boots,
+                        server,
+                    },
+                );
             }
         }
     }

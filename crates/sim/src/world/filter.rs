@@ -22,13 +22,21 @@ pub struct FilterId(usize);
 impl World {
     /// Holds back all matching messages until `release`.
     pub fn hold(&mut self, which: impl Fn(&Envelope) -> bool + 'static) -> FilterId {
-        self.filters.push(Filter { which: Box::new(which), held: Some(Vec::new()), is_on: true });
+        self.filters.push(Filter {
+            which: Box::new(which),
+            held: Some(Vec::new()),
+            is_on: true,
+        });
         FilterId(self.filters.len() - 1)
     }
 
     /// Drops all matching messages until `release`.
     pub fn lose(&mut self, which: impl Fn(&Envelope) -> bool + 'static) -> FilterId {
-        self.filters.push(Filter { which: Box::new(which), held: None, is_on: true });
+        self.filters.push(Filter {
+            which: Box::new(which),
+            held: None,
+            is_on: true,
+        });
         FilterId(self.filters.len() - 1)
     }
 

@@ -24,15 +24,22 @@ pub struct SimBackup {
 impl World {
     /// A backup of the leader. `None` unless it has applied all entries that any master has.
     pub fn backup(&self) -> Option<SimBackup> {
-        let Some(Process::Master(shell)) = &self.machine(self.leader()?).process else { return None };
+        let Some(Process::Master(shell)) = &self.machine(self.leader()?).process else {
+            return None;
+        };
         let history = &self.checker.history;
-        let backup = || SimBackup { snapshot: shell.core.backup().snapshot, history: history.clone() };
+        let backup = || SimBackup {
+            snapshot: shell.core.backup().snapshot,
+            history: history.clone(),
+        };
         (shell.core.state().index == history.state.index).then(backup)
     }
 
     /// Stops all masters and clients, and gives `host` the backup. The other masters keep their disks and stay down.
     pub fn restore(&mut self, backup: &SimBackup, host: Host) {
-        let clients: Vec<Host> = (1..=self.settings.clients).map(|client| self.client(client)).collect();
+        let clients: Vec<Host> = (1..=self.settings.clients)
+            .map(|client| self.client(client))
+            .collect();
         for stopped in self.masters().into_iter().chain(clients.clone()) {
             self.change(FaultStep::Crash { host: stopped });
         }
@@ -42,11 +49,20 @@ impl World {
         }
         let (mut state, header) = decode_snapshot(&backup.snapshot).expect("the backup is valid");
         let used = UsedNumbers::of(&state, header.term);
-        let operator = AdmittedKey { key: ClientKey([0xEE; 32]), role: Role::Client as u8, ..AdmittedKey::default() };
+        let operator = AdmittedKey {
+            key: ClientKey([0xEE; 32]),
+            role: Role::Client as u8,
+            ..AdmittedKey::default()
+        };
         let now = WallTime(EPOCH_WALL_US + self.now.0);
         let term = state.begin_generation(self.machines[host.0].node, operator, used, used, now);
         let mut disk = MasterDisk::default();
-        disk.durable.snapshot = Some(encode_snapshot(term, &state, &header.writer, &header.writer));
+        disk.durable.snapshot = Some(encode_snapshot(
+            term,
+            &state,
+            &header.writer,
+            &header.writer,
+        ));
         disk.snapshot_index = state.index;
         self.machines[host.0].disk = MachineDisk::Master(disk);
         self.checker.history = backup.history.clone();

@@ -17,11 +17,19 @@ pub(super) struct Edit {
 }
 
 const fn mutant(name: &'static str, first_seed: u64, edits: &'static [Edit]) -> Mutant {
-    Mutant { name, first_seed, edits }
+    Mutant {
+        name,
+        first_seed,
+        edits,
+    }
 }
 
 const fn edit(file: &'static str, code: &'static str, replacement: &'static str) -> Edit {
-    Edit { file, code, replacement }
+    Edit {
+        file,
+        code,
+        replacement,
+    }
 }
 
 pub(super) const MUTANTS: &[Mutant] = &[

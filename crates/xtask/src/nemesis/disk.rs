@@ -6,7 +6,10 @@ use std::path::Path;
 /// Copies a directory into a new ext4 file system in a sparse file, and mounts that over the directory.
 pub(super) fn mount(directory: &Path) -> Result {
     // No blocks are reserved for root, because all processes run as root.
-    run(r#"mkfs.ext4 -q -m 0 -d "$1" "$1.image" 4G; mount -o loop "$1.image" "$1""#, directory)
+    run(
+        r#"mkfs.ext4 -q -m 0 -d "$1" "$1.image" 4G; mount -o loop "$1.image" "$1""#,
+        directory,
+    )
 }
 
 /// Fills the disk with files of 2 GiB, 1 GiB, and so on down to 4 KiB, skipping those that do not fit.

@@ -27,7 +27,9 @@ pub(super) enum FaultTarget {
     OneOfEach,
 }
 
-use FaultTarget::{Follower, Leader, Masters, OneOfEach, Primary, PrimaryToWorkers, Storage, Worker};
+use FaultTarget::{
+    Follower, Leader, Masters, OneOfEach, Primary, PrimaryToWorkers, Storage, Worker,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Fault {
@@ -36,12 +38,20 @@ pub(super) struct Fault {
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 6] =
-        [Kind::Kill, Kind::Pause, Kind::Partition, Kind::OneWay, Kind::DiskFull, Kind::Switch];
+    pub(super) const ALL: [Kind; 6] = [
+        Kind::Kill,
+        Kind::Pause,
+        Kind::Partition,
+        Kind::OneWay,
+        Kind::DiskFull,
+        Kind::Switch,
+    ];
 
     fn targets(self) -> &'static [FaultTarget] {
         match self {
-            Kind::Kill => &[Leader, Follower, Masters, Primary, Storage, Worker, OneOfEach],
+            Kind::Kill => &[
+                Leader, Follower, Masters, Primary, Storage, Worker, OneOfEach,
+            ],
             Kind::Pause => &[Leader, Follower, Primary, Storage, Worker],
             Kind::Partition => &[Leader, Follower, Primary, PrimaryToWorkers, Storage, Worker],
             Kind::OneWay => &[Leader, Follower, Primary, Storage, Worker],
@@ -80,17 +90,30 @@ impl FaultTarget {
 
 impl Fault {
     pub(super) fn all() -> impl Iterator<Item = Fault> {
-        let of = |kind: Kind| kind.targets().iter().map(move |target| Fault { kind, target: *target });
+        let of = |kind: Kind| {
+            kind.targets().iter().map(move |target| Fault {
+                kind,
+                target: *target,
+            })
+        };
         Kind::ALL.into_iter().flat_map(of)
     }
 
     /// Parses a kind, such as `kill`, which stands for all its targets, or a single fault, such as `kill-leader`.
     pub(super) fn parse(name: &str) -> Result<Vec<Fault>, String> {
-        let found: Vec<Fault> =
-            Fault::all().filter(|fault| fault.name() == name || fault.kind.name() == name).collect();
+        let found: Vec<Fault> = Fault::all()
+            .filter(|fault| fault.name() == name || fault.kind.name() == name)
+            .collect();
         if found.is_empty() {
-            let (kinds, all) = (Kind::ALL.map(Kind::name), Fault::all().map(Fault::name).collect::<Vec<_>>());
-            return Err(format!("unknown fault `{name}`; use {}, {}", kinds.join(", "), all.join(", ")));
+            let (kinds, all) = (
+                Kind::ALL.map(Kind::name),
+                Fault::all().map(Fault::name).collect::<Vec<_>>(),
+            );
+            return Err(format!(
+                "unknown fault `{name}`; use {}, {}",
+                kinds.join(", "),
+                all.join(", ")
+            ));
         }
         Ok(found)
     }
@@ -117,8 +140,17 @@ mod tests {
     #[test]
     fn a_kind_stands_for_all_its_targets() {
         assert_eq!(Fault::parse("kill").unwrap().len(), 7);
-        assert_eq!(Fault::parse("oneway-worker").unwrap(), [Fault { kind: Kind::OneWay, target: Worker }]);
+        assert_eq!(
+            Fault::parse("oneway-worker").unwrap(),
+            [Fault {
+                kind: Kind::OneWay,
+                target: Worker
+            }]
+        );
         let error = Fault::parse("flood").unwrap_err();
-        assert!(error.contains("`flood`") && error.contains("partition-primary-to-workers"), "{error}");
+        assert!(
+            error.contains("`flood`") && error.contains("partition-primary-to-workers"),
+            "{error}"
+        );
     }
 }

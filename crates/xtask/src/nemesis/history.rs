@@ -122,9 +122,14 @@ pub(super) struct LoadHistory<'a> {
 impl<'a> LoadHistory<'a> {
     /// Parses the output of the load, and the journal of its chunks.
     pub(super) fn parse(text: &'a str, journal: &'a str) -> Result<LoadHistory<'a>> {
-        let mut history = LoadHistory { journal: Journal::parse(journal)?, ..LoadHistory::default() };
+        let mut history = LoadHistory {
+            journal: Journal::parse(journal)?,
+            ..LoadHistory::default()
+        };
         for line in text.lines() {
-            history.parse_line(line).ok_or_else(|| format!("invalid line in the history: `{line}`"))?;
+            history
+                .parse_line(line)
+                .ok_or_else(|| format!("invalid line in the history: `{line}`"))?;
         }
         Ok(history)
     }
@@ -136,29 +141,78 @@ impl<'a> LoadHistory<'a> {
             ["node", node, name] => _ = self.nodes.insert(name, node),
             ["harm", at, "over"] => self.faults.last_mut()?.ended = number(at)?,
             ["harm", at, fault, ref targets @ ..] => {
-                let [fault] = Fault::parse(fault).ok()?[..] else { return None };
+                let [fault] = Fault::parse(fault).ok()?[..] else {
+                    return None;
+                };
                 let targets = targets.iter().flat_map(|rest| rest.split(' ')).collect();
-                self.faults.push(Injection { fault, targets, begun: number(at)?, ended: u64::MAX });
+                self.faults.push(Injection {
+                    fault,
+                    targets,
+                    begun: number(at)?,
+                    ended: u64::MAX,
+                });
             }
             ["put", _begun, _ended, file] => _ = self.files.insert(file),
-            ["get", _begun, _ended, file, _, ..] => self.reads.push((file, line.splitn(5, ' ').nth(4)?)),
+            ["get", _begun, _ended, file, _, ..] => {
+                self.reads.push((file, line.splitn(5, ' ').nth(4)?))
+            }
             ["guest", ..] => self.guests.push(line.splitn(4, ' ').nth(3)?),
-            ["failed", _begun, _ended, verb, job, code, ..] => self.failures.push(FailedRequest { verb, job, code }),
+            ["failed", _begun, _ended, verb, job, code, ..] => {
+                self.failures.push(FailedRequest { verb, job, code })
+            }
             [verb @ ("count" | "pay"), begun, ended, amount, outcome] => {
                 let (begun, ended, amount) = (number(begun)?, number(ended)?, number(amount)?);
-                let commands = if verb == "pay" { &mut self.payments } else { &mut self.records };
-                commands.push(LedgerCall { begun, ended, amount, outcome });
+                let commands = if verb == "pay" {
+                    &mut self.payments
+                } else {
+                    &mut self.records
+                };
+                commands.push(LedgerCall {
+                    begun,
+                    ended,
+                    amount,
+                    outcome,
+                });
             }
             ["books", recorded, unpaid, paid] => {
-                self.books = Books { recorded: number(recorded)?, unpaid: number(unpaid)?, paid: number(paid)? };
+                self.books = Books {
+                    recorded: number(recorded)?,
+                    unpaid: number(unpaid)?,
+                    paid: number(paid)?,
+                };
             }
             ["end", job, job_number, chunks, results] => {
-                let end = FinalJob { number: number(job_number)?, chunks: chunks.parse().ok()?, results };
+                let end = FinalJob {
+                    number: number(job_number)?,
+                    chunks: chunks.parse().ok()?,
+                    results,
+                };
                 self.jobs.insert(job, end);
             }
-            [verb @ ("submit" | "cancel" | "query" | "wait"), begun, ended, term, index, job, reply] => {
-                let (begun, ended, term, index) = (number(begun)?, number(ended)?, number(term)?, number(index)?);
-                self.answers.push(LoadAnswer { verb, begun, ended, term, index, job, reply });
+            [
+                verb @ ("submit" | "cancel" | "query" | "wait"),
+                begun,
+                ended,
+                term,
+                index,
+                job,
+                reply,
+            ] => {
+                let (begun, ended, term, index) = (
+                    number(begun)?,
+                    number(ended)?,
+                    number(term)?,
+                    number(index)?,
+                );
+                self.answers.push(LoadAnswer {
+                    verb,
+                    begun,
+                    ended,
+                    term,
+                    index,
+                    job,
+                    reply,
+                });
             }
             _ => return None,
         }
@@ -172,7 +226,10 @@ impl<'a> LoadHistory<'a> {
 
     /// The final numbers of jobs and chunks.
     pub(super) fn totals(&self) -> (usize, usize) {
-        (self.jobs.len(), self.jobs.values().map(|job| job.chunks).sum())
+        (
+            self.jobs.len(),
+            self.jobs.values().map(|job| job.chunks).sum(),
+        )
     }
 
     /// The times of the first request and the last answer.
@@ -185,13 +242,24 @@ impl<'a> LoadHistory<'a> {
     /// The effects of each fault.
     pub(super) fn stalls(&self) -> Vec<Stall> {
         let (_, ended) = self.span();
-        let next = self.faults.iter().skip(1).map(|injection| injection.begun).chain([ended]);
+        let next = self
+            .faults
+            .iter()
+            .skip(1)
+            .map(|injection| injection.begun)
+            .chain([ended]);
         let stall = |(injection, next): (&Injection, u64)| {
             let begun = injection.begun;
-            let affected = self.submits().filter(|answer| answer.ended > begun && answer.begun < next);
+            let affected = self
+                .submits()
+                .filter(|answer| answer.ended > begun && answer.begun < next);
             let waits = affected.map(|answer| answer.ended.min(next) - answer.begun.max(begun));
             let start = self.journal.longest_pause(begun, next.max(begun));
-            Stall { fault: injection.fault, submit: waits.max().unwrap_or(0), start }
+            Stall {
+                fault: injection.fault,
+                submit: waits.max().unwrap_or(0),
+                start,
+            }
         };
         self.faults.iter().zip(next).map(stall).collect()
     }
@@ -199,17 +267,33 @@ impl<'a> LoadHistory<'a> {
     /// The finished chunks of a job, each with the attempt that produced its result.
     pub(super) fn finished(&self, job: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let results = chunk_results(self.jobs.get(job).map_or("", |job| job.results));
-        let finished = results.into_iter().filter(|[_, state, _]| *state == "finished");
+        let finished = results
+            .into_iter()
+            .filter(|[_, state, _]| *state == "finished");
         finished.map(|[chunk, _, attempt]| (chunk, attempt))
     }
 
     /// How many payments were interrupted by a kill of the leader, and how many of these had already taken effect.
     pub(super) fn interrupted_payments(&self) -> (usize, usize) {
-        let kills = self.faults.iter().filter(|injection| injection.fault.kills_leader()).map(|kill| kill.begun);
+        let kills = self
+            .faults
+            .iter()
+            .filter(|injection| injection.fault.kills_leader())
+            .map(|kill| kill.begun);
         let kills: Vec<u64> = kills.collect();
-        let is_interrupted = |payment: &&LedgerCall| kills.iter().any(|at| (payment.begun..payment.ended).contains(at));
+        let is_interrupted = |payment: &&LedgerCall| {
+            kills
+                .iter()
+                .any(|at| (payment.begun..payment.ended).contains(at))
+        };
         let interrupted: Vec<&LedgerCall> = self.payments.iter().filter(is_interrupted).collect();
-        (interrupted.len(), interrupted.iter().filter(|payment| payment.outcome == "before").count())
+        (
+            interrupted.len(),
+            interrupted
+                .iter()
+                .filter(|payment| payment.outcome == "before")
+                .count(),
+        )
     }
 
     /// Returns a message for each violated guarantee, up to `ERRORS_MAX`.
@@ -225,7 +309,12 @@ impl<'a> LoadHistory<'a> {
         for (file, what) in self.reads.iter().filter(|(_, what)| *what != "right") {
             errors.push(format!("wrong content of the stored file {file}: {what}"));
         }
-        errors.extend(self.guests.iter().filter(|what| **what != "right").map(|what| format!("guests: {what}")));
+        errors.extend(
+            self.guests
+                .iter()
+                .filter(|what| **what != "right")
+                .map(|what| format!("guests: {what}")),
+        );
         errors.truncate(ERRORS_MAX);
         errors
     }
@@ -250,7 +339,9 @@ impl<'a> LoadHistory<'a> {
                     .push(format!("stale answer: the request was sent after an answer with index {index}: {answer:?}"));
             }
             if answer.term < term && answer.term != 0 {
-                errors.push(format!("stale answer: the request was sent after an answer of term {term}: {answer:?}"));
+                errors.push(format!(
+                    "stale answer: the request was sent after an answer of term {term}: {answer:?}"
+                ));
             }
         }
     }
@@ -259,21 +350,33 @@ impl<'a> LoadHistory<'a> {
     /// its own.
     fn check_terms(&self, errors: &mut Vec<String>) {
         let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
-        for answer in self.answers.iter().filter(|answer| answer.has_entry() && answer.term != 0) {
+        for answer in self
+            .answers
+            .iter()
+            .filter(|answer| answer.has_entry() && answer.term != 0)
+        {
             let term = *terms.entry(answer.index).or_insert(answer.term);
             if term != answer.term {
-                errors.push(format!("another answer has term {term} for the same index: {answer:?}"));
+                errors.push(format!(
+                    "another answer has term {term} for the same index: {answer:?}"
+                ));
             }
         }
         let in_order: Vec<_> = terms.iter().collect();
         for pair in in_order.windows(2).filter(|pair| pair[0].1 > pair[1].1) {
-            let [(before, its), (after, other)] = pair else { unreachable!("a window of two") };
-            errors.push(format!("terms decrease: index {before} has term {its}, index {after} has term {other}"));
+            let [(before, its), (after, other)] = pair else {
+                unreachable!("a window of two")
+            };
+            errors.push(format!(
+                "terms decrease: index {before} has term {its}, index {after} has term {other}"
+            ));
         }
         for answer in self.answers.iter().filter(|answer| !answer.has_entry()) {
             let last = terms.range(..=answer.index).next_back();
             if let Some((index, term)) = last.filter(|(_, term)| **term > answer.term) {
-                errors.push(format!("the answer reflects index {index} of a later term, {term}: {answer:?}"));
+                errors.push(format!(
+                    "the answer reflects index {index} of a later term, {term}: {answer:?}"
+                ));
             }
         }
     }
@@ -288,13 +391,18 @@ impl<'a> LoadHistory<'a> {
                 errors.push(format!("job {job} has the same number: {submit:?}"));
             }
             if index != submit.index {
-                errors.push(format!("the job was acknowledged before, with index {index}: {submit:?}"));
+                errors.push(format!(
+                    "the job was acknowledged before, with index {index}: {submit:?}"
+                ));
             }
         }
         let in_order: Vec<_> = jobs.iter().collect();
         for pair in in_order.windows(2) {
             if pair[0].1.1 > pair[1].1.1 {
-                errors.push(format!("job {} has a larger index than job {}", pair[0].0, pair[1].0));
+                errors.push(format!(
+                    "job {} has a larger index than job {}",
+                    pair[0].0, pair[1].0
+                ));
             }
         }
     }
@@ -310,7 +418,9 @@ impl<'a> LoadHistory<'a> {
                 continue;
             };
             if reply != [end.number, end.chunks as u64] {
-                errors.push(format!("the job differs from its acknowledgement: {end:?}, {submit:?}"));
+                errors.push(format!(
+                    "the job differs from its acknowledgement: {end:?}, {submit:?}"
+                ));
             }
         }
         for (job, end) in &self.jobs {
@@ -318,10 +428,17 @@ impl<'a> LoadHistory<'a> {
                 errors.push(format!("nobody submitted job {job}: {end:?}"));
             }
             let results = chunk_results(end.results);
-            let is_whole = results.iter().enumerate().all(|(at, [chunk, ..])| *chunk == at.to_string());
-            let has_ended = results.iter().all(|[_, state, _]| ["finished", "canceled"].contains(state));
+            let is_whole = results
+                .iter()
+                .enumerate()
+                .all(|(at, [chunk, ..])| *chunk == at.to_string());
+            let has_ended = results
+                .iter()
+                .all(|[_, state, _]| ["finished", "canceled"].contains(state));
             if results.len() != end.chunks || !is_whole || !has_ended {
-                errors.push(format!("not every chunk of job {job} has exactly one result: {end:?}"));
+                errors.push(format!(
+                    "not every chunk of job {job} has exactly one result: {end:?}"
+                ));
             }
         }
     }
@@ -330,7 +447,9 @@ impl<'a> LoadHistory<'a> {
     fn check_replies(&self, errors: &mut Vec<String>) {
         let mut canceled: BTreeMap<&str, u64> = BTreeMap::new();
         for answer in &self.answers {
-            let Some(end) = self.jobs.get(answer.job) else { continue };
+            let Some(end) = self.jobs.get(answer.job) else {
+                continue;
+            };
             let is_correct = match answer.verb {
                 "query" => numbers(answer.reply) == [end.number],
                 "wait" => answer.reply == end.results,
@@ -341,24 +460,39 @@ impl<'a> LoadHistory<'a> {
                 _ => true,
             };
             if !is_correct {
-                errors.push(format!("the reply disagrees with the final state {end:?}: {answer:?}"));
+                errors.push(format!(
+                    "the reply disagrees with the final state {end:?}: {answer:?}"
+                ));
             }
         }
-        canceled.extend(self.failures.iter().filter(|failure| failure.verb == "cancel").map(|it| (it.job, 0)));
+        canceled.extend(
+            self.failures
+                .iter()
+                .filter(|failure| failure.verb == "cancel")
+                .map(|it| (it.job, 0)),
+        );
         for (job, end) in &self.jobs {
             let results = chunk_results(end.results);
-            let final_count = results.iter().filter(|[_, state, _]| *state == "canceled").count() as u64;
+            let final_count = results
+                .iter()
+                .filter(|[_, state, _]| *state == "canceled")
+                .count() as u64;
             // The answer of the request that canceled a chunk may be lost; repeated requests then cancel nothing.
             match canceled.get(job) {
                 Some(count) if *count <= final_count => {}
                 None if final_count == 0 => {}
-                count => errors
-                    .push(format!("{final_count} chunks of job {job} are canceled, but replies reported {count:?}")),
+                count => errors.push(format!(
+                    "{final_count} chunks of job {job} are canceled, but replies reported {count:?}"
+                )),
             }
         }
         // All requests are valid, and name acknowledged jobs only.
         let refusals = ["unknown_job", "not_found", "invalid_request"];
-        for failure in self.failures.iter().filter(|failure| refusals.contains(&failure.code)) {
+        for failure in self
+            .failures
+            .iter()
+            .filter(|failure| refusals.contains(&failure.code))
+        {
             errors.push(format!("a valid request was refused: {failure:?}"));
         }
     }
@@ -369,7 +503,8 @@ impl<'a> LoadHistory<'a> {
         for command in self.records.iter().chain(&self.payments).filter(is_refused) {
             errors.push(format!("a valid command was refused: {command:?}"));
         }
-        let sum = |commands: &[LedgerCall]| commands.iter().map(|command| command.amount).sum::<u64>();
+        let sum =
+            |commands: &[LedgerCall]| commands.iter().map(|command| command.amount).sum::<u64>();
         let (recorded, paid, books) = (sum(&self.records), sum(&self.payments), self.books);
         if (recorded, paid, recorded) != (books.recorded, books.paid, books.paid + books.unpaid) {
             errors.push(format!(
@@ -381,7 +516,9 @@ impl<'a> LoadHistory<'a> {
 
 /// Parses numbers separated by spaces.
 fn numbers(text: &str) -> Vec<u64> {
-    text.split(' ').map(|word| word.parse().unwrap_or(u64::MAX)).collect()
+    text.split(' ')
+        .map(|word| word.parse().unwrap_or(u64::MAX))
+        .collect()
 }
 
 /// Returns the number, state and attempt of each chunk from results such as `0:finished:1:…,1:canceled`.
@@ -408,9 +545,12 @@ impl LoadHistory<'_> {
                         "chunk {chunk} of {job} has a result of attempt {attempt}, but ran as {starts:?}"
                     ));
                 }
-                let is_excused = |start: &&&Start| self.faults.iter().any(|fault| excuses(fault, start, self));
+                let is_excused =
+                    |start: &&&Start| self.faults.iter().any(|fault| excuses(fault, start, self));
                 if starts.iter().filter(|start| !is_excused(start)).count() > 1 {
-                    errors.push(format!("chunk {chunk} of {job} ran again without a fault: {starts:?}"));
+                    errors.push(format!(
+                        "chunk {chunk} of {job} ran again without a fault: {starts:?}"
+                    ));
                 }
             }
         }
@@ -419,7 +559,10 @@ impl LoadHistory<'_> {
 
 /// True if the fault may have caused another run of this chunk.
 fn excuses(fault: &Injection, start: &Start, history: &LoadHistory) -> bool {
-    let has_hit = fault.targets.iter().any(|name| history.nodes.get(name) == Some(&start.node));
+    let has_hit = fault
+        .targets
+        .iter()
+        .any(|name| history.nodes.get(name) == Some(&start.node));
     let from = fault.begun.saturating_sub(LOST_RESULTS_US);
     has_hit && (from..fault.ended.saturating_add(OBSOLETE_RUNS_US)).contains(&start.at)
 }
@@ -443,23 +586,45 @@ mod tests {
 
     fn errors_after(good: &str, from: &str, to: &str) -> usize {
         assert!(good.contains(from));
-        LoadHistory::parse(&good.replacen(from, to, 1), "").unwrap().check().len()
+        LoadHistory::parse(&good.replacen(from, to, 1), "")
+            .unwrap()
+            .check()
+            .len()
     }
 
     #[test]
     fn a_consistent_history_has_no_errors() {
         assert_eq!(LoadHistory::parse(GOOD, "").unwrap().check(), [""; 0]);
         let stalls = LoadHistory::parse(GOOD, "").unwrap().stalls();
-        assert_eq!((stalls.len(), stalls[0].fault.name().as_str(), stalls[0].submit), (1, "kill-leader", 25));
+        assert_eq!(
+            (
+                stalls.len(),
+                stalls[0].fault.name().as_str(),
+                stalls[0].submit
+            ),
+            (1, "kill-leader", 25)
+        );
         assert_eq!(LoadHistory::parse(AT_ONCE, "").unwrap().check(), [""; 0]);
         // The log may no longer contain the entry of a repeated submit, and a leader may answer from entries of earlier
         // terms.
-        assert_eq!(errors_after(AT_ONCE, "submit 12 22 3 6 c", "submit 12 22 0 6 c"), 0);
-        assert_eq!(errors_after(AT_ONCE, "query 13 23 3 6 a", "query 13 23 9 6 a"), 0);
+        assert_eq!(
+            errors_after(AT_ONCE, "submit 12 22 3 6 c", "submit 12 22 0 6 c"),
+            0
+        );
+        assert_eq!(
+            errors_after(AT_ONCE, "query 13 23 3 6 a", "query 13 23 9 6 a"),
+            0
+        );
         assert_eq!(LoadHistory::parse(PAID, "").unwrap().check(), [""; 0]);
-        assert_eq!(LoadHistory::parse(PAID, "").unwrap().interrupted_payments(), (1, 1));
+        assert_eq!(
+            LoadHistory::parse(PAID, "").unwrap().interrupted_payments(),
+            (1, 1)
+        );
         // A cancel that changes nothing needs no entry.
-        assert_eq!(errors_after(AT_ONCE, "end a", "cancel 24 25 3 6 a 0\nend a"), 0);
+        assert_eq!(
+            errors_after(AT_ONCE, "end a", "cancel 24 25 3 6 a 0\nend a"),
+            0
+        );
     }
 
     #[test]
@@ -467,32 +632,92 @@ mod tests {
         let broken = [
             ("end b 2 1 0:canceled\n", "", "an acknowledged job is lost"),
             ("end b 2", "end b 3", "the number of a job changes"),
-            ("end b 2 1 0:canceled", "end b 2 2 0:canceled,1:canceled", "a job has more chunks than submitted"),
-            ("query 31 40 2 6 a 1", "query 31 40 2 4 a 1", "an answer has a smaller index than an earlier one"),
-            ("query 31 40 2 6 a 1", "query 31 40 0 6 a 1", "an answer has a smaller term than an earlier one"),
-            ("query 31 40 2 6 a 1", "query 31 40 2 6 a 2", "a query returns another number"),
-            ("failed 22 30 submit b no_leader", "failed 22 30 query a unknown_job", "an acknowledged job is unknown"),
+            (
+                "end b 2 1 0:canceled",
+                "end b 2 2 0:canceled,1:canceled",
+                "a job has more chunks than submitted",
+            ),
+            (
+                "query 31 40 2 6 a 1",
+                "query 31 40 2 4 a 1",
+                "an answer has a smaller index than an earlier one",
+            ),
+            (
+                "query 31 40 2 6 a 1",
+                "query 31 40 0 6 a 1",
+                "an answer has a smaller term than an earlier one",
+            ),
+            (
+                "query 31 40 2 6 a 1",
+                "query 31 40 2 6 a 2",
+                "a query returns another number",
+            ),
+            (
+                "failed 22 30 submit b no_leader",
+                "failed 22 30 query a unknown_job",
+                "an acknowledged job is unknown",
+            ),
             (
                 "submit 22 50 2 7 b 2 1",
                 "submit 22 50 2 5 b 2 1",
                 "two jobs have the same index, although one was submitted later",
             ),
-            ("submit 22 50 2 7 b 2 1", "submit 22 50 2 7 b 1 1", "two jobs have the same number"),
-            ("wait 30 70 2 9 a 0:finished:1", "wait 30 70 2 9 a 0:finished:2", "a result changes"),
-            ("end a 1 2 0:finished:1,1:finished:2", "end a 1 2 0:finished:1,0:finished:2", "a chunk has two results"),
+            (
+                "submit 22 50 2 7 b 2 1",
+                "submit 22 50 2 7 b 1 1",
+                "two jobs have the same number",
+            ),
+            (
+                "wait 30 70 2 9 a 0:finished:1",
+                "wait 30 70 2 9 a 0:finished:2",
+                "a result changes",
+            ),
+            (
+                "end a 1 2 0:finished:1,1:finished:2",
+                "end a 1 2 0:finished:1,0:finished:2",
+                "a chunk has two results",
+            ),
             ("0:canceled", "0:waiting", "a chunk has not ended"),
-            ("cancel 51 60 2 8 b 1\n", "", "a chunk is canceled without a request"),
-            ("cancel 51 60 2 8 b 1", "cancel 51 60 2 8 b 2", "fewer chunks are canceled than replies reported"),
-            ("submit 10 20 1 5 a 1 2\n", "", "a job exists that nobody submitted"),
+            (
+                "cancel 51 60 2 8 b 1\n",
+                "",
+                "a chunk is canceled without a request",
+            ),
+            (
+                "cancel 51 60 2 8 b 1",
+                "cancel 51 60 2 8 b 2",
+                "fewer chunks are canceled than replies reported",
+            ),
+            (
+                "submit 10 20 1 5 a 1 2\n",
+                "",
+                "a job exists that nobody submitted",
+            ),
         ];
         for (from, to, what) in broken {
             assert!(errors_after(GOOD, from, to) > 0, "{what}");
         }
         let broken = [
-            ("submit 11 21 2 5 b", "submit 11 21 1 5 b", "an index has two terms"),
-            ("submit 12 22 3 6 c", "submit 12 22 1 6 c", "a later entry has a smaller term"),
-            ("query 13 23 3 6 a", "query 13 23 2 6 a", "a leader has an entry of a later term"),
-            ("query 13 23 3 6 a", "query 13 23 1 5 a", "a leader has an older entry of a later term"),
+            (
+                "submit 11 21 2 5 b",
+                "submit 11 21 1 5 b",
+                "an index has two terms",
+            ),
+            (
+                "submit 12 22 3 6 c",
+                "submit 12 22 1 6 c",
+                "a later entry has a smaller term",
+            ),
+            (
+                "query 13 23 3 6 a",
+                "query 13 23 2 6 a",
+                "a leader has an entry of a later term",
+            ),
+            (
+                "query 13 23 3 6 a",
+                "query 13 23 1 5 a",
+                "a leader has an older entry of a later term",
+            ),
             (
                 "end a 1 1 0:finished:1",
                 "cancel 24 25 3 6 a 1\nend a 1 1 0:canceled",
@@ -507,12 +732,32 @@ mod tests {
     #[test]
     fn errors_of_the_ledger_are_found() {
         for (from, to, what) in [
-            ("books 47 5 42", "books 47 0 47", "a repeated payment is made twice"),
-            ("books 47 5 42", "books 47 35 12", "an acknowledged payment is lost"),
+            (
+                "books 47 5 42",
+                "books 47 0 47",
+                "a repeated payment is made twice",
+            ),
+            (
+                "books 47 5 42",
+                "books 47 35 12",
+                "an acknowledged payment is lost",
+            ),
             ("books 47 5 42", "books 59 17 42", "work is recorded twice"),
-            ("books 47 5 42", "books 47 0 42", "work is neither paid nor unpaid"),
-            ("pay 7 9 12 before", "pay 7 9 0 nonce_replayed", "a repeated payment is refused"),
-            ("books 47 5 42\n", "", "the history has no final state of the ledger"),
+            (
+                "books 47 5 42",
+                "books 47 0 42",
+                "work is neither paid nor unpaid",
+            ),
+            (
+                "pay 7 9 12 before",
+                "pay 7 9 0 nonce_replayed",
+                "a repeated payment is refused",
+            ),
+            (
+                "books 47 5 42\n",
+                "",
+                "the history has no final state of the ledger",
+            ),
         ] {
             assert!(errors_after(PAID, from, to) > 0, "{what}");
         }
@@ -520,7 +765,13 @@ mod tests {
 
     #[test]
     fn invalid_lines_are_refused() {
-        for line in ["submit 1 2 3 4 a", "harm x kill-leader m1", "harm 1 flood m1", "walk 1 2 3 4 a b", "end a 1"] {
+        for line in [
+            "submit 1 2 3 4 a",
+            "harm x kill-leader m1",
+            "harm 1 flood m1",
+            "walk 1 2 3 4 a b",
+            "end a 1",
+        ] {
             assert!(LoadHistory::parse(line, "").is_err(), "{line}");
         }
     }

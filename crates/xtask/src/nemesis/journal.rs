@@ -23,12 +23,21 @@ pub(super) struct Journal<'a> {
 impl<'a> Journal<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Journal<'a>> {
         let start = |line: &'a str| {
-            let [at, job, chunk, attempt, node] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+            let [at, job, chunk, attempt, node] = line.split(' ').collect::<Vec<_>>()[..] else {
+                return None;
+            };
             let at = at.parse::<f64>().ok()? * 1e6;
-            Some(Start { at: at as u64, job, chunk, attempt, node })
+            Some(Start {
+                at: at as u64,
+                job,
+                chunk,
+                attempt,
+                node,
+            })
         };
-        let starts =
-            text.lines().map(|line| start(line).ok_or_else(|| format!("invalid line in the journal: `{line}`")));
+        let starts = text.lines().map(|line| {
+            start(line).ok_or_else(|| format!("invalid line in the journal: `{line}`"))
+        });
         let mut starts = starts.collect::<Result<Vec<_>>>()?;
         starts.sort();
         Ok(Journal { starts })
@@ -40,7 +49,11 @@ impl<'a> Journal<'a> {
 
     /// The longest time within an interval in which no chunk started.
     pub(super) fn longest_pause(&self, from: u64, to: u64) -> u64 {
-        let starts = self.starts.iter().map(|start| start.at).filter(|at| (from..to).contains(at));
+        let starts = self
+            .starts
+            .iter()
+            .map(|start| start.at)
+            .filter(|at| (from..to).contains(at));
         let (mut last, mut longest) = (from, 0);
         for at in starts.chain([to]) {
             longest = longest.max(at - last);
@@ -57,7 +70,10 @@ impl<'a> Journal<'a> {
     pub(super) fn chunks(&self) -> BTreeMap<(&'a str, &'a str), Vec<&Start<'a>>> {
         let mut chunks: BTreeMap<_, Vec<&Start>> = BTreeMap::new();
         for start in &self.starts {
-            chunks.entry((start.job, start.chunk)).or_default().push(start);
+            chunks
+                .entry((start.job, start.chunk))
+                .or_default()
+                .push(start);
         }
         chunks
     }
@@ -81,10 +97,28 @@ mod tests {
     #[test]
     fn only_a_fault_of_its_worker_excuses_another_run_of_a_chunk() {
         assert_eq!(errors(HISTORY, JOURNAL), 0);
-        assert_eq!(errors(&HISTORY.replace("kill-worker worker1", "kill-leader master1"), JOURNAL), 1);
-        assert_eq!(errors(HISTORY, &JOURNAL.replace("19.99", "10")), 1, "its result was sent long before the fault");
-        assert_eq!(errors(HISTORY, &JOURNAL.replace("25.5 a 1 2 n2\n", "")), 1, "the attempt with a result never ran");
-        assert_eq!(errors(HISTORY, &format!("{JOURNAL}26 a 0 1 n2\n")), 1, "this worker had no fault");
+        assert_eq!(
+            errors(
+                &HISTORY.replace("kill-worker worker1", "kill-leader master1"),
+                JOURNAL
+            ),
+            1
+        );
+        assert_eq!(
+            errors(HISTORY, &JOURNAL.replace("19.99", "10")),
+            1,
+            "its result was sent long before the fault"
+        );
+        assert_eq!(
+            errors(HISTORY, &JOURNAL.replace("25.5 a 1 2 n2\n", "")),
+            1,
+            "the attempt with a result never ran"
+        );
+        assert_eq!(
+            errors(HISTORY, &format!("{JOURNAL}26 a 0 1 n2\n")),
+            1,
+            "this worker had no fault"
+        );
     }
 
     #[test]

@@ -39,12 +39,21 @@ impl Machines {
     pub(super) fn start(programs: &Path, first: &Path) -> Result<Machines> {
         let names = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat();
         network::create(&[&names[..], &[CLIENTS]].concat())?;
-        let address = |(position, name)| format!("--{}={name}={}", role(name), network::address(position));
+        let address =
+            |(position, name)| format!("--{}={name}={}", role(name), network::address(position));
         let addresses = names.iter().copied().enumerate().map(address);
-        output_of(Command::new(first).args(["cluster", "init"]).arg(dir()).args(addresses))?;
+        output_of(
+            Command::new(first)
+                .args(["cluster", "init"])
+                .arg(dir())
+                .args(addresses),
+        )?;
         for name in WORKERS {
             let settings = dir().join(format!("{name}/settings.toml"));
-            write(&settings, format!("slots = {SLOTS_PER_WORKER}\n{}", read(&settings)?))?;
+            write(
+                &settings,
+                format!("slots = {SLOTS_PER_WORKER}\n{}", read(&settings)?),
+            )?;
         }
         let mut processes = Vec::new();
         for name in names {
@@ -55,15 +64,21 @@ impl Machines {
             install(name, first)?;
             processes.push(NemesisProcess::start(name, command(name)?)?);
         }
-        let mut machines = Machines { processes, unexpected_ends: Vec::new(), programs: programs.to_owned() };
+        let mut machines = Machines {
+            processes,
+            unexpected_ends: Vec::new(),
+            programs: programs.to_owned(),
+        };
         machines.wait_until_complete()?;
         Ok(machines)
     }
 
     /// Copies the logs of all processes to a directory.
     pub(super) fn copy_logs(&self, to: &Path) {
-        for log in
-            [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat().iter().map(|name| format!("{name}.log"))
+        for log in [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS]
+            .concat()
+            .iter()
+            .map(|name| format!("{name}.log"))
         {
             // Ignore errors: the report is useful even without the logs.
             let _ = std::fs::copy(dir().join(&log), to.join(log));
@@ -72,16 +87,27 @@ impl Machines {
 
     /// Sends a signal, such as `KILL`, to processes.
     pub(super) fn signal(&mut self, names: &[&str], signal: &str) -> Result {
-        let mut processes = self.processes.iter_mut().filter(|process| names.contains(&process.name));
+        let mut processes = self
+            .processes
+            .iter_mut()
+            .filter(|process| names.contains(&process.name));
         processes.try_for_each(|process| process.signal(signal))
     }
 
     /// Returns the node whose property, such as `is_leader`, is true.
     pub(super) fn find(&self, property: &str) -> Result<&'static str> {
         let nodes = self.nodes()?;
-        let node = nodes.iter().find(|node| node[property] == true).ok_or(format!("no node {property}"))?;
-        let process = self.processes.iter().find(|process| node["name"] == process.name);
-        process.map(|process| process.name).ok_or(format!("unexpected node {node}"))
+        let node = nodes
+            .iter()
+            .find(|node| node[property] == true)
+            .ok_or(format!("no node {property}"))?;
+        let process = self
+            .processes
+            .iter()
+            .find(|process| node["name"] == process.name);
+        process
+            .map(|process| process.name)
+            .ok_or(format!("unexpected node {node}"))
     }
 
     /// Runs `zg --json` on the machine of the clients.
@@ -89,23 +115,33 @@ impl Machines {
         let mut zg = network::command(CLIENTS, &self.programs.join("zg"));
         // `zg restore` would change the cluster that the person at this machine uses.
         zg.env("HOME", dir()).env_remove("XDG_CONFIG_HOME");
-        cluster::parse(&cluster::zg(zg, &dir(), &[&["--json"], arguments].concat())?)
+        cluster::parse(&cluster::zg(
+            zg,
+            &dir(),
+            &[&["--json"], arguments].concat(),
+        )?)
     }
 
     /// Ends processes for good.
     pub(super) fn remove(&mut self, names: &[&str]) -> Result {
-        self.processes.extract_if(.., |process| names.contains(&process.name)).try_for_each(NemesisProcess::kill)
+        self.processes
+            .extract_if(.., |process| names.contains(&process.name))
+            .try_for_each(NemesisProcess::kill)
     }
 
     /// Starts a process that was removed.
     pub(super) fn add(&mut self, name: &'static str) -> Result {
-        self.processes.insert(0, NemesisProcess::start(name, command(name)?)?);
+        self.processes
+            .insert(0, NemesisProcess::start(name, command(name)?)?);
         Ok(())
     }
 
     fn nodes(&self) -> Result<Vec<Value>> {
         let mut printed = self.json(&["node", "list"])?;
-        Ok(printed["nodes"].as_array_mut().map(std::mem::take).unwrap_or_default())
+        Ok(printed["nodes"]
+            .as_array_mut()
+            .map(std::mem::take)
+            .unwrap_or_default())
     }
 
     /// Restarts processes that have ended, and waits until all are registered and up, and there are a leader and a primary
@@ -118,24 +154,36 @@ impl Machines {
                 self.unexpected_ends.extend(process.restart_if_ended()?);
             }
             // The request may fail during an election.
-            missing = self.nodes().map_or_else(|error| error, |nodes| self.missing(&nodes));
+            missing = self
+                .nodes()
+                .map_or_else(|error| error, |nodes| self.missing(&nodes));
             if missing.is_empty() {
                 return Ok(());
             }
         }
-        Err(format!("the cluster is not complete after {:?}: {missing}", POLL_INTERVAL * POLLS_MAX))
+        Err(format!(
+            "the cluster is not complete after {:?}: {missing}",
+            POLL_INTERVAL * POLLS_MAX
+        ))
     }
 
     /// Names the processes that are not up, and the properties that no node has.
     fn missing(&self, nodes: &[Value]) -> String {
         let is_up = |process: &&NemesisProcess| {
-            let node = nodes.iter().find(|node| node["name"] == process.name && node["state"] == "up");
+            let node = nodes
+                .iter()
+                .find(|node| node["name"] == process.name && node["state"] == "up");
             // Until a restarted process has registered again, the node list shows its old pid.
             node.is_some_and(|node| node["pid"] == process.pid())
         };
-        let down = self.processes.iter().filter(|process| !is_up(process)).map(|process| process.name);
+        let down = self
+            .processes
+            .iter()
+            .filter(|process| !is_up(process))
+            .map(|process| process.name);
         let properties = ["is_leader", "is_primary"].into_iter();
-        let missing = down.chain(properties.filter(|property| nodes.iter().all(|node| node[property] != true)));
+        let missing = down
+            .chain(properties.filter(|property| nodes.iter().all(|node| node[property] != true)));
         missing.collect::<Vec<_>>().join(", ")
     }
 
@@ -154,7 +202,13 @@ fn installed(name: &str) -> PathBuf {
 
 /// Makes `program` the one that a process starts from now on.
 pub(super) fn install(name: &str, program: &Path) -> Result {
-    crate::shell(r#"ln -sfn "$1" "$2""#, &[&program.to_string_lossy(), &installed(name).to_string_lossy()])
+    crate::shell(
+        r#"ln -sfn "$1" "$2""#,
+        &[
+            &program.to_string_lossy(),
+            &installed(name).to_string_lossy(),
+        ],
+    )
 }
 
 fn role(name: &str) -> &str {
@@ -163,7 +217,10 @@ fn role(name: &str) -> &str {
 
 /// Returns the command that starts a process, with standard error appended to its log file.
 fn command(name: &str) -> Result<Command> {
-    let log = File::options().create(true).append(true).open(dir().join(format!("{name}.log")));
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir().join(format!("{name}.log")));
     let log = log.map_err(|error| format!("cannot write the log of {name}: {error}"))?;
     let mut command = network::command(name, &installed(name));
     command.arg(role(name));

@@ -41,9 +41,17 @@ pub(super) fn address(position: usize) -> String {
 
 /// Drops all traffic from each machine of `from` to each of `to`, until `heal`.
 pub(super) fn cut(from: &[&str], to: &[&str]) -> Result {
-    let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (from, to))).filter(|(from, to)| from != to);
-    let pairs: Vec<String> = pairs.map(|(from, to)| format!("\"{from}\" . \"{to}\"")).collect();
-    nft(&format!("add element inet nemesis cut {{ {} }}", pairs.join(", ")))
+    let pairs = from
+        .iter()
+        .flat_map(|from| to.iter().map(move |to| (from, to)))
+        .filter(|(from, to)| from != to);
+    let pairs: Vec<String> = pairs
+        .map(|(from, to)| format!("\"{from}\" . \"{to}\""))
+        .collect();
+    nft(&format!(
+        "add element inet nemesis cut {{ {} }}",
+        pairs.join(", ")
+    ))
 }
 
 pub(super) fn heal() -> Result {
@@ -59,6 +67,9 @@ fn nft(command: &str) -> Result {
 /// the spawned child. The kernel kills it when this process ends.
 pub(super) fn command(name: &str, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/run/netns/{name}")).args(["--", "setpriv", "--pdeathsig", "KILL", "--"]).arg(program);
+    command
+        .arg(format!("--net=/run/netns/{name}"))
+        .args(["--", "setpriv", "--pdeathsig", "KILL", "--"])
+        .arg(program);
     command
 }

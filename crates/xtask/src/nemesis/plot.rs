@@ -22,7 +22,13 @@ pub(super) fn plot(history: &LoadHistory) -> String {
         counts[((submit.ended - begun) / BIN_US) as usize] += 1;
     }
     let per_second = 1e6 / BIN_US as f64;
-    let highest = round_up(counts.iter().max().map_or(1.0, |count| *count as f64 * per_second).max(1.0));
+    let highest = round_up(
+        counts
+            .iter()
+            .max()
+            .map_or(1.0, |count| *count as f64 * per_second)
+            .max(1.0),
+    );
     let seconds = bins as f64 / per_second;
     let x = |second: f64| LEFT + second / seconds * (WIDTH - LEFT - RIGHT);
     let y = |rate: f64| HEIGHT - BOTTOM - rate / highest * (HEIGHT - TOP - BOTTOM);
@@ -31,12 +37,19 @@ pub(super) fn plot(history: &LoadHistory) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"white\"/>\n"
     );
-    let mut add = |element: String| writeln!(svg, "{element}").expect("writing to a String never fails");
+    let mut add =
+        |element: String| writeln!(svg, "{element}").expect("writing to a String never fails");
     for step in 0..=4 {
         let rate = highest * f64::from(step) / 4.0;
         let (left, right, y) = (LEFT, WIDTH - RIGHT, y(rate));
-        add(format!("<path d=\"M{left} {y:.1}H{right}\" stroke=\"#ddd\"/>"));
-        add(format!("<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{rate:.0}</text>", LEFT - 6.0, y + 4.0));
+        add(format!(
+            "<path d=\"M{left} {y:.1}H{right}\" stroke=\"#ddd\"/>"
+        ));
+        add(format!(
+            "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{rate:.0}</text>",
+            LEFT - 6.0,
+            y + 4.0
+        ));
     }
     let step = round_up(seconds / 12.0);
     for tick in 0..=(seconds / step) as usize {
@@ -49,8 +62,8 @@ pub(super) fn plot(history: &LoadHistory) -> String {
     }
     for injection in &history.faults {
         let (color, height) = (color(injection.fault.kind), HEIGHT - TOP - BOTTOM);
-        let [from, to] =
-            [injection.begun, injection.ended.min(ended)].map(|at| x(at.saturating_sub(begun) as f64 / 1e6));
+        let [from, to] = [injection.begun, injection.ended.min(ended)]
+            .map(|at| x(at.saturating_sub(begun) as f64 / 1e6));
         let width = (to - from).max(1.5);
         add(format!(
             "<rect x=\"{from:.1}\" y=\"{TOP}\" width=\"{width:.1}\" height=\"{height}\" fill=\"{color}\" opacity=\"0.5\"/>"
@@ -59,15 +72,31 @@ pub(super) fn plot(history: &LoadHistory) -> String {
     let mut curve = String::new();
     for (bin, count) in counts.iter().enumerate() {
         let (from, to) = (x(bin as f64 / per_second), x((bin + 1) as f64 / per_second));
-        let (verb, y) = (if bin == 0 { 'M' } else { 'L' }, y(*count as f64 * per_second));
+        let (verb, y) = (
+            if bin == 0 { 'M' } else { 'L' },
+            y(*count as f64 * per_second),
+        );
         write!(curve, "{verb}{from:.1} {y:.1}H{to:.1}").expect("writing to a String never fails");
     }
-    add(format!("<path d=\"{curve}\" fill=\"none\" stroke=\"#222\"/>"));
-    add(format!("<text x=\"{LEFT}\" y=\"{}\">acknowledged jobs per second, and faults:</text>", HEIGHT - 50.0));
+    add(format!(
+        "<path d=\"{curve}\" fill=\"none\" stroke=\"#222\"/>"
+    ));
+    add(format!(
+        "<text x=\"{LEFT}\" y=\"{}\">acknowledged jobs per second, and faults:</text>",
+        HEIGHT - 50.0
+    ));
     for (place, kind) in Kind::ALL.into_iter().enumerate() {
         let (x, y) = (LEFT + place as f64 * 232.0, HEIGHT - 16.0);
-        add(format!("<path d=\"M{x} {:.1}h18\" stroke=\"{}\" stroke-width=\"6\"/>", y - 4.0, color(kind)));
-        add(format!("<text x=\"{}\" y=\"{y}\">{}</text>", x + 24.0, kind.name()));
+        add(format!(
+            "<path d=\"M{x} {:.1}h18\" stroke=\"{}\" stroke-width=\"6\"/>",
+            y - 4.0,
+            color(kind)
+        ));
+        add(format!(
+            "<text x=\"{}\" y=\"{y}\">{}</text>",
+            x + 24.0,
+            kind.name()
+        ));
     }
     svg + "</svg>\n"
 }
@@ -87,7 +116,10 @@ fn color(kind: Kind) -> &'static str {
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     let steps = [1.0, 2.0, 5.0].map(|step| step * power);
-    steps.into_iter().find(|step| *step >= value).unwrap_or(10.0 * power)
+    steps
+        .into_iter()
+        .find(|step| *step >= value)
+        .unwrap_or(10.0 * power)
 }
 
 #[cfg(test)]
@@ -101,12 +133,18 @@ mod tests {
         let svg = plot(&LoadHistory::parse(text, "").unwrap());
         assert_eq!(svg.matches("opacity").count(), 2, "{svg}");
         assert_eq!(svg.matches("fill=\"none\"").count(), 1);
-        let curve = svg.lines().find(|line| line.contains("fill=\"none\"")).unwrap();
+        let curve = svg
+            .lines()
+            .find(|line| line.contains("fill=\"none\""))
+            .unwrap();
         assert_eq!(curve.matches('H').count(), 4, "{curve}");
     }
 
     #[test]
     fn scales_end_at_round_numbers() {
-        assert_eq!([0.3, 1.0, 7.0, 12.0, 130.0].map(round_up), [0.5, 1.0, 10.0, 20.0, 200.0]);
+        assert_eq!(
+            [0.3, 1.0, 7.0, 12.0, 130.0].map(round_up),
+            [0.5, 1.0, 10.0, 20.0, 200.0]
+        );
     }
 }

@@ -18,8 +18,15 @@ pub(super) struct NemesisProcess {
 
 impl NemesisProcess {
     pub(super) fn start(name: &'static str, mut command: Command) -> Result<NemesisProcess> {
-        let child = command.spawn().map_err(|error| format!("cannot start {name}: {error}"))?;
-        Ok(NemesisProcess { name, command, child, is_killed: false })
+        let child = command
+            .spawn()
+            .map_err(|error| format!("cannot start {name}: {error}"))?;
+        Ok(NemesisProcess {
+            name,
+            command,
+            child,
+            is_killed: false,
+        })
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -42,13 +49,20 @@ impl NemesisProcess {
     }
 
     fn poll(&mut self) -> Result<Option<ExitStatus>> {
-        self.child.try_wait().map_err(|error| format!("cannot wait for {}: {error}", self.name))
+        self.child
+            .try_wait()
+            .map_err(|error| format!("cannot wait for {}: {error}", self.name))
     }
 
     /// Restarts the process if it has ended, as systemd would do. Returns a message if the end was unexpected.
     pub(super) fn restart_if_ended(&mut self) -> Result<Option<String>> {
-        let Some(status) = self.poll()? else { return Ok(None) };
-        self.child = self.command.spawn().map_err(|error| format!("cannot restart {}: {error}", self.name))?;
+        let Some(status) = self.poll()? else {
+            return Ok(None);
+        };
+        self.child = self
+            .command
+            .spawn()
+            .map_err(|error| format!("cannot restart {}: {error}", self.name))?;
         let is_expected = std::mem::take(&mut self.is_killed);
         Ok((!is_expected).then(|| format!("{} ended unexpectedly ({status})", self.name)))
     }
@@ -65,6 +79,10 @@ impl NemesisProcess {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(Some(format!("{} did not stop within {:?} after SIGTERM", self.name, POLL_INTERVAL * STOP_POLLS_MAX)))
+        Ok(Some(format!(
+            "{} did not stop within {:?} after SIGTERM",
+            self.name,
+            POLL_INTERVAL * STOP_POLLS_MAX
+        )))
     }
 }

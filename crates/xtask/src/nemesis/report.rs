@@ -16,47 +16,96 @@ pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) ->
     let stalls = history.stalls();
     for fault in Fault::all() {
         let sorted = |length: fn(&Stall) -> u64| {
-            let mut lengths: Vec<u64> = stalls.iter().filter(|stall| stall.fault == fault).map(length).collect();
+            let mut lengths: Vec<u64> = stalls
+                .iter()
+                .filter(|stall| stall.fault == fault)
+                .map(length)
+                .collect();
             lengths.sort();
             lengths
         };
         let (submits, starts) = (sorted(|stall| stall.submit), sorted(|stall| stall.start));
-        let (Some(submit_max), Some(start_max)) = (submits.last(), starts.last()) else { continue };
+        let (Some(submit_max), Some(start_max)) = (submits.last(), starts.last()) else {
+            continue;
+        };
         let (submit, start) = (median(&submits), median(&starts));
-        let is_kept = submit.max(start) < STALL_MEDIAN_MAX_US && submit_max.max(start_max) < &STALL_MAX_US;
+        let is_kept =
+            submit.max(start) < STALL_MEDIAN_MAX_US && submit_max.max(start_max) < &STALL_MAX_US;
         let verdict = match (fault.is_bounded(), is_kept) {
             (false, _) => "",
             (true, true) => "met",
             (true, false) => "**missed**",
         };
-        let [submit, submit_max, start, start_max] =
-            [submit, *submit_max, start, *start_max].map(|length| format!("{:.2} s", length as f64 / 1e6));
+        let [submit, submit_max, start, start_max] = [submit, *submit_max, start, *start_max]
+            .map(|length| format!("{:.2} s", length as f64 / 1e6));
         let (name, times) = (fault.name(), submits.len());
-        line(&mut text, format!("| {name} | {times} | {submit}, {submit_max} | {start}, {start_max} | {verdict} |"));
+        line(
+            &mut text,
+            format!(
+                "| {name} | {times} | {submit}, {submit_max} | {start}, {start_max} | {verdict} |"
+            ),
+        );
     }
 
     let (begun, ended) = history.span();
     let seconds = ended.saturating_sub(begun) as f64 / 1e6;
-    let mut latencies: Vec<u64> = history.submits().map(|submit| submit.ended - submit.begun).collect();
+    let mut latencies: Vec<u64> = history
+        .submits()
+        .map(|submit| submit.ended - submit.begun)
+        .collect();
     latencies.sort();
     let submits = latencies.len();
-    let count = |verb: &str| history.answers.iter().filter(|answer| answer.verb == verb).count();
+    let count = |verb: &str| {
+        history
+            .answers
+            .iter()
+            .filter(|answer| answer.verb == verb)
+            .count()
+    };
     let (jobs, chunks) = history.totals();
     let (interrupted, made) = history.interrupted_payments();
-    line(&mut text, "\nKills are instantaneous; all other faults lasted 1 to 10 s.\n\n| load | |\n|---|---|".into());
+    line(
+        &mut text,
+        "\nKills are instantaneous; all other faults lasted 1 to 10 s.\n\n| load | |\n|---|---|"
+            .into(),
+    );
     for (name, value) in [
-        ("acknowledged jobs", format!("{submits} in {seconds:.0} s: {:.0}/s", submits as f64 / seconds)),
-        ("median latency of a submit", format!("{:.1} ms", median(&latencies) as f64 / 1e3)),
+        (
+            "acknowledged jobs",
+            format!(
+                "{submits} in {seconds:.0} s: {:.0}/s",
+                submits as f64 / seconds
+            ),
+        ),
+        (
+            "median latency of a submit",
+            format!("{:.1} ms", median(&latencies) as f64 / 1e3),
+        ),
         ("answered cancels", count("cancel").to_string()),
         ("answered queries", count("query").to_string()),
         ("answered waits", count("wait").to_string()),
-        ("requests without an answer", history.failures.len().to_string()),
+        (
+            "requests without an answer",
+            history.failures.len().to_string(),
+        ),
         ("jobs and chunks at the end", format!("{jobs}, {chunks}")),
-        ("started chunks of 20 ms, restarts", format!("{}, {}", history.journal.len(), history.journal.reruns())),
-        ("stored files, reads of files", format!("{}, {}", history.files.len(), history.reads.len())),
-        ("guests who joined and had their key revoked", history.guests.len().to_string()),
+        (
+            "started chunks of 20 ms, restarts",
+            format!("{}, {}", history.journal.len(), history.journal.reruns()),
+        ),
+        (
+            "stored files, reads of files",
+            format!("{}, {}", history.files.len(), history.reads.len()),
+        ),
+        (
+            "guests who joined and had their key revoked",
+            history.guests.len().to_string(),
+        ),
         ("payments", history.payments.len().to_string()),
-        ("payments interrupted by a leader kill, those already made", format!("{interrupted}, {made}")),
+        (
+            "payments interrupted by a leader kill, those already made",
+            format!("{interrupted}, {made}"),
+        ),
         ("violations", errors.len().to_string()),
     ] {
         line(&mut text, format!("| {name} | {value} |"));
@@ -64,7 +113,9 @@ pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) ->
     line(&mut text, format!("\nMeasured with {machine}."));
     if !errors.is_empty() {
         line(&mut text, "\nViolations:\n".into());
-        errors.iter().for_each(|error| line(&mut text, format!("- {error}")));
+        errors
+            .iter()
+            .for_each(|error| line(&mut text, format!("- {error}")));
     }
     text
 }
@@ -86,8 +137,18 @@ mod tests {
     fn the_report_shows_the_median_and_maximum_stall_of_each_fault() {
         let text = "submit 0 10000 1 1 a 1 1\nharm 20000 kill-leader m1\nsubmit 15000 415000 2 2 b 2 1\n\
             harm 500000 kill-leader m2\nsubmit 490000 5490000 3 3 c 3 1\n";
-        let report = report(&LoadHistory::parse(text, "0.3 b 0 1 n\n").unwrap(), &[], "two cores");
-        assert!(report.contains("| kill-leader | 2 | 4.99 s, 4.99 s | 4.99 s, 4.99 s | **missed** |"), "{report}");
-        assert!(report.contains("| acknowledged jobs | 3 in 5 s: 1/s |"), "{report}");
+        let report = report(
+            &LoadHistory::parse(text, "0.3 b 0 1 n\n").unwrap(),
+            &[],
+            "two cores",
+        );
+        assert!(
+            report.contains("| kill-leader | 2 | 4.99 s, 4.99 s | 4.99 s, 4.99 s | **missed** |"),
+            "{report}"
+        );
+        assert!(
+            report.contains("| acknowledged jobs | 3 in 5 s: 1/s |"),
+            "{report}"
+        );
     }
 }

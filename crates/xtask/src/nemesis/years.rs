@@ -26,8 +26,13 @@ impl Builds {
             rm -rf "$1/source" "$1/commit"; mkdir "$1/source"
             git archive "$commit" | tar -xm -C "$1/source"; echo "$commit" >"$1/commit""#;
         shell(extract, &[&text(&folder), commit, &text(programs)])?;
-        let mut build = cargo("build --locked --package zg --no-default-features --target-dir ../target");
-        execute(build.env_remove("ZG_LINT").current_dir(folder.join("source")))?;
+        let mut build =
+            cargo("build --locked --package zg --no-default-features --target-dir ../target");
+        execute(
+            build
+                .env_remove("ZG_LINT")
+                .current_dir(folder.join("source")),
+        )?;
         if build_of(&old)? == build_of(&new)? {
             println!("The masters have not changed since {commit}, so this build gets a suffix.");
             shell(r#"printf '\nbuild suffix: new' >>"$1""#, &[&text(&new)])?;
@@ -46,20 +51,34 @@ impl Builds {
         };
         let mut first = [&MASTERS[..], &[LOAD_BALANCERS[0], STORAGES[0]]].concat();
         random.shuffle(&mut first);
-        first.into_iter().try_for_each(|name| restart(machines, name))?;
+        first
+            .into_iter()
+            .try_for_each(|name| restart(machines, name))?;
         machines.json(&["cluster", "upgrade"])?;
         let running = machines.json(&["status"])?["status"]["build"].take();
         if running != build {
-            return Err(format!("the masters run {running} after the switch to {build}"));
+            return Err(format!(
+                "the masters run {running} after the switch to {build}"
+            ));
         }
-        [LOAD_BALANCERS[1], STORAGES[1]].into_iter().try_for_each(|name| restart(machines, name))?;
-        WORKERS.into_iter().try_for_each(|name| machines::install(name, program))?;
-        machines.json(&["node", "restart", "--all", "--wait"]).map(drop)
+        [LOAD_BALANCERS[1], STORAGES[1]]
+            .into_iter()
+            .try_for_each(|name| restart(machines, name))?;
+        WORKERS
+            .into_iter()
+            .try_for_each(|name| machines::install(name, program))?;
+        machines
+            .json(&["node", "restart", "--all", "--wait"])
+            .map(drop)
     }
 }
 
 fn build_of(program: &Path) -> Result<String> {
-    Ok(output_of(Command::new(program).args(["master", "--build"]))?.trim().to_owned())
+    Ok(
+        output_of(Command::new(program).args(["master", "--build"]))?
+            .trim()
+            .to_owned(),
+    )
 }
 
 /// A backup, and what the cluster had acknowledged before it.
@@ -69,7 +88,10 @@ pub(super) struct Acknowledged {
 }
 
 fn backup_path() -> String {
-    machines::dir().join("backup").to_string_lossy().into_owned()
+    machines::dir()
+        .join("backup")
+        .to_string_lossy()
+        .into_owned()
 }
 
 fn jobs(machines: &Machines) -> Result<BTreeMap<u64, Value>> {
@@ -93,8 +115,14 @@ fn chunks(machines: &Machines, job: u64) -> Result<Value> {
 impl Acknowledged {
     pub(super) fn back_up(machines: &Machines) -> Result<Self> {
         let jobs = jobs(machines)?;
-        let ended = jobs.iter().rev().filter(|(_, job)| has_ended(job)).take(COMPARED_JOBS);
-        let chunks = ended.map(|(number, _)| Ok((*number, chunks(machines, *number)?))).collect::<Result<_>>()?;
+        let ended = jobs
+            .iter()
+            .rev()
+            .filter(|(_, job)| has_ended(job))
+            .take(COMPARED_JOBS);
+        let chunks = ended
+            .map(|(number, _)| Ok((*number, chunks(machines, *number)?)))
+            .collect::<Result<_>>()?;
         machines.json(&["backup", &backup_path()])?;
         Ok(Self { jobs, chunks })
     }
@@ -104,8 +132,14 @@ impl Acknowledged {
         let last_number = jobs(machines)?.into_keys().max().unwrap_or(0);
         machines.remove(&MASTERS)?;
         let mut restore = Command::new(program);
-        restore.args(["restore", &backup_path(), "--dir"]).arg(machines::dir().join(MASTERS[0]));
-        output_of(restore.env("HOME", machines::dir()).env_remove("XDG_CONFIG_HOME"))?;
+        restore
+            .args(["restore", &backup_path(), "--dir"])
+            .arg(machines::dir().join(MASTERS[0]));
+        output_of(
+            restore
+                .env("HOME", machines::dir())
+                .env_remove("XDG_CONFIG_HOME"),
+        )?;
         machines.add(MASTERS[0])?;
         machines.wait_until_complete()?;
         let (restored, mut errors) = (jobs(machines)?, Vec::new());
@@ -114,22 +148,44 @@ impl Acknowledged {
         }
         for (number, before) in &self.jobs {
             let after = restored.get(number).unwrap_or(&Value::Null);
-            let fields: &[&str] = if has_ended(before) { &["id", "state", "chunks", "finished_at"] } else { &["id"] };
-            if fields.iter().any(|field| before[field].is_null() || before[field] != after[field]) {
-                errors.push(format!("the restore has changed a job from {before} to {after}"));
+            let fields: &[&str] = if has_ended(before) {
+                &["id", "state", "chunks", "finished_at"]
+            } else {
+                &["id"]
+            };
+            if fields
+                .iter()
+                .any(|field| before[field].is_null() || before[field] != after[field])
+            {
+                errors.push(format!(
+                    "the restore has changed a job from {before} to {after}"
+                ));
             }
         }
         for (number, before) in self.chunks {
             if chunks(machines, number)? != before {
-                errors.push(format!("the restore has changed the chunks of job {number}"));
+                errors.push(format!(
+                    "the restore has changed the chunks of job {number}"
+                ));
             }
         }
-        let new = machines.json(&["submit", "--no-input", "--urgent", "--", "true"])?["job"]["number"].take();
+        let new =
+            machines.json(&["submit", "--no-input", "--urgent", "--", "true"])?["job"]["number"]
+                .take();
         if new.as_u64().is_none_or(|new| new <= last_number) {
-            errors.push(format!("the first job after the restore is job {new}, but job {last_number} existed"));
+            errors.push(format!(
+                "the first job after the restore is job {new}, but job {last_number} existed"
+            ));
         }
-        errors.extend(machines.json(&["job", "wait", "--timeout", "60s", &new.to_string()]).err());
-        println!("restored {} jobs; the next one was job {new}", restored.len());
+        errors.extend(
+            machines
+                .json(&["job", "wait", "--timeout", "60s", &new.to_string()])
+                .err(),
+        );
+        println!(
+            "restored {} jobs; the next one was job {new}",
+            restored.len()
+        );
         errors.truncate(20);
         Ok(errors)
     }

@@ -37,7 +37,8 @@ const IMPURE_WORDS: &[(&str, &str)] = &[
 ];
 
 /// With these lints, the compiler lists each `match` that has to handle a new message.
-const MATCH_LINTS: &str = "#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]";
+const MATCH_LINTS: &str =
+    "#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]";
 
 /// Checks a file if it belongs to a core, except for the tests at its end.
 pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
@@ -47,17 +48,31 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
     if path.ends_with("/src/core/mod.rs") && !text.contains(MATCH_LINTS) {
         violations.push(format!("{path}:1: a core must start with {MATCH_LINTS}"));
     }
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code = text
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default();
     // True inside a `use std::…;` statement, where a group such as `std::{fs, net}` splits up the full paths.
     let mut imports_std = false;
-    for (number, line) in (1..).zip(code.lines().map(str::trim)).filter(|(_, line)| !line.starts_with("//")) {
+    for (number, line) in (1..)
+        .zip(code.lines().map(str::trim))
+        .filter(|(_, line)| !line.starts_with("//"))
+    {
         imports_std |= line.contains("use std::");
         let words = IMPURE_WORDS.iter().filter(|(word, _)| has_word(line, word));
         let is_used = |path: &str| {
-            has_word(line, path) || imports_std && path.rsplit("::").next().is_some_and(|last| has_word(line, last))
+            has_word(line, path)
+                || imports_std
+                    && path
+                        .rsplit("::")
+                        .next()
+                        .is_some_and(|last| has_word(line, last))
         };
-        for (name, dependency) in words.chain(IMPURE_PATHS.iter().filter(|(path, _)| is_used(path))) {
-            violations.push(format!("{path}:{number}: a core must not use `{name}`: it depends on {dependency}"));
+        for (name, dependency) in words.chain(IMPURE_PATHS.iter().filter(|(path, _)| is_used(path)))
+        {
+            violations.push(format!(
+                "{path}:{number}: a core must not use `{name}`: it depends on {dependency}"
+            ));
         }
         imports_std &= !line.ends_with(';');
     }
@@ -95,11 +110,13 @@ mod tests {
     #[test]
     fn impure_paths_are_found_in_import_groups_and_in_code() {
         let path = "worker/src/core/slots.rs";
-        let text =
-            "use std::{\n    collections::BTreeMap,\n    time::{Duration, Instant},\n};\nfn f() { std::fs::read(x) }\n";
+        let text = "use std::{\n    collections::BTreeMap,\n    time::{Duration, Instant},\n};\nfn f() { std::fs::read(x) }\n";
         let clock = "`std::time::Instant`: it depends on a clock (use wire::Instant)";
         let expected = [(3, clock), (5, "`std::fs`: it depends on files")];
-        assert_eq!(check_core(text), expected.map(|(line, why)| format!("{path}:{line}: a core must not use {why}")));
+        assert_eq!(
+            check_core(text),
+            expected.map(|(line, why)| format!("{path}:{line}: a core must not use {why}"))
+        );
     }
 
     #[test]
@@ -119,13 +136,27 @@ mod tests {
     #[test]
     fn shells_and_unit_tests_are_not_checked() {
         assert_eq!(check("worker/src/shell.rs", "use std::fs;\n"), [""; 0]);
-        assert_eq!(check_core("fn f() {}\n\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n"), [""; 0]);
+        assert_eq!(
+            check_core("fn f() {}\n\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n"),
+            [""; 0]
+        );
     }
 
     #[test]
     fn a_core_needs_the_match_lints() {
         let found = check("worker/src/core/mod.rs", "//! The core.\n");
-        assert_eq!(found, [format!("worker/src/core/mod.rs:1: a core must start with {MATCH_LINTS}")]);
-        assert_eq!(check("worker/src/core/mod.rs", &format!("//! The core.\n{MATCH_LINTS}\n")), [""; 0]);
+        assert_eq!(
+            found,
+            [format!(
+                "worker/src/core/mod.rs:1: a core must start with {MATCH_LINTS}"
+            )]
+        );
+        assert_eq!(
+            check(
+                "worker/src/core/mod.rs",
+                &format!("//! The core.\n{MATCH_LINTS}\n")
+            ),
+            [""; 0]
+        );
     }
 }

@@ -19,11 +19,65 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("storage", &["content", "node", "wire"]),
     ("worker", &["content", "image", "remote", "node", "wire"]),
     ("client", &["ledger", "content", "node", "wire"]),
-    ("gateway", &["client", "image", "ledger", "content", "node", "wire"]),
-    ("zg", &["master", "loadbalancer", "storage", "worker", "gateway", "client", "ledger", "content", "node", "wire"]),
-    ("sim", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "wire"]),
-    ("fuzz", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "node", "wire"]),
-    ("bench", &["sim", "master", "loadbalancer", "storage", "worker", "ledger", "client", "content", "node", "wire"]),
+    (
+        "gateway",
+        &["client", "image", "ledger", "content", "node", "wire"],
+    ),
+    (
+        "zg",
+        &[
+            "master",
+            "loadbalancer",
+            "storage",
+            "worker",
+            "gateway",
+            "client",
+            "ledger",
+            "content",
+            "node",
+            "wire",
+        ],
+    ),
+    (
+        "sim",
+        &[
+            "master",
+            "loadbalancer",
+            "storage",
+            "worker",
+            "ledger",
+            "content",
+            "wire",
+        ],
+    ),
+    (
+        "fuzz",
+        &[
+            "master",
+            "loadbalancer",
+            "storage",
+            "worker",
+            "ledger",
+            "content",
+            "node",
+            "wire",
+        ],
+    ),
+    (
+        "bench",
+        &[
+            "sim",
+            "master",
+            "loadbalancer",
+            "storage",
+            "worker",
+            "ledger",
+            "client",
+            "content",
+            "node",
+            "wire",
+        ],
+    ),
     ("xtask", &[]),
 ];
 
@@ -34,8 +88,9 @@ const WITHOUT_HOMES: &str = "bench";
 pub(super) fn homes(workspace: &str, members: &[String]) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
     for (_, name, line) in dependencies(workspace) {
-        let home =
-            line.rsplit_once('#').map(|(_, comment)| comment.trim().split([':', ' ']).next().unwrap_or_default());
+        let home = line
+            .rsplit_once('#')
+            .map(|(_, comment)| comment.trim().split([':', ' ']).next().unwrap_or_default());
         if let Some(home) = home.filter(|home| members.iter().any(|member| member == home)) {
             homes.insert(name.to_owned(), home.to_owned());
         }
@@ -53,18 +108,29 @@ pub(super) fn check_manifest(
     violations: &mut Violations,
 ) {
     let Some((_, may_import)) = MAY_IMPORT.iter().find(|(name, _)| *name == member) else {
-        violations.push(format!("{path}:1: `{member}` is missing in MAY_IMPORT (crates/xtask/src/tidy/crates.rs)"));
+        violations.push(format!(
+            "{path}:1: `{member}` is missing in MAY_IMPORT (crates/xtask/src/tidy/crates.rs)"
+        ));
         return;
     };
     for (line_number, name, line) in dependencies(manifest) {
         if members.iter().any(|member| member == name) && !may_import.contains(&name) {
-            violations.push(format!("{path}:{line_number}: `{member}` must not depend on `{name}`"));
+            violations.push(format!(
+                "{path}:{line_number}: `{member}` must not depend on `{name}`"
+            ));
         }
-        if let Some(home) = homes.get(name).filter(|home| *home != member && member != WITHOUT_HOMES) {
-            violations.push(format!("{path}:{line_number}: only `{home}` may depend on `{name}`"));
+        if let Some(home) = homes
+            .get(name)
+            .filter(|home| *home != member && member != WITHOUT_HOMES)
+        {
+            violations.push(format!(
+                "{path}:{line_number}: only `{home}` may depend on `{name}`"
+            ));
         }
         if !line.contains("workspace = true") {
-            violations.push(format!("{path}:{line_number}: specify the version of `{name}` in the root Cargo.toml"));
+            violations.push(format!(
+                "{path}:{line_number}: specify the version of `{name}` in the root Cargo.toml"
+            ));
         }
     }
 }
@@ -76,7 +142,10 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str, &str)> {
     for (index, line) in manifest.lines().enumerate() {
         if line.starts_with('[') {
             inside = line.trim_end().ends_with("dependencies]");
-        } else if let Some((name, _)) = line.split_once('=').filter(|_| inside && !line.starts_with('#')) {
+        } else if let Some((name, _)) = line
+            .split_once('=')
+            .filter(|_| inside && !line.starts_with('#'))
+        {
             let name = name.trim().trim_end_matches(".workspace");
             found.push((index + 1, name, line));
         }
@@ -95,13 +164,26 @@ mod tests {
         let members = ["wire", "node", "worker", "storage", "bench"].map(String::from);
         let mut violations = Vec::new();
         let manifest = format!("[package]\nname = \"{member}\"\n[dependencies]\n{dependencies}\n");
-        check_manifest(member, "x/Cargo.toml", &manifest, &members, &homes(WORKSPACE, &members), &mut violations);
+        check_manifest(
+            member,
+            "x/Cargo.toml",
+            &manifest,
+            &members,
+            &homes(WORKSPACE, &members),
+            &mut violations,
+        );
         violations
     }
 
     #[test]
     fn a_role_may_depend_on_the_crates_below_it() {
-        assert_eq!(check("worker", "node.workspace = true\nwire.workspace = true\nlibc.workspace = true"), [""; 0]);
+        assert_eq!(
+            check(
+                "worker",
+                "node.workspace = true\nwire.workspace = true\nlibc.workspace = true"
+            ),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -125,7 +207,8 @@ mod tests {
 
     #[test]
     fn a_new_crate_must_be_added_to_the_table() {
-        let expected = ["x/Cargo.toml:1: `blob` is missing in MAY_IMPORT (crates/xtask/src/tidy/crates.rs)"];
+        let expected =
+            ["x/Cargo.toml:1: `blob` is missing in MAY_IMPORT (crates/xtask/src/tidy/crates.rs)"];
         assert_eq!(check("blob", ""), expected);
     }
 }

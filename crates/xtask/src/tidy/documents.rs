@@ -6,15 +6,27 @@ use super::Violations;
 ///
 /// `exists` takes a path relative to the repository's root. Text in backticks counts as a path if it contains a slash
 /// or ends in `.md`, `.toml` or `.svg`.
-pub(super) fn check_paths(path: &str, text: &str, exists: &dyn Fn(&str) -> bool, violations: &mut Violations) {
+pub(super) fn check_paths(
+    path: &str,
+    text: &str,
+    exists: &dyn Fn(&str) -> bool,
+    violations: &mut Violations,
+) {
     let mut in_fence = false;
     for (index, line) in text.lines().enumerate() {
         in_fence ^= line.starts_with("```");
         if in_fence {
             continue;
         }
-        let quoted = line.split('`').skip(1).step_by(2).filter(|quoted| is_path(quoted));
-        let linked = line.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        let quoted = line
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .filter(|quoted| is_path(quoted));
+        let linked = line
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', '#']).next());
         let linked = linked.filter(|target| !target.is_empty() && !target.contains("://"));
         for named in quoted.chain(linked).filter(|named| !exists(named)) {
             violations.push(format!("{path}:{}: `{named}` does not exist", index + 1));
@@ -23,8 +35,12 @@ pub(super) fn check_paths(path: &str, text: &str, exists: &dyn Fn(&str) -> bool,
 }
 
 fn is_path(quoted: &str) -> bool {
-    let is_plain = quoted.chars().all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
-    let ends_like_file = [".md", ".toml", ".svg"].iter().any(|ending| quoted.ends_with(ending));
+    let is_plain = quoted
+        .chars()
+        .all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
+    let ends_like_file = [".md", ".toml", ".svg"]
+        .iter()
+        .any(|ending| quoted.ends_with(ending));
     is_plain && !quoted.starts_with(['/', '.', '-']) && (quoted.contains('/') || ends_like_file)
 }
 
@@ -39,9 +55,13 @@ pub(super) fn check_members(
     violations: &mut Violations,
 ) {
     for member in members {
-        let is_named = ["", "/"].iter().any(|slash| text.contains(&format!("{open}{member}{slash}{close}")));
+        let is_named = ["", "/"]
+            .iter()
+            .any(|slash| text.contains(&format!("{open}{member}{slash}{close}")));
         if !is_named {
-            violations.push(format!("{path}:1: the crate {open}{member}{close} is missing"));
+            violations.push(format!(
+                "{path}:1: the crate {open}{member}{close} is missing"
+            ));
         }
     }
 }
@@ -56,8 +76,10 @@ mod tests {
             ```\n`gone/`\n```\n`cargo xtask test` `1/2 x`\n";
         let mut violations = Vec::new();
         check_paths("README.md", text, &|path| path == "wire/", &mut violations);
-        let expected =
-            ["README.md:1: `crates/ledger/src/lib.rs` does not exist", "README.md:2: `doc/x.svg` does not exist"];
+        let expected = [
+            "README.md:1: `crates/ledger/src/lib.rs` does not exist",
+            "README.md:2: `doc/x.svg` does not exist",
+        ];
         assert_eq!(violations, expected);
     }
 
@@ -65,7 +87,14 @@ mod tests {
     fn a_missing_crate_is_reported() {
         let members = ["wire", "node", "sim"].map(str::to_owned);
         let mut violations = Vec::new();
-        check_members("A.md", "`wire/` holds `node`, nothing is like sim", &members, "`", "`", &mut violations);
+        check_members(
+            "A.md",
+            "`wire/` holds `node`, nothing is like sim",
+            &members,
+            "`",
+            "`",
+            &mut violations,
+        );
         assert_eq!(violations, ["A.md:1: the crate `sim` is missing"]);
     }
 }

@@ -64,16 +64,31 @@ pub struct Planner {
 
 impl Planner {
     pub fn new(allocations_max: usize) -> Self {
-        Self { allocations_max, ..Self::default() }
+        Self {
+            allocations_max,
+            ..Self::default()
+        }
     }
 
     /// Takes this allocator's allocations, those that should start last at the end, and the demand after them.
-    pub fn on_poll(&mut self, listed: &[Allocation], demand: &WorkerDemand, now: Instant) -> Vec<AllocStep> {
+    pub fn on_poll(
+        &mut self,
+        listed: &[Allocation],
+        demand: &WorkerDemand,
+        now: Instant,
+    ) -> Vec<AllocStep> {
         let mut steps = self.follow(listed, demand, now);
         let needed = usize::try_from(demand.workers).unwrap_or(usize::MAX);
         let before = self.demand.replace(needed);
-        let (coming, free) = (self.counts().0, self.allocations_max.saturating_sub(self.tracked.len()));
-        let missing = needed.min(before.unwrap_or(0)).saturating_sub(coming).min(free).min(SUBMITS_MAX);
+        let (coming, free) = (
+            self.counts().0,
+            self.allocations_max.saturating_sub(self.tracked.len()),
+        );
+        let missing = needed
+            .min(before.unwrap_or(0))
+            .saturating_sub(coming)
+            .min(free)
+            .min(SUBMITS_MAX);
         let submits = match self.pause {
             None => missing,
             // After a failure, one allocation at a time finds out whether the cause is gone.
@@ -81,24 +96,50 @@ impl Planner {
         };
         steps.extend(vec![AllocStep::Submit; submits]);
         let unneeded = coming.saturating_sub(needed.max(before.unwrap_or(usize::MAX)));
-        let surplus = unneeded
-            .max(self.tracked.values().filter(|it| !it.is_canceled).count().saturating_sub(self.allocations_max));
+        let surplus = unneeded.max(
+            self.tracked
+                .values()
+                .filter(|it| !it.is_canceled)
+                .count()
+                .saturating_sub(self.allocations_max),
+        );
         let is_pending = |allocation: &&Allocation| {
-            allocation.state == AllocationState::Pending && !self.tracked[&allocation.name].is_canceled
+            allocation.state == AllocationState::Pending
+                && !self.tracked[&allocation.name].is_canceled
         };
-        steps.extend(listed.iter().rev().filter(is_pending).take(surplus).cloned().map(AllocStep::Cancel));
+        steps.extend(
+            listed
+                .iter()
+                .rev()
+                .filter(is_pending)
+                .take(surplus)
+                .cloned()
+                .map(AllocStep::Cancel),
+        );
         steps
     }
 
     /// Updates `tracked`, and reports what has changed.
-    fn follow(&mut self, listed: &[Allocation], demand: &WorkerDemand, now: Instant) -> Vec<AllocStep> {
+    fn follow(
+        &mut self,
+        listed: &[Allocation],
+        demand: &WorkerDemand,
+        now: Instant,
+    ) -> Vec<AllocStep> {
         let mut steps = Vec::new();
         let mut before = std::mem::take(&mut self.tracked);
-        for allocation in listed.iter().filter(|allocation| allocation.state != AllocationState::Ended) {
+        for allocation in listed
+            .iter()
+            .filter(|allocation| allocation.state != AllocationState::Ended)
+        {
             let known = before.remove(&allocation.name);
             let (mut has_registered, was_canceled) =
                 known.map_or((false, false), |it| (it.has_registered, it.is_canceled));
-            if let Some(worker) = demand.registered.get(&allocation.name).filter(|_| !has_registered) {
+            if let Some(worker) = demand
+                .registered
+                .get(&allocation.name)
+                .filter(|_| !has_registered)
+            {
                 (has_registered, self.pause) = (true, None);
                 steps.push(AllocStep::Started(allocation.clone(), worker.clone()));
             }
@@ -106,34 +147,76 @@ impl Planner {
             let is_canceled = was_canceled && !has_registered;
             self.tracked.insert(
                 allocation.name.clone(),
-                Tracked { allocation: allocation.clone(), has_registered, is_canceled },
+                Tracked {
+                    allocation: allocation.clone(),
+                    has_registered,
+                    is_canceled,
+                },
             );
         }
-        for Tracked { allocation, has_registered, is_canceled } in before.into_values() {
-            let last = listed.iter().find(|it| it.name == allocation.name).cloned().unwrap_or(allocation);
+        for Tracked {
+            allocation,
+            has_registered,
+            is_canceled,
+        } in before.into_values()
+        {
+            let last = listed
+                .iter()
+                .find(|it| it.name == allocation.name)
+                .cloned()
+                .unwrap_or(allocation);
             let has_worked = has_registered || demand.registered.contains_key(&last.name);
-            steps.push(if has_worked || is_canceled { AllocStep::Ended(last) } else { AllocStep::Failed(last) });
+            steps.push(if has_worked || is_canceled {
+                AllocStep::Ended(last)
+            } else {
+                AllocStep::Failed(last)
+            });
         }
-        if steps.iter().any(|step| matches!(step, AllocStep::Failed(_))) {
+        if steps
+            .iter()
+            .any(|step| matches!(step, AllocStep::Failed(_)))
+        {
             self.on_failure(now);
         }
-        steps.extend(listed.iter().filter(|it| it.state == AllocationState::Ended).cloned().map(AllocStep::Cancel));
+        steps.extend(
+            listed
+                .iter()
+                .filter(|it| it.state == AllocationState::Ended)
+                .cloned()
+                .map(AllocStep::Cancel),
+        );
         steps
     }
 
     /// Records a submitted allocation, which may fail before it is ever listed.
     pub fn on_submitted(&mut self, name: &str) {
-        let allocation = Allocation { id: name.into(), name: name.into(), state: AllocationState::Pending };
-        self.tracked.insert(name.into(), Tracked { allocation, has_registered: false, is_canceled: false });
+        let allocation = Allocation {
+            id: name.into(),
+            name: name.into(),
+            state: AllocationState::Pending,
+        };
+        self.tracked.insert(
+            name.into(),
+            Tracked {
+                allocation,
+                has_registered: false,
+                is_canceled: false,
+            },
+        );
     }
 
     pub fn on_canceled(&mut self, name: &str) {
-        self.tracked.get_mut(name).into_iter().for_each(|tracked| tracked.is_canceled = true);
+        self.tracked
+            .get_mut(name)
+            .into_iter()
+            .for_each(|tracked| tracked.is_canceled = true);
     }
 
     /// Starts a pause that is longer than the last one.
     pub fn on_failure(&mut self, now: Instant) {
-        let pause = self.pause.map_or(PAUSE_MIN, |pause| (pause * 2).min(PAUSE_MAX));
+        let pause = self
+            .pause
+            .map_or(PAUSE_MIN, |pause| (pause * 2).min(PAUSE_MAX));
         (self.pause, self.paused_until) = (Some(pause), now + pause);
     }
 
@@ -165,15 +248,30 @@ mod tests {
 
     /// Polls at a time in seconds. Each word is a name and `:p` (pending), `:s` (starting), `:r` (registered) or `:e`.
     fn poll(planner: &mut Planner, seconds: u64, allocations: &str, workers: u64) -> String {
-        let (mut listed, mut demand) = (Vec::new(), WorkerDemand { workers, ..WorkerDemand::default() });
-        for (name, letter) in allocations.split(' ').filter_map(|word| word.split_once(':')) {
+        let (mut listed, mut demand) = (
+            Vec::new(),
+            WorkerDemand {
+                workers,
+                ..WorkerDemand::default()
+            },
+        );
+        for (name, letter) in allocations
+            .split(' ')
+            .filter_map(|word| word.split_once(':'))
+        {
             let state = match letter {
                 "p" => AllocationState::Pending,
                 "e" => AllocationState::Ended,
                 _ => AllocationState::Running,
             };
-            demand.registered.extend((letter == "r").then(|| (name.into(), name.into())));
-            listed.push(Allocation { id: name.into(), name: name.into(), state });
+            demand
+                .registered
+                .extend((letter == "r").then(|| (name.into(), name.into())));
+            listed.push(Allocation {
+                id: name.into(),
+                name: name.into(),
+                state,
+            });
         }
         let text = |step| match step {
             AllocStep::Submit => "submit".into(),
@@ -183,7 +281,11 @@ mod tests {
             AllocStep::Failed(it) => format!("failed {}", it.name),
         };
         let steps = planner.on_poll(&listed, &demand, Instant(seconds * 1_000_000));
-        steps.into_iter().map(text).collect::<Vec<String>>().join(", ")
+        steps
+            .into_iter()
+            .map(text)
+            .collect::<Vec<String>>()
+            .join(", ")
     }
 
     #[test]
@@ -225,6 +327,9 @@ mod tests {
             assert_eq!(poll(&mut planner, now, "", 9), "submit");
         }
         assert_eq!(planner.pause(), PAUSE_MAX);
-        assert_eq!(poll(&mut planner, now, "b:r", 9), "started b, submit, submit");
+        assert_eq!(
+            poll(&mut planner, now, "b:r", 9),
+            "started b, submit, submit"
+        );
     }
 }

@@ -21,13 +21,18 @@ const FREE_BYTES_MIN: u64 = node::disk::WORKER_FREE_BYTES_MIN + (32 << 20);
 pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
     if dir.exists() && !dir.is_dir() {
         let message = format!("{} is not a directory", dir.display());
-        return Err(Failure::usage(message).hint("Choose a directory, or a path that does not exist yet"));
+        return Err(
+            Failure::usage(message).hint("Choose a directory, or a path that does not exist yet")
+        );
     }
     let is_empty = fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none());
     // The lock file is created first, so it also marks a directory whose setup was interrupted.
     let is_cluster = dir.join("cluster.toml").exists() || dir.join("lock").exists();
     if !is_empty && !is_cluster {
-        let message = format!("directory {} is not empty and contains no cluster", dir.display());
+        let message = format!(
+            "directory {} is not empty and contains no cluster",
+            dir.display()
+        );
         return Err(Failure::usage(message).hint("Choose a new directory"));
     }
     create_dir(dir, 0o700)?;
@@ -40,7 +45,11 @@ pub fn create_temporary() -> Result<PathBuf, Failure> {
     loop {
         let dir = parent.join(format!("zg-{}", &NodeId::random().to_string()[..8]));
         match fs::DirBuilder::new().mode(0o700).create(&dir) {
-            Ok(()) => return dir.canonicalize().map_err(|error| Failure::io(&dir, &error)),
+            Ok(()) => {
+                return dir
+                    .canonicalize()
+                    .map_err(|error| Failure::io(&dir, &error));
+            }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(Failure::io(&dir, &error)),
         }
@@ -65,7 +74,10 @@ fn check_free_bytes(dir: &Path, free: u64) -> Result<(), Failure> {
         return Ok(());
     }
     let [free, needed] = [free, FREE_BYTES_MIN].map(|bytes| bytes >> 20);
-    let message = format!("the disk of {} has {free} MiB free, but a cluster needs {needed} MiB", dir.display());
+    let message = format!(
+        "the disk of {} has {free} MiB free, but a cluster needs {needed} MiB",
+        dir.display()
+    );
     Err(Failure::new(ErrorCode::DiskFull, message)
         .hint("Free some space, or choose a directory on another disk with --dir or TMPDIR"))
 }
@@ -87,13 +99,17 @@ pub fn check_path_length(dir: &Path) -> Result<(), Failure> {
 /// Locks a cluster directory until the file is closed.
 pub fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join("lock");
-    let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .open(&path);
     let file = file.map_err(|error| Failure::io(&path, &error))?;
     if file.try_lock().is_err() {
         let message = format!("another zg dev or server is running in {}", dir.display());
-        return Err(
-            Failure::new(ErrorCode::InUse, message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display()))
-        );
+        return Err(Failure::new(ErrorCode::InUse, message)
+            .hint(format!("To use it, set ZG_CLUSTER={}", dir.display())));
     }
     Ok(file)
 }
@@ -103,7 +119,12 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let write = || -> io::Result<()> {
         let mut fresh = path.as_os_str().to_owned();
         fresh.push(".new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&fresh)?;
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&fresh)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&fresh, path)
@@ -122,12 +143,18 @@ mod tests {
         let refused = |dir: &Path| format!("{:?}", open_kept(dir).unwrap_err());
         assert!(refused(dir.path()).contains("is not empty"));
         assert!(refused(&dir.path().join("thesis.tex")).contains("thesis.tex is not a directory"));
-        assert!(format!("{:?}", check_path_length(&dir.path().join("x".repeat(90)))).contains("too long"));
+        assert!(
+            format!("{:?}", check_path_length(&dir.path().join("x".repeat(90))))
+                .contains("too long")
+        );
     }
 
     #[test]
     fn a_full_disk_is_refused_with_the_free_and_the_needed_space() {
-        let message = format!("{:?}", check_free_bytes(Path::new("/small"), 60 << 20).unwrap_err());
+        let message = format!(
+            "{:?}",
+            check_free_bytes(Path::new("/small"), 60 << 20).unwrap_err()
+        );
         for word in ["/small", "60 MiB", "160 MiB", "--dir"] {
             assert!(message.contains(word), "'{word}' is missing: {message}");
         }

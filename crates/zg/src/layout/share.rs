@@ -24,12 +24,18 @@ pub struct MachineShare {
 /// Returns a share of this machine for each worker.
 pub fn of_this_machine(workers: usize, pretence: Pretence) -> Vec<MachineShare> {
     let usable = sched_getaffinity(None).ok();
-    let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| usable.map_or(*cpu == 0, |usable| usable.is_set(*cpu)));
+    let cpus =
+        (0..CpuSet::MAX_CPU).filter(|cpu| usable.map_or(*cpu == 0, |usable| usable.is_set(*cpu)));
     // A control group may allow less time than its CPUs have.
     let count = std::thread::available_parallelism().map_or(1, usize::from);
     let cpus: Vec<u32> = cpus.take(count).map(|cpu| cpu as u32).collect();
     let machine = rustix::system::sysinfo();
-    divide(&cpus, machine.totalram * u64::from(machine.mem_unit), workers, pretence)
+    divide(
+        &cpus,
+        machine.totalram * u64::from(machine.mem_unit),
+        workers,
+        pretence,
+    )
 }
 
 /// Each worker gets at least one CPU, so workers share CPUs if there are more workers than CPUs.
@@ -39,7 +45,11 @@ fn divide(cpus: &[u32], memory: u64, workers: usize, pretence: Pretence) -> Vec<
         let own = (cpus.len() / workers + usize::from(worker < cpus.len() % workers)).max(1);
         let slots = pretence.cpus.unwrap_or(own as u32);
         let cpus = next.by_ref().take(cpus.len().min(slots as usize)).collect();
-        MachineShare { cpus, slots, memory: pretence.memory.unwrap_or(memory / workers as u64) }
+        MachineShare {
+            cpus,
+            slots,
+            memory: pretence.memory.unwrap_or(memory / workers as u64),
+        }
     };
     (0..workers).map(share).collect()
 }
@@ -49,9 +59,24 @@ mod tests {
     use super::*;
 
     fn cpus(count: u32, workers: usize, pretended: Option<u32>) -> Vec<(Vec<u32>, u32)> {
-        let shares = divide(&Vec::from_iter(0..count), 600, workers, Pretence { cpus: pretended, memory: None });
-        assert!(shares.iter().all(|share| share.memory == 600 / workers as u64));
-        shares.into_iter().map(|share| (share.cpus, share.slots)).collect()
+        let shares = divide(
+            &Vec::from_iter(0..count),
+            600,
+            workers,
+            Pretence {
+                cpus: pretended,
+                memory: None,
+            },
+        );
+        assert!(
+            shares
+                .iter()
+                .all(|share| share.memory == 600 / workers as u64)
+        );
+        shares
+            .into_iter()
+            .map(|share| (share.cpus, share.slots))
+            .collect()
     }
 
     #[test]

@@ -13,8 +13,17 @@ use super::table::{CommandSpec, Operation};
 const TOKEN_CONTRACT: &str = "zgtoken";
 
 /// The arguments of lists and views that name an account.
-const ACCOUNT_FILTERS: [&str; 9] =
-    ["to", "account", "owner", "researcher", "worker", "dispatcher", "customer", "client", "tester"];
+const ACCOUNT_FILTERS: [&str; 9] = [
+    "to",
+    "account",
+    "owner",
+    "researcher",
+    "worker",
+    "dispatcher",
+    "customer",
+    "client",
+    "tester",
+];
 
 /// Stands for an empty list of roles.
 const NO_ROLE: &str = "none";
@@ -32,9 +41,13 @@ enum ArgumentDefault {
 
 fn common_default(name: &str) -> ArgumentDefault {
     match name {
-        "account" | "from" | "issuer" | "owner" | "researcher" | "funder" | "fundaccount" => ArgumentDefault::Signer,
+        "account" | "from" | "issuer" | "owner" | "researcher" | "funder" | "fundaccount" => {
+            ArgumentDefault::Signer
+        }
         "contract" | "tokencontract" => ArgumentDefault::Fixed(TOKEN_CONTRACT),
-        "tid" | "customer_tid" | "signature" | "customer_signature" | "sequence" => ArgumentDefault::Computed,
+        "tid" | "customer_tid" | "signature" | "customer_signature" | "sequence" => {
+            ArgumentDefault::Computed
+        }
         _ => ArgumentDefault::None,
     }
 }
@@ -44,7 +57,10 @@ fn id(name: &str) -> String {
     match name {
         "json" | "content" => "FILE".to_owned(),
         "file" => "STORED".to_owned(),
-        _ => name.trim_start_matches("global_").trim_end_matches("_id").to_uppercase(),
+        _ => name
+            .trim_start_matches("global_")
+            .trim_end_matches("_id")
+            .to_uppercase(),
     }
 }
 
@@ -52,7 +68,9 @@ impl CommandSpec {
     /// Returns the default of an argument. Positional arguments of an action and filters of a list have none.
     fn default_of(&self, name: &str) -> ArgumentDefault {
         match self.operation {
-            Operation::List(..) | Operation::Quote if !self.is_in_path(name) => ArgumentDefault::None,
+            Operation::List(..) | Operation::Quote if !self.is_in_path(name) => {
+                ArgumentDefault::None
+            }
             // Without a researcher, a run is free.
             Operation::Act(ledger::Kind::RunTask) => ArgumentDefault::None,
             _ if self.position(name).is_some() => ArgumentDefault::None,
@@ -65,7 +83,9 @@ impl CommandSpec {
     }
 
     fn position(&self, name: &str) -> Option<usize> {
-        self.positional.split_whitespace().position(|positional| positional == name)
+        self.positional
+            .split_whitespace()
+            .position(|positional| positional == name)
     }
 
     fn is_positional(&self, name: &str) -> bool {
@@ -75,9 +95,12 @@ impl CommandSpec {
 
     /// True if the command signs something, or if an argument defaults to the signing account.
     pub fn has_signer(&self) -> bool {
-        let is_signer = |(name, _): &ActionField| matches!(self.default_of(name), ArgumentDefault::Signer);
-        matches!(self.operation, Operation::Act(_) | Operation::Meet | Operation::Quote)
-            || self.arguments().iter().any(is_signer)
+        let is_signer =
+            |(name, _): &ActionField| matches!(self.default_of(name), ArgumentDefault::Signer);
+        matches!(
+            self.operation,
+            Operation::Act(_) | Operation::Meet | Operation::Quote
+        ) || self.arguments().iter().any(is_signer)
     }
 
     pub fn args(&self) -> Vec<Arg> {
@@ -96,19 +119,28 @@ impl CommandSpec {
             ArgumentDefault::Computed | ArgumentDefault::None => {}
         }
         let arg = Arg::new(id(name)).help(help).required(is_required);
-        let arg = if self.is_positional(name) { arg } else { arg.long(name.replace('_', "-")) };
+        let arg = if self.is_positional(name) {
+            arg
+        } else {
+            arg.long(name.replace('_', "-"))
+        };
         match of {
             Type::Flag => arg.action(ArgAction::SetTrue),
-            Type::Word(words) => arg.value_parser(PossibleValuesParser::new(*words)).ignore_case(true),
+            Type::Word(words) => arg
+                .value_parser(PossibleValuesParser::new(*words))
+                .ignore_case(true),
             Type::Roles if self.is_positional(name) => {
                 let words = ROLES.into_iter().chain([NO_ROLE]);
-                arg.value_parser(PossibleValuesParser::new(words)).value_delimiter(',').num_args(1..)
+                arg.value_parser(PossibleValuesParser::new(words))
+                    .value_delimiter(',')
+                    .num_args(1..)
             }
             Type::Roles => arg.value_parser(ROLES).value_delimiter(','),
             // The words of a command may contain commas and begin with '-'.
-            Type::List(_) if self.is_positional(name) => {
-                arg.num_args(1..).trailing_var_arg(true).allow_hyphen_values(true)
-            }
+            Type::List(_) if self.is_positional(name) => arg
+                .num_args(1..)
+                .trailing_var_arg(true)
+                .allow_hyphen_values(true),
             Type::List(_) => arg.value_delimiter(','),
             Type::Pairs => arg.value_name("NAME=VALUE").action(ArgAction::Append),
             _ => arg,
@@ -131,7 +163,10 @@ impl CommandSpec {
                 };
                 Value::Object(pairs.map(pair).collect())
             }),
-            _ => matches.get_one::<String>(&id(name)).map(String::as_str).map(Value::from),
+            _ => matches
+                .get_one::<String>(&id(name))
+                .map(String::as_str)
+                .map(Value::from),
         };
         let default = |name| match self.default_of(name) {
             ArgumentDefault::Signer => Some(signer.into()),
@@ -140,9 +175,17 @@ impl CommandSpec {
         };
         let mut values = Map::new();
         for field in &self.arguments() {
-            let Some(mut value) = given(field).or_else(|| default(field.0)) else { continue };
-            let is_name = matches!(field.1, Type::Name | Type::Optional(Type::Name) | Type::List(Type::Name));
-            if is_name || ACCOUNT_FILTERS.contains(&field.0) && !matches!(self.operation, Operation::Act(_)) {
+            let Some(mut value) = given(field).or_else(|| default(field.0)) else {
+                continue;
+            };
+            let is_name = matches!(
+                field.1,
+                Type::Name | Type::Optional(Type::Name) | Type::List(Type::Name)
+            );
+            if is_name
+                || ACCOUNT_FILTERS.contains(&field.0)
+                    && !matches!(self.operation, Operation::Act(_))
+            {
                 replace_user_names(&mut value);
             }
             values.insert(field.0.to_owned(), value);

@@ -29,7 +29,9 @@ impl LetterText<'_> {
     fn json(self, agreement: &str) -> Value {
         match self {
             Self::EndpointRequest => json!({ "agreement": agreement, "kind": "ip_request" }),
-            Self::Endpoint(endpoint) => json!({ "agreement": agreement, "endpoint": endpoint, "kind": "endpoint" }),
+            Self::Endpoint(endpoint) => {
+                json!({ "agreement": agreement, "endpoint": endpoint, "kind": "endpoint" })
+            }
         }
     }
 }
@@ -64,33 +66,56 @@ impl SigningAccount {
         let to = public_key_of(to)?;
         let topic = agreement.strip_prefix("0x").and_then(from_hex);
         let payload = seal(&mut OsRng, &to, text.json(agreement).to_string().as_bytes());
-        let invalid =
-            || Rejection::new("field_invalid", format!("invalid public key {} or agreement '{agreement}'", hex(&to)));
+        let invalid = || {
+            Rejection::new(
+                "field_invalid",
+                format!("invalid public key {} or agreement '{agreement}'", hex(&to)),
+            )
+        };
         let (topic, payload) = topic.zip(payload).ok_or_else(invalid)?;
-        Ok(Draft { from: self.name, to, topic, ttl: TTL, payload: &payload }.sign(cluster, &self.secret))
+        Ok(Draft {
+            from: self.name,
+            to,
+            topic,
+            ttl: TTL,
+            payload: &payload,
+        }
+        .sign(cluster, &self.secret))
     }
 
     /// The letters that this account has received about an agreement, newest last.
-    pub fn letters(&self, connection: &mut Connection, agreement: &str) -> Result<Vec<ReceivedLetter>, Failure> {
+    pub fn letters(
+        &self,
+        connection: &mut Connection,
+        agreement: &str,
+    ) -> Result<Vec<ReceivedLetter>, Failure> {
         let own = hex(&action::public_key(&self.secret));
-        let mut rows = connection.view_all(&format!("market/mailbox?to={own}&topic={agreement}"))?;
+        let mut rows =
+            connection.view_all(&format!("market/mailbox?to={own}&topic={agreement}"))?;
         rows.sort_by_key(|row| row["expires"].as_u64());
         let read = |row: &Value| {
             let payload = open(&self.secret, &from_base64(row["payload"].as_str()?)?)?;
             let json: Value = serde_json::from_slice(&payload).ok()?;
             // The sealed text could have been replayed from a letter about another agreement.
-            (json["agreement"] == agreement).then(|| ReceivedLetter { from: plain(&row["from"]), json })
+            (json["agreement"] == agreement).then(|| ReceivedLetter {
+                from: plain(&row["from"]),
+                json,
+            })
         };
         Ok(rows.iter().filter_map(read).collect())
     }
 }
 
 fn seal(random: &mut impl CryptoRngCore, to: &PublicKey, text: &[u8]) -> Option<Vec<u8>> {
-    crypto_box::PublicKey::from(mailbox::sealing_key(to)?).seal(random, text).ok()
+    crypto_box::PublicKey::from(mailbox::sealing_key(to)?)
+        .seal(random, text)
+        .ok()
 }
 
 fn open(secret: &Secret, sealed: &[u8]) -> Option<Vec<u8>> {
-    crypto_box::SecretKey::from(mailbox::opening_key(secret)).unseal(sealed).ok()
+    crypto_box::SecretKey::from(mailbox::opening_key(secret))
+        .unseal(sealed)
+        .ok()
 }
 
 #[cfg(test)]
@@ -125,8 +150,14 @@ mod tests {
 
     #[test]
     fn sealing_matches_vector_h9_of_the_specification() {
-        let text = r#"{"agreement":"0xe703775d0ecd2094821d47f4859c7a92ec7b4009","kind":"ip_request"}"#;
-        assert_eq!(LetterText::EndpointRequest.json("0xe703775d0ecd2094821d47f4859c7a92ec7b4009").to_string(), text);
+        let text =
+            r#"{"agreement":"0xe703775d0ecd2094821d47f4859c7a92ec7b4009","kind":"ip_request"}"#;
+        assert_eq!(
+            LetterText::EndpointRequest
+                .json("0xe703775d0ecd2094821d47f4859c7a92ec7b4009")
+                .to_string(),
+            text
+        );
         let sealed = seal(&mut Nines, &action::public_key(&[3; 32]), text.as_bytes()).unwrap();
         assert_eq!(
             hex(&sealed),

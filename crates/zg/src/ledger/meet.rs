@@ -38,7 +38,9 @@ pub fn meet(context: &Context, name: Name, arguments: &Map<String, Value>) -> Co
 }
 
 fn agreement_view(connection: &mut Connection, agreement: &str) -> Result<Value, Failure> {
-    Ok(connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body)
+    Ok(connection
+        .view(&format!("market/agreements/{}", escaped(agreement)))?
+        .body)
 }
 
 fn workers(agreement: &Value) -> &[Value] {
@@ -51,9 +53,18 @@ pub fn endpoint_requests(
     account: &SigningAccount,
     agreement: &str,
 ) -> Result<Vec<Vec<u8>>, Failure> {
-    let (cluster, view) = (connection.ledger_uuid()?, agreement_view(connection, agreement)?);
-    let request =
-        |worker: &Value| account.letter(cluster, &plain(&worker["pubkey"]), agreement, LetterText::EndpointRequest);
+    let (cluster, view) = (
+        connection.ledger_uuid()?,
+        agreement_view(connection, agreement)?,
+    );
+    let request = |worker: &Value| {
+        account.letter(
+            cluster,
+            &plain(&worker["pubkey"]),
+            agreement,
+            LetterText::EndpointRequest,
+        )
+    };
     workers(&view).iter().map(request).collect()
 }
 
@@ -75,14 +86,25 @@ fn find_workers(
     let mut view = agreement_view(connection, agreement)?;
     let client = plain(&view["client"]);
     if client != account.name.to_string() {
-        let message = format!("this agreement belongs to {client}, not to {}", account.name);
-        return Err(Failure::new(ErrorCode::NotAuthorized, message).hint(format!("Sign as its client: --as {client}")));
+        let message = format!(
+            "this agreement belongs to {client}, not to {}",
+            account.name
+        );
+        return Err(Failure::new(ErrorCode::NotAuthorized, message)
+            .hint(format!("Sign as its client: --as {client}")));
     }
-    let is_waiting = |view: &Value| view["state"] != "SETTLED" && workers(view).iter().any(|it| it["endpoint"] == "");
+    let is_waiting = |view: &Value| {
+        view["state"] != "SETTLED" && workers(view).iter().any(|it| it["endpoint"] == "")
+    };
     if is_waiting(&view) {
-        let missing = workers(&view).iter().filter(|it| it["endpoint"] == "").map(|it| plain(&it["account"]));
+        let missing = workers(&view)
+            .iter()
+            .filter(|it| it["endpoint"] == "")
+            .map(|it| plain(&it["account"]));
         let missing = missing.collect::<Vec<_>>().join(", ");
-        context.output.note(&format!("waiting for {missing} to run: zg ledger market meet --endpoint tcp://ADDRESS"));
+        context.output.note(&format!(
+            "waiting for {missing} to run: zg ledger market meet --endpoint tcp://ADDRESS"
+        ));
         let requests = endpoint_requests(connection, account, agreement)?;
         for _ in 0..ANSWER_POLLS_MAX {
             send(connection, &requests)?;
@@ -95,21 +117,31 @@ fn find_workers(
     }
     let letters = account.letters(connection, agreement)?;
     let endpoint = |worker: &Value| {
-        let answers = letters.iter().rev().filter(|letter| worker["account"] == letter.from.as_str());
+        let answers = letters
+            .iter()
+            .rev()
+            .filter(|letter| worker["account"] == letter.from.as_str());
         let answers = answers.filter_map(|letter| match letter.text()? {
             LetterText::Endpoint(endpoint) => Some(endpoint),
             LetterText::EndpointRequest => None,
         });
         // Letters expire, so fall back to the endpoint in the worker's acknowledgement, which is empty if the worker
         // never answered.
-        let endpoint = answers.chain(worker["endpoint"].as_str()).find(|endpoint| !endpoint.is_empty());
+        let endpoint = answers
+            .chain(worker["endpoint"].as_str())
+            .find(|endpoint| !endpoint.is_empty());
         json!({ "account": worker["account"], "endpoint": endpoint })
     };
     let endpoints: Vec<Value> = workers(&view).iter().map(endpoint).collect();
-    context.output.value("workers", endpoints.clone().into(), || {
-        json_text::table(&context.output, &["account", "endpoint"], &endpoints)
-    });
-    Ok(endpoints.iter().all(|worker| worker["endpoint"].is_null()).into())
+    context
+        .output
+        .value("workers", endpoints.clone().into(), || {
+            json_text::table(&context.output, &["account", "endpoint"], &endpoints)
+        });
+    Ok(endpoints
+        .iter()
+        .all(|worker| worker["endpoint"].is_null())
+        .into())
 }
 
 /// Waits for a client, sends it the endpoint of this worker, and acknowledges the agreement.
@@ -126,7 +158,9 @@ fn serve(
     for _ in 0..REQUEST_POLLS_MAX {
         let letters = account.letters(connection, &agreement)?;
         let is_request = |text| text == Some(LetterText::EndpointRequest);
-        let is_requested = letters.iter().any(|letter| letter.from == client && is_request(letter.text()));
+        let is_requested = letters
+            .iter()
+            .any(|letter| letter.from == client && is_request(letter.text()));
         if is_requested || !can_answer(&view, account.name) {
             break;
         }
@@ -138,14 +172,24 @@ fn serve(
     let pubkey = plain(&view["client_pubkey"]);
     let answer = account.letter(cluster, &pubkey, &agreement, LetterText::Endpoint(endpoint))?;
     send(connection, &[answer])?;
-    let port = endpoint.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).unwrap_or(0);
-    let arguments = json!({ "agreement": agreement, "endpoint": endpoint, "dtport": port, "port": port });
+    let port = endpoint
+        .rsplit(':')
+        .next()
+        .and_then(|port| port.parse::<u16>().ok())
+        .unwrap_or(0);
+    let arguments =
+        json!({ "agreement": agreement, "endpoint": endpoint, "dtport": port, "port": port });
     let arguments = arguments.as_object().cloned().unwrap_or_default();
-    account.act(connection, Kind::Acknowledge, arguments)?.outcome?;
+    account
+        .act(connection, Kind::Acknowledge, arguments)?
+        .outcome?;
     let value = json!({ "address": agreement, "client": client, "endpoint": endpoint });
-    context
-        .output
-        .value("agreement", value, || format!("{} serves {client} at {endpoint}, agreement {agreement}", account.name));
+    context.output.value("agreement", value, || {
+        format!(
+            "{} serves {client} at {endpoint}, agreement {agreement}",
+            account.name
+        )
+    });
     Ok(0)
 }
 
@@ -164,6 +208,7 @@ fn wait_for_agreement(connection: &mut Connection, worker: Name) -> Result<Strin
 
 /// True if the worker has not sent its endpoint yet, and the agreement is not settled.
 fn can_answer(agreement: &Value, worker: Name) -> bool {
-    let is_open = |assigned: &Value| assigned["account"] == worker.to_string() && assigned["endpoint"] == "";
+    let is_open =
+        |assigned: &Value| assigned["account"] == worker.to_string() && assigned["endpoint"] == "";
     agreement["state"] != "SETTLED" && workers(agreement).iter().any(is_open)
 }

@@ -24,12 +24,21 @@ impl SigningAccount {
     pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
         let dir = connection.cluster().dir.clone();
         if name == name_in_ledger(connection.own_account()?) {
-            let account = Self { name, secret: key::make(&dir, name)? };
-            if account.own_key(connection)?.is_none_or(|key| key["login"].is_null()) {
+            let account = Self {
+                name,
+                secret: key::make(&dir, name)?,
+            };
+            if account
+                .own_key(connection)?
+                .is_none_or(|key| key["login"].is_null())
+            {
                 super::register(connection, name, Map::new())?;
             }
         }
-        Ok(Self { name, secret: key::load(&dir, name)? })
+        Ok(Self {
+            name,
+            secret: key::load(&dir, name)?,
+        })
     }
 
     /// The ledger's record of this key; `None` if it cannot sign for the account.
@@ -39,7 +48,12 @@ impl SigningAccount {
             view => view?.body,
         };
         let pubkey = hex(&action::public_key(&self.secret));
-        Ok(info["keys"].as_array().into_iter().flatten().find(|key| key["pubkey"] == pubkey.as_str()).cloned())
+        Ok(info["keys"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|key| key["pubkey"] == pubkey.as_str())
+            .cloned())
     }
 
     /// Fills in the computed arguments, signs the action and sends it to the ledger.
@@ -50,13 +64,19 @@ impl SigningAccount {
         mut arguments: Map<String, Value>,
     ) -> Result<Reply, Failure> {
         read_files(&mut arguments)?;
-        if let Some(job) = arguments.get_mut("job").filter(|job| from_uuid(&plain(job)).is_none()) {
+        if let Some(job) = arguments
+            .get_mut("job")
+            .filter(|job| from_uuid(&plain(job)).is_none())
+        {
             *job = connection.job(&plain(job))?.job.to_string().into();
         }
         add_decimals(connection, kind, &mut arguments);
         self.sign_arguments(connection, kind, &mut arguments)?;
         let body = encode(kind, &arguments)?;
-        let last_nonce = self.own_key(connection)?.and_then(|key| plain(&key["last_nonce"]).parse().ok()).unwrap_or(0);
+        let last_nonce = self
+            .own_key(connection)?
+            .and_then(|key| plain(&key["last_nonce"]).parse().ok())
+            .unwrap_or(0);
         Ok(connection.sign(self.name, &self.secret, kind, &body, last_nonce)?)
     }
 
@@ -88,30 +108,63 @@ impl SigningAccount {
             return Ok(());
         }
         let reservation = match arguments.get("reservation_id") {
-            Some(id) => connection.view(&format!("reservations/{}", escaped(&plain(id))))?.body,
+            Some(id) => {
+                connection
+                    .view(&format!("reservations/{}", escaped(&plain(id))))?
+                    .body
+            }
             None => Value::Null,
         };
         let text = signed_text(kind, arguments, &reservation);
-        arguments.insert(signature.into(), hex(&action::signature(&self.secret, text.as_bytes())).into());
+        arguments.insert(
+            signature.into(),
+            hex(&action::signature(&self.secret, text.as_bytes())).into(),
+        );
         Ok(())
     }
 }
 
 /// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is wrong with them.
 fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<String, Value>) {
-    let contract = ["contract", "tokencontract"].iter().find_map(|name| arguments.get(*name));
+    let contract = ["contract", "tokencontract"]
+        .iter()
+        .find_map(|name| arguments.get(*name));
     let contract = contract.map_or_else(|| MarketRules::default().token.0.to_string(), plain);
-    let amounts = kind.action().arguments.iter().filter(|(_, of)| *of == Type::Asset && kind != Kind::CreateToken);
+    let amounts = kind
+        .action()
+        .arguments
+        .iter()
+        .filter(|(_, of)| *of == Type::Asset && kind != Kind::CreateToken);
     for (name, _) in amounts {
-        let Some(Value::String(text)) = arguments.get_mut(*name) else { continue };
-        let Ok(amount) = text.parse::<Asset>() else { continue };
-        let Some((number, letters)) = text.split_once(' ') else { continue };
-        let token = connection.view(&format!("tokens/{}/{}", escaped(&contract), escaped(letters))).ok();
+        let Some(Value::String(text)) = arguments.get_mut(*name) else {
+            continue;
+        };
+        let Ok(amount) = text.parse::<Asset>() else {
+            continue;
+        };
+        let Some((number, letters)) = text.split_once(' ') else {
+            continue;
+        };
+        let token = connection
+            .view(&format!(
+                "tokens/{}/{}",
+                escaped(&contract),
+                escaped(letters)
+            ))
+            .ok();
         // The market's token is created by its first issue.
-        let known = token.and_then(|token| Some(plain(&token.body["supply"]).parse::<Asset>().ok()?.symbol));
-        let symbol = known.or(Some(Symbol::MONEY).filter(|money| money.code() == amount.symbol.code()));
-        let missing = symbol.map_or(0, |symbol| symbol.precision().saturating_sub(amount.symbol.precision()));
-        let point = if missing > 0 && !number.contains('.') { "." } else { "" };
+        let known = token
+            .and_then(|token| Some(plain(&token.body["supply"]).parse::<Asset>().ok()?.symbol));
+        let symbol =
+            known.or(Some(Symbol::MONEY).filter(|money| money.code() == amount.symbol.code()));
+        let missing = symbol.map_or(0, |symbol| {
+            symbol.precision().saturating_sub(amount.symbol.precision())
+        });
+        let point = if missing > 0 && !number.contains('.') {
+            "."
+        } else {
+            ""
+        };
         *text = format!("{number}{point}{} {letters}", "0".repeat(missing));
     }
 }
@@ -126,7 +179,11 @@ fn signed_text(kind: Kind, arguments: &Map<String, Value>, reservation: &Value) 
         Kind::SignDelete => format!("{id}{json}delete{}", argument("tid")),
         Kind::SignCustomer => json,
         Kind::SetResult => {
-            let state = if argument("state").eq_ignore_ascii_case("OK") { '\u{1}' } else { '\0' };
+            let state = if argument("state").eq_ignore_ascii_case("OK") {
+                '\u{1}'
+            } else {
+                '\0'
+            };
             format!("{state}{}{}", argument("message"), argument("data_json"))
         }
         _ => argument("json"),
@@ -146,9 +203,12 @@ fn read_files(arguments: &mut Map<String, Value>) -> Result<(), Failure> {
         arguments.insert("json".into(), canonical_json(&order.to_string())?.into());
     } else if let Some(json) = arguments.get_mut("json") {
         let path = plain(json);
-        let text = String::from_utf8(read(&path)?).map_err(|_| Failure::usage(format!("{path} is not UTF-8 text")))?;
+        let text = String::from_utf8(read(&path)?)
+            .map_err(|_| Failure::usage(format!("{path} is not UTF-8 text")))?;
         // Canonicalize the JSON: the ledger detects repeated orders by comparing their bytes.
-        *json = canonical_json(text.trim()).map_err(|why| Failure::from(why).exit(2))?.into();
+        *json = canonical_json(text.trim())
+            .map_err(|why| Failure::from(why).exit(2))?
+            .into();
     }
     Ok(())
 }
@@ -173,14 +233,45 @@ mod tests {
     fn signatures_match_vectors_r1_to_r5_of_the_specification() {
         let json = r#"{"description":"demo","expiration_provisioning":1700000600,"expiration_reservation":1700003600,"signing_request_delete":{"quorum_min":1,"signers":[42]},"signing_request_provision":{"quorum_min":1,"signers":[42]},"volumes":[{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}]}"#;
         let reservation = json!({ "id": 7, "json": json });
-        let result = json!({"state":"OK","message":"deployed","data_json":"{\"path\":\"/vol/7-1\"}"});
+        let result =
+            json!({"state":"OK","message":"deployed","data_json":"{\"path\":\"/vol/7-1\"}"});
         for (n, kind, arguments, signature) in [
-            (41, Kind::RegisterReservation, json!({ "json": json }), "c6e0f751fd65813330b781016ea5dabc"),
-            (41, Kind::SignCustomer, json!({}), "c6e0f751fd65813330b781016ea5dabc"),
-            (42, Kind::SignProvision, json!({"tid":42}), "41e0522408e7b71ff2d1a12d18dbf236"),
-            (43, Kind::SignFarmer, json!({"tid":43}), "d396af15cfb80c37d660b442b714428d"),
-            (42, Kind::SignDelete, json!({"tid":"42"}), "3a5c83500b837af3e84e7a8ac2af3c4f"),
-            (44, Kind::SetResult, result, "38c1eec5755079611c88d1c78b271d14"),
+            (
+                41,
+                Kind::RegisterReservation,
+                json!({ "json": json }),
+                "c6e0f751fd65813330b781016ea5dabc",
+            ),
+            (
+                41,
+                Kind::SignCustomer,
+                json!({}),
+                "c6e0f751fd65813330b781016ea5dabc",
+            ),
+            (
+                42,
+                Kind::SignProvision,
+                json!({"tid":42}),
+                "41e0522408e7b71ff2d1a12d18dbf236",
+            ),
+            (
+                43,
+                Kind::SignFarmer,
+                json!({"tid":43}),
+                "d396af15cfb80c37d660b442b714428d",
+            ),
+            (
+                42,
+                Kind::SignDelete,
+                json!({"tid":"42"}),
+                "3a5c83500b837af3e84e7a8ac2af3c4f",
+            ),
+            (
+                44,
+                Kind::SetResult,
+                result,
+                "38c1eec5755079611c88d1c78b271d14",
+            ),
         ] {
             let text = signed_text(kind, arguments.as_object().unwrap(), &reservation);
             let signed = hex(&action::signature(&[n; 32], text.as_bytes()));

@@ -44,18 +44,24 @@ impl CommandSpec {
         match self.operation {
             Operation::OpenAccount => {
                 let arguments = Kind::RegisterAccount.action().arguments.iter();
-                arguments.filter(|(name, _)| !["pubkey", "roles"].contains(name)).copied().collect()
+                arguments
+                    .filter(|(name, _)| !["pubkey", "roles"].contains(name))
+                    .copied()
+                    .collect()
             }
             Operation::Act(kind) => kind.action().arguments.to_vec(),
             Operation::Meet => vec![("agreement", TEXT), ("endpoint", TEXT)],
             Operation::Quote => {
-                let filters = ["redundancy", "max_price", "app_type", "workers"].map(|name| (name, TEXT));
+                let filters =
+                    ["redundancy", "max_price", "app_type", "workers"].map(|name| (name, TEXT));
                 [("length", Type::U64)].into_iter().chain(filters).collect()
             }
             Show(_) => self.path_arguments().collect(),
             List(_, filters, _) => {
                 let filter = |name| (name, if name == "idle" { Type::Flag } else { TEXT });
-                self.path_arguments().chain(filters.split_whitespace().map(filter)).collect()
+                self.path_arguments()
+                    .chain(filters.split_whitespace().map(filter))
+                    .collect()
             }
         }
     }
@@ -66,16 +72,34 @@ impl CommandSpec {
             Show(path) | List(path, ..) => path,
             Operation::OpenAccount | Operation::Act(_) | Operation::Meet | Operation::Quote => "",
         };
-        path.split('{').skip(1).filter_map(|part| part.split_once('}')).map(|(name, _)| (name, Type::Text))
+        path.split('{')
+            .skip(1)
+            .filter_map(|part| part.split_once('}'))
+            .map(|(name, _)| (name, Type::Text))
     }
 }
 
-const fn act(name: &'static str, kind: Kind, positional: &'static str, about: &'static str) -> CommandSpec {
-    CommandSpec { name, operation: Operation::Act(kind), positional, about }
+const fn act(
+    name: &'static str,
+    kind: Kind,
+    positional: &'static str,
+    about: &'static str,
+) -> CommandSpec {
+    CommandSpec {
+        name,
+        operation: Operation::Act(kind),
+        positional,
+        about,
+    }
 }
 
 const fn view(name: &'static str, operation: Operation, about: &'static str) -> CommandSpec {
-    CommandSpec { name, operation, positional: "", about }
+    CommandSpec {
+        name,
+        operation,
+        positional: "",
+        about,
+    }
 }
 
 const TEXT: Type = Type::Optional(&Type::Text);

@@ -51,7 +51,11 @@ pub(super) struct FolderFiles<'a> {
 
 /// The rules for a directory that an option names.
 pub(super) fn explicit_rules() -> WalkRules<'static> {
-    WalkRules { ignore_files: &[ZG_IGNORE], links: LinkRule::FollowLeaving(&[]), ..WalkRules::default() }
+    WalkRules {
+        ignore_files: &[ZG_IGNORE],
+        links: LinkRule::FollowLeaving(&[]),
+        ..WalkRules::default()
+    }
 }
 
 /// True for the directory of a cluster, which has secret keys.
@@ -72,9 +76,20 @@ pub(super) fn add_sources(
     size_max: Option<u64>,
     is_package: bool,
 ) -> Result<WalkReport, Failure> {
-    let exclude: Vec<String> = BUILD_PRODUCTS.iter().filter(|_| is_package).map(ToString::to_string).collect();
+    let exclude: Vec<String> = BUILD_PRODUCTS
+        .iter()
+        .filter(|_| is_package)
+        .map(ToString::to_string)
+        .collect();
     let (ignore_files, skips) = (&[GIT_IGNORE, ZG_IGNORE][..], Some(skips));
-    let rules = WalkRules { ignore_files, exclude: &exclude, skips, is_lenient: true, size_max, ..explicit_rules() };
+    let rules = WalkRules {
+        ignore_files,
+        exclude: &exclude,
+        skips,
+        is_lenient: true,
+        size_max,
+        ..explicit_rules()
+    };
     Ok(set.add(to, source, &rules)?)
 }
 
@@ -87,16 +102,37 @@ impl<'a> FolderFiles<'a> {
     ) -> Self {
         let (set, report, skipped) = Default::default();
         let results = ResultDirectories::open();
-        Self { here, chunks, named, options, results, set, title: None, is_whole: false, report, skipped, note: None }
+        Self {
+            here,
+            chunks,
+            named,
+            options,
+            results,
+            set,
+            title: None,
+            is_whole: false,
+            report,
+            skipped,
+            note: None,
+        }
     }
 
     pub(super) fn add_all(&mut self, extent: Extent, has_editables: bool) -> Result<(), Failure> {
         let places = self.input_places(extent)?;
         let mut named: BTreeSet<PathBuf> = self.named.program_inside.iter().cloned().collect();
         if extent != Extent::Nothing {
-            named.extend(self.named.inside.iter().filter(|path| !self.is_in_cluster(path)).cloned());
+            named.extend(
+                self.named
+                    .inside
+                    .iter()
+                    .filter(|path| !self.is_in_cluster(path))
+                    .cloned(),
+            );
             // These are added below whatever their size, so they do not count here.
-            let later = named.iter().chain(places.iter().map(|(to, _)| to)).chain(&self.options.stored);
+            let later = named
+                .iter()
+                .chain(places.iter().map(|(to, _)| to))
+                .chain(&self.options.stored);
             let later: BTreeSet<&PathBuf> = later.filter(|path| !path.is_symlink()).collect();
             self.add_folder(extent, &later, has_editables)?;
         }
@@ -112,15 +148,28 @@ impl<'a> FolderFiles<'a> {
             self.add_input(&to, source)?;
         }
         // As without a folder, the command finds an input by its name.
-        for input in self.options.inputs.iter().filter(|input| self.named.bare.contains(input.to.as_os_str())) {
+        for input in self
+            .options
+            .inputs
+            .iter()
+            .filter(|input| self.named.bare.contains(input.to.as_os_str()))
+        {
             if !self.set.contains(&input.to) && !self.options.stored.contains(&input.to) {
                 self.add_input(&input.to, &input.path)?;
             }
         }
-        for path in self.named.parents.iter().filter(|_| extent != Extent::Nothing) {
+        for path in self
+            .named
+            .parents
+            .iter()
+            .filter(|_| extent != Extent::Nothing)
+        {
             self.set.add_empty(path);
         }
-        self.named.program_inside.iter().for_each(|program| self.set.make_executable(program));
+        self.named
+            .program_inside
+            .iter()
+            .for_each(|program| self.set.make_executable(program));
         Ok(())
     }
 
@@ -134,8 +183,12 @@ impl<'a> FolderFiles<'a> {
     /// The path in the working directory of each `--input`, with its source. In a folder, files keep their paths.
     fn input_places(&self, extent: Extent) -> Result<Vec<(PathBuf, &'a Path)>, Failure> {
         let mut places = Vec::new();
-        let mut taken: Vec<(PathBuf, Option<PathBuf>)> =
-            self.options.stored.iter().map(|to| (to.clone(), None)).collect();
+        let mut taken: Vec<(PathBuf, Option<PathBuf>)> = self
+            .options
+            .stored
+            .iter()
+            .map(|to| (to.clone(), None))
+            .collect();
         for input in &self.options.inputs {
             let to = match self.here.locate(&input.path) {
                 FilePlace::Inside(inner) if input.is_unplaced && extent != Extent::Nothing => inner,
@@ -147,36 +200,61 @@ impl<'a> FolderFiles<'a> {
         }
         taken.sort();
         for pair in taken.windows(2).filter(|pair| pair[0].0 != Path::new("")) {
-            let [(above, source), (to, own)] = pair else { unreachable!("a window has two") };
-            let is_part = |rest: &Path| own.is_some() && source.as_ref().map(|source| source.join(rest)) == *own;
+            let [(above, source), (to, own)] = pair else {
+                unreachable!("a window has two")
+            };
+            let is_part = |rest: &Path| {
+                own.is_some() && source.as_ref().map(|source| source.join(rest)) == *own
+            };
             if to.strip_prefix(above).is_ok_and(|rest| !is_part(rest)) {
-                let hint =
-                    "Give one of them another path with --input SRC:DST, or pass the directory that contains them";
-                return Err(
-                    Failure::usage(SpecError::InputTwice { path: to.display().to_string() }.to_string()).hint(hint)
-                );
+                let hint = "Give one of them another path with --input SRC:DST, or pass the directory that contains them";
+                return Err(Failure::usage(
+                    SpecError::InputTwice {
+                        path: to.display().to_string(),
+                    }
+                    .to_string(),
+                )
+                .hint(hint));
             }
         }
         places.sort();
         Ok(places)
     }
 
-    fn add_folder(&mut self, extent: Extent, later: &BTreeSet<&PathBuf>, has_editables: bool) -> Result<(), Failure> {
+    fn add_folder(
+        &mut self,
+        extent: Extent,
+        later: &BTreeSet<&PathBuf>,
+        has_editables: bool,
+    ) -> Result<(), Failure> {
         let here = &self.here.path;
-        let is_home = std::env::home_dir().and_then(|home| home.canonicalize().ok()).as_ref() == Some(here);
+        let is_home = std::env::home_dir()
+            .and_then(|home| home.canonicalize().ok())
+            .as_ref()
+            == Some(here);
         let reason = match extent {
             Extent::Default if is_home => "is your home directory".to_owned(),
             Extent::Default if here == Path::new("/") => "is the root directory".to_owned(),
             Extent::Default if is_cluster(here) => "has the keys of a cluster".to_owned(),
             _ => {
                 let mut set = FileSet::default();
-                let is_later =
-                    |path: &Path| path.strip_prefix(here).is_ok_and(|inner| later.contains(&inner.to_owned()));
+                let is_later = |path: &Path| {
+                    path.strip_prefix(here)
+                        .is_ok_and(|inner| later.contains(&inner.to_owned()))
+                };
                 let skips = |path: &Path, metadata: &Metadata| {
-                    is_later(path) || self.skips(path, metadata) || self.is_unkeyed(path, metadata, extent)
+                    is_later(path)
+                        || self.skips(path, metadata)
+                        || self.is_unkeyed(path, metadata, extent)
                 };
                 let size_max = (extent == Extent::Default).then_some(DEFAULT_SIZE_MAX);
-                let report = add_sources(&mut set, [Path::new(""), here], &skips, size_max, has_editables)?;
+                let report = add_sources(
+                    &mut set,
+                    [Path::new(""), here],
+                    &skips,
+                    size_max,
+                    has_editables,
+                )?;
                 if !report.is_too_large {
                     self.set = set;
                     self.report = report;
@@ -203,31 +281,45 @@ impl<'a> FolderFiles<'a> {
             self.skipped.borrow_mut().push(path.to_owned());
             return true;
         }
-        let is_of_chunk = !self.chunks.sources.is_empty() && self.chunks.sources.contains(&self.here.locate(path));
+        let is_of_chunk = !self.chunks.sources.is_empty()
+            && self.chunks.sources.contains(&self.here.locate(path));
         is_of_chunk || is_apart(path, metadata)
     }
 
     /// True for an entry that a cached job gets only if its command names it, or a directory above it.
     fn is_unkeyed(&self, path: &Path, metadata: &Metadata, extent: Extent) -> bool {
-        let Some(unkeyed) = &self.options.unkeyed else { return false };
-        let is_named = path.strip_prefix(&self.here.path).is_ok_and(|inner| self.named.has_match(inner));
-        let is_result = || extent == Extent::Default && !self.named.names_all && unkeyed.is_result(path, metadata);
+        let Some(unkeyed) = &self.options.unkeyed else {
+            return false;
+        };
+        let is_named = path
+            .strip_prefix(&self.here.path)
+            .is_ok_and(|inner| self.named.has_match(inner));
+        let is_result = || {
+            extent == Extent::Default && !self.named.names_all && unkeyed.is_result(path, metadata)
+        };
         let is_unkeyed = !is_named && (unkeyed.rows.contains(path) || is_result());
-        self.skipped.borrow_mut().extend(is_unkeyed.then(|| path.to_owned()));
+        self.skipped
+            .borrow_mut()
+            .extend(is_unkeyed.then(|| path.to_owned()));
         is_unkeyed
     }
 
     fn is_in_cluster(&self, path: &Path) -> bool {
-        path.ancestors().any(|above| above != Path::new("") && is_cluster(above))
+        path.ancestors()
+            .any(|above| above != Path::new("") && is_cluster(above))
     }
 
     /// Adds a path that the command names, even if it is ignored.
     fn add_named(&mut self, path: &Path) -> Result<(), Failure> {
         let mut path = path.to_owned();
         if self.set.passes_link(&path) {
-            let real =
-                path.canonicalize().ok().and_then(|real| Some(real.strip_prefix(&self.here.path).ok()?.to_owned()));
-            let Some(real) = real.filter(|real| real != Path::new("")) else { return Ok(()) };
+            let real = path
+                .canonicalize()
+                .ok()
+                .and_then(|real| Some(real.strip_prefix(&self.here.path).ok()?.to_owned()));
+            let Some(real) = real.filter(|real| real != Path::new("")) else {
+                return Ok(());
+            };
             path = real;
         }
         if !path.is_file() && !path.is_dir() {
@@ -235,7 +327,15 @@ impl<'a> FolderFiles<'a> {
         }
         let mut set = std::mem::take(&mut self.set);
         let skips = |path: &Path, metadata: &Metadata| self.skips(path, metadata);
-        let report = set.add(&path, &path, &WalkRules { skips: Some(&skips), is_lenient: true, ..explicit_rules() })?;
+        let report = set.add(
+            &path,
+            &path,
+            &WalkRules {
+                skips: Some(&skips),
+                is_lenient: true,
+                ..explicit_rules()
+            },
+        )?;
         self.set = set;
         self.report.leaving.extend(report.leaving);
         self.report.followed.extend(report.followed);
@@ -251,7 +351,14 @@ impl<'a> FolderFiles<'a> {
         if inner == Path::new("") {
             return Ok(false);
         }
-        Ok(!add_sources(&mut self.set, [inner, inner], &is_apart, Some(DEFAULT_SIZE_MAX), true)?.is_too_large)
+        Ok(!add_sources(
+            &mut self.set,
+            [inner, inner],
+            &is_apart,
+            Some(DEFAULT_SIZE_MAX),
+            true,
+        )?
+        .is_too_large)
     }
 
     /// The remarks about the entries that the folder has here, but not on the workers, and about the opposite surprise.
@@ -260,27 +367,62 @@ impl<'a> FolderFiles<'a> {
         let name = |path: &PathBuf| here.shown(path) + if path.is_dir() { "/" } else { "" };
         let skipped = self.skipped.borrow();
         let (mut left_out, mut named): (BTreeSet<&PathBuf>, BTreeSet<String>) = Default::default();
-        for path in self.report.ignored.iter().chain(&*skipped).chain(&self.report.unfit) {
-            let Ok(inner) = path.strip_prefix(&here.path) else { continue };
-            let below = self.named.inside.range(inner.to_owned()..).take_while(|other| other.starts_with(inner));
+        for path in self
+            .report
+            .ignored
+            .iter()
+            .chain(&*skipped)
+            .chain(&self.report.unfit)
+        {
+            let Ok(inner) = path.strip_prefix(&here.path) else {
+                continue;
+            };
+            let below = self
+                .named
+                .inside
+                .range(inner.to_owned()..)
+                .take_while(|other| other.starts_with(inner));
             named.extend(below.filter(|other| self.set.contains(other)).map(name));
-            let is_input = self.options.inputs.iter().any(|input| path.starts_with(here.absolute(&input.path)));
-            let is_sent = self.named.inside.contains(inner) && self.set.contains(inner) || software.has(path);
+            let is_input = self
+                .options
+                .inputs
+                .iter()
+                .any(|input| path.starts_with(here.absolute(&input.path)));
+            let is_sent =
+                self.named.inside.contains(inner) && self.set.contains(inner) || software.has(path);
             let is_expected = path.ends_with(".git") || path.ends_with("__pycache__");
-            if !is_input && !is_sent && !is_expected && !self.chunks.sources.contains(&here.locate(path)) {
+            if !is_input
+                && !is_sent
+                && !is_expected
+                && !self.chunks.sources.contains(&here.locate(path))
+            {
                 left_out.insert(path);
             }
         }
-        named.extend(self.named.inside.iter().filter(|path| path.starts_with(".git") && self.is_whole).map(name));
+        named.extend(
+            self.named
+                .inside
+                .iter()
+                .filter(|path| path.starts_with(".git") && self.is_whole)
+                .map(name),
+        );
         let mut left_out: Vec<&PathBuf> = left_out.into_iter().collect();
         left_out.sort_by_cached_key(|path| (path.components().count(), !path.is_dir()));
-        let target =
-            |link: &PathBuf| format!("{} to {}", here.shown(link), link.canonicalize().unwrap_or_default().display());
+        let target = |link: &PathBuf| {
+            format!(
+                "{} to {}",
+                here.shown(link),
+                link.canonicalize().unwrap_or_default().display()
+            )
+        };
         let remarks = [
             remark("left out", left_out.into_iter().map(name)),
             remark("ignored, but named by the command", named),
             remark("followed links", self.report.followed.iter().map(target)),
-            remark("links to files that were not sent", self.report.leaving.iter().map(|path| here.shown(path))),
+            remark(
+                "links to files that were not sent",
+                self.report.leaving.iter().map(|path| here.shown(path)),
+            ),
         ];
         remarks.into_iter().flatten()
     }

@@ -29,7 +29,14 @@ const CHUNKS_EXAMINED_MAX: u64 = 200_000;
 /// Maximum number of `--input` options that a note suggests.
 const SUGGESTED_MAX: usize = 3;
 /// Every machine has its programs here, though not the same ones.
-const SYSTEM_PROGRAMS: [&str; 6] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
+const SYSTEM_PROGRAMS: [&str; 6] = [
+    "/bin",
+    "/sbin",
+    "/usr/bin",
+    "/usr/sbin",
+    "/usr/local/bin",
+    "/usr/local/sbin",
+];
 /// An argument in one of these directories is expected to exist on the workers, as are those of the system.
 const COMMON_DIRECTORIES: [&str; 4] = ["/boot", "/opt", "/run", "/var"];
 
@@ -88,7 +95,8 @@ impl NamedPaths {
     /// True if a pattern of the command matches this path of the folder, a directory above it, or something in it.
     pub(super) fn has_match(&self, inner: &Path) -> bool {
         let next = self.matched.range(inner.to_owned()..).next();
-        next.is_some_and(|next| next.starts_with(inner)) || inner.ancestors().any(|above| self.matched.contains(above))
+        next.is_some_and(|next| next.starts_with(inner))
+            || inner.ancestors().any(|above| self.matched.contains(above))
     }
 
     pub(super) fn find(
@@ -98,8 +106,12 @@ impl NamedPaths {
         chunks: &ChunkFiles,
         here: &Here,
     ) -> Result<Self, Failure> {
-        let provided: BTreeSet<PathBuf> =
-            options.inputs.iter().map(|input| input.to.clone()).chain(options.stored.clone()).collect();
+        let provided: BTreeSet<PathBuf> = options
+            .inputs
+            .iter()
+            .map(|input| input.to.clone())
+            .chain(options.stored.clone())
+            .collect();
         let shows_machine = request.no_sandbox || request.host_tmp && here.path.starts_with("/tmp");
         let mut search = WordSearch {
             named: Self::default(),
@@ -111,7 +123,9 @@ impl NamedPaths {
                 .filter(|name| !options.is_own_result(&here.path.join(name)))
                 .collect(),
             covers_folder: can_be_covered(&here.path) && request.image.is_none() && !shows_machine,
-            has_inputs: !provided.is_empty() || !chunks.provided.is_empty() || !chunks.inputs.is_empty(),
+            has_inputs: !provided.is_empty()
+                || !chunks.provided.is_empty()
+                || !chunks.inputs.is_empty(),
             here,
             chunks,
             options,
@@ -121,28 +135,44 @@ impl NamedPaths {
         let has_own_program = request.program.is_some() || request.program_file.is_some();
         let program = request.command.first().filter(|word| !names.is_in(&word.0));
         if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
-            search.program(program.as_path(), request, options.has_defaults && !options.has_built_software);
+            search.program(
+                program.as_path(),
+                request,
+                options.has_defaults && !options.has_built_software,
+            );
         }
         if request.cwd.is_some() {
             return Ok(search.named);
         }
-        let arguments = request.command.iter().skip(usize::from(program.is_some())).chain(&request.shell);
+        let arguments = request
+            .command
+            .iter()
+            .skip(usize::from(program.is_some()))
+            .chain(&request.shell);
         let words: BTreeSet<Vec<u8>> = arguments.flat_map(|argument| words(&argument.0)).collect();
         let has_python = request
             .command
             .iter()
             .chain(&request.shell)
             .any(|word| client::request::Text::from("python").is_in(&word.0));
-        let (varying, constant): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| names.is_in(word));
+        let (varying, constant): (Vec<_>, Vec<_>) =
+            words.into_iter().partition(|word| names.is_in(word));
         for word in &constant {
             search.constant(as_path(word), has_python);
         }
-        rows.for_each(if varying.is_empty() { 0 } else { CHUNKS_EXAMINED_MAX }, |values| {
-            for word in &varying {
-                search.path(as_path(&values.argument(word)), true);
-            }
-            Ok(())
-        })?;
+        rows.for_each(
+            if varying.is_empty() {
+                0
+            } else {
+                CHUNKS_EXAMINED_MAX
+            },
+            |values| {
+                for word in &varying {
+                    search.path(as_path(&values.argument(word)), true);
+                }
+                Ok(())
+            },
+        )?;
         search.find_environments_in_scripts();
         Ok(search.named)
     }
@@ -153,8 +183,15 @@ impl NamedPaths {
     }
 
     /// See `Project::program`. A worker must not find another program of the same name.
-    pub(super) fn program_to_run(&self, software: &SoftwareSet<'_>, has_image: bool) -> Option<Vec<u8>> {
-        let in_folder = self.program_inside.as_ref().map(|inner| Path::new(".").join(inner));
+    pub(super) fn program_to_run(
+        &self,
+        software: &SoftwareSet<'_>,
+        has_image: bool,
+    ) -> Option<Vec<u8>> {
+        let in_folder = self
+            .program_inside
+            .as_ref()
+            .map(|inner| Path::new(".").join(inner));
         let path = match &self.program_found {
             None => in_folder.filter(|_| has_image)?,
             Some((name, _)) if let Some(path) = software.find_program(name) => path,
@@ -165,45 +202,100 @@ impl NamedPaths {
     }
 
     /// Returns a note if a later word of the command is a program here that is neither the system's nor sent.
-    pub(super) fn note_of_programs(&self, request: &JobRequest, project: &Project) -> Option<String> {
+    pub(super) fn note_of_programs(
+        &self,
+        request: &JobRequest,
+        project: &Project,
+    ) -> Option<String> {
         let is_there = |path: &Path| {
-            let mounts = project.mounts.iter().map(JobMount::path).chain(project.folder_paths());
-            is_system_program(path) || path.is_relative() || mounts.into_iter().any(|above| path.starts_with(above))
+            let mounts = project
+                .mounts
+                .iter()
+                .map(JobMount::path)
+                .chain(project.folder_paths());
+            is_system_program(path)
+                || path.is_relative()
+                || mounts.into_iter().any(|above| path.starts_with(above))
         };
-        let mut found = self.bare.iter().filter_map(|word| Some((word.display(), search(word, request)?)));
+        let mut found = self
+            .bare
+            .iter()
+            .filter_map(|word| Some((word.display(), search(word, request)?)));
         let (name, path) = found.find(|(_, path)| !is_there(path))?;
-        let option = prefix_of(&path).map(|prefix| format!("; to send it, add --software {}", quoted(prefix)));
+        let option = prefix_of(&path)
+            .map(|prefix| format!("; to send it, add --software {}", quoted(prefix)));
         let path = path.display();
-        Some(format!("{path} is not sent, so a worker may run another {name}{}", option.unwrap_or_default()))
+        Some(format!(
+            "{path} is not sent, so a worker may run another {name}{}",
+            option.unwrap_or_default()
+        ))
     }
 
     /// Returns a note if arguments name local files that are not sent, with the `--input` options to add.
     pub(super) fn note_of_unsent(&self, has_folder: bool, project: &Project) -> Option<String> {
-        let is_mounted = |path: &Path| project.mounts.iter().any(|mount| path.starts_with(mount.path()));
-        let is_common = |path: &Path| COMMON_DIRECTORIES.iter().any(|directory| path.starts_with(directory));
+        let is_mounted = |path: &Path| {
+            project
+                .mounts
+                .iter()
+                .any(|mount| path.starts_with(mount.path()))
+        };
+        let is_common = |path: &Path| {
+            COMMON_DIRECTORIES
+                .iter()
+                .any(|directory| path.starts_with(directory))
+        };
         let is_unsent = |path: &Path| path.is_file() && !is_mounted(path) && !is_common(path);
-        let outside = self.outside.iter().filter(|(path, _)| is_unsent(path)).map(|(_, word)| (word, true));
+        let outside = self
+            .outside
+            .iter()
+            .filter(|(path, _)| is_unsent(path))
+            .map(|(_, word)| (word, true));
         // Common words such as `test` are also names of directories.
-        let is_missing = |path: &&PathBuf| !has_folder && Some(*path) != self.program_inside.as_ref() && path.is_file();
-        let mut unsent = self.inside.iter().filter(is_missing).map(|path| (path, false)).chain(outside);
+        let is_missing = |path: &&PathBuf| {
+            !has_folder && Some(*path) != self.program_inside.as_ref() && path.is_file()
+        };
+        let mut unsent = self
+            .inside
+            .iter()
+            .filter(is_missing)
+            .map(|path| (path, false))
+            .chain(outside);
         let (first, is_outside) = unsent.next()?;
         let others: Vec<&PathBuf> = unsent.map(|(path, _)| path).collect();
         let (subject, object) = match others.len() {
             0 => (format!("{} may", first.display()), "it"),
             1 => (format!("{} and another file may", first.display()), "them"),
-            count => (format!("{} and {count} other files may", first.display()), "them"),
+            count => (
+                format!("{} and {count} other files may", first.display()),
+                "them",
+            ),
         };
-        let flag = |path: &PathBuf| match self.inside.contains(path) && path.components().count() > 1 {
-            true => format!("--input {}", quoted(format!("{0}:{0}", path.display()))),
-            false => format!("--input {}", quoted(path)),
+        let flag =
+            |path: &PathBuf| match self.inside.contains(path) && path.components().count() > 1 {
+                true => format!("--input {}", quoted(format!("{0}:{0}", path.display()))),
+                false => format!("--input {}", quoted(path)),
+            };
+        let flags: Vec<String> = [first]
+            .into_iter()
+            .chain(others.iter().copied())
+            .take(SUGGESTED_MAX)
+            .map(flag)
+            .collect();
+        let more = if others.len() >= SUGGESTED_MAX {
+            " .."
+        } else {
+            ""
         };
-        let flags: Vec<String> =
-            [first].into_iter().chain(others.iter().copied()).take(SUGGESTED_MAX).map(flag).collect();
-        let more = if others.len() >= SUGGESTED_MAX { " .." } else { "" };
         let name = quoted(first.file_name().unwrap_or_default());
-        let renamed =
-            if is_outside { format!(", and write {name} instead of {}", quoted(first)) } else { String::new() };
-        Some(format!("{subject} be missing on the workers; to send {object}, add {}{more}{renamed}", flags.join(" ")))
+        let renamed = if is_outside {
+            format!(", and write {name} instead of {}", quoted(first))
+        } else {
+            String::new()
+        };
+        Some(format!(
+            "{subject} be missing on the workers; to send {object}, add {}{more}{renamed}",
+            flags.join(" ")
+        ))
     }
 }
 
@@ -224,11 +316,15 @@ impl WordSearch<'_> {
                 self.path(&path, false);
                 self.named.program_inside = self.named.inside.contains(&inner).then_some(inner);
             }
-            FilePlace::Outside(_) if path.is_relative() => self.named.program_outside = Some(absolute.clone()),
+            FilePlace::Outside(_) if path.is_relative() => {
+                self.named.program_outside = Some(absolute.clone())
+            }
             FilePlace::Outside(_) => {}
         }
         if let Some(interpreter) = interpreter(&path).filter(|_| request.cwd.is_none()) {
-            words(&interpreter).iter().for_each(|word| self.note_software(as_path(word)));
+            words(&interpreter)
+                .iter()
+                .for_each(|word| self.note_software(as_path(word)));
         }
         self.note_software(&absolute);
         self.named.program_found = is_looked_up.then(|| (word.into(), absolute));
@@ -244,7 +340,10 @@ impl WordSearch<'_> {
 
     /// Looks up a word that is the same for all chunks.
     fn constant(&mut self, word: &Path, has_python: bool) {
-        let word = word.strip_prefix("$PWD").or(word.strip_prefix("${PWD}")).unwrap_or(word);
+        let word = word
+            .strip_prefix("$PWD")
+            .or(word.strip_prefix("${PWD}"))
+            .unwrap_or(word);
         self.path(word, false);
         let text = word.to_string_lossy();
         if !text.contains('/') {
@@ -254,20 +353,31 @@ impl WordSearch<'_> {
         if has_python && !text.contains('/') {
             let module = text.split('.').next().unwrap_or_default();
             self.path(Path::new(&format!("{module}.py")), false);
-            self.named.looks_around |=
-                text.contains('.') && self.names.contains(OsStr::new(module)) && Path::new(module).is_dir();
+            self.named.looks_around |= text.contains('.')
+                && self.names.contains(OsStr::new(module))
+                && Path::new(module).is_dir();
         }
         // With inputs, these mean the inputs.
-        let is_pattern =
-            || text.contains(['*', '?']) && word.is_relative() && !text.contains("**") && !text.contains("..");
-        let matched = is_pattern().then(|| pattern::expand(word.as_os_str()).ok()).flatten();
+        let is_pattern = || {
+            text.contains(['*', '?'])
+                && word.is_relative()
+                && !text.contains("**")
+                && !text.contains("..")
+        };
+        let matched = is_pattern()
+            .then(|| pattern::expand(word.as_os_str()).ok())
+            .flatten();
         let names_all = LOOKING_WORDS.contains(&&*text);
         self.named.names_all |= names_all;
         self.named.looks_around |= !self.has_inputs && (names_all || matched.is_some());
-        self.named.matched.extend(matched.iter().flatten().flatten().filter_map(|path| match self.here.locate(path) {
-            FilePlace::Inside(inner) => Some(inner),
-            FilePlace::Outside(_) => None,
-        }));
+        self.named
+            .matched
+            .extend(matched.iter().flatten().flatten().filter_map(|path| {
+                match self.here.locate(path) {
+                    FilePlace::Inside(inner) => Some(inner),
+                    FilePlace::Outside(_) => None,
+                }
+            }));
     }
 
     /// Notes a word if it is a local path. `is_varying` means that it comes from a chunk's row.
@@ -289,12 +399,15 @@ impl WordSearch<'_> {
                 None => self.named.looks_around |= word.is_absolute(),
                 Some(first)
                     if !self.names.contains(first)
-                        || self.here.path == Path::new("/") && is_of_system(&self.here.absolute(word)) => {}
+                        || self.here.path == Path::new("/")
+                            && is_of_system(&self.here.absolute(word)) => {}
                 Some(_) if word.is_relative() && self.is_provided(inner, is_varying) => {}
                 Some(_) if is_varying && self.chunks.sources.contains(&place) => {}
                 Some(_) if self.exists(inner) => drop(self.named.inside.insert(inner.clone())),
                 Some(_) => {
-                    let parent = inner.ancestors().find(|above| above.is_dir() && self.exists(above));
+                    let parent = inner
+                        .ancestors()
+                        .find(|above| above.is_dir() && self.exists(above));
                     let parent = parent.filter(|parent| !self.is_provided(parent, is_varying));
                     self.named.parents.extend(parent.map(Path::to_owned));
                 }
@@ -309,43 +422,71 @@ impl WordSearch<'_> {
 
     /// Notes the environments of the folder that a wrapper script or the Makefile uses, as in `. .venv/bin/activate`.
     fn find_environments_in_scripts(&mut self) {
-        let environments: Vec<&OsString> = self.names.iter().filter(|name| is_environment(name.as_ref())).collect();
+        let environments: Vec<&OsString> = self
+            .names
+            .iter()
+            .filter(|name| is_environment(name.as_ref()))
+            .collect();
         if environments.is_empty() {
             return;
         }
         let is_script = |path: &&PathBuf| {
-            path.extension().is_some_and(|end| end == "sh") || Some(*path) == self.named.program_inside.as_ref()
+            path.extension().is_some_and(|end| end == "sh")
+                || Some(*path) == self.named.program_inside.as_ref()
         };
-        let mut scripts: Vec<PathBuf> = self.named.inside.iter().filter(is_script).cloned().collect();
+        let mut scripts: Vec<PathBuf> = self
+            .named
+            .inside
+            .iter()
+            .filter(is_script)
+            .cloned()
+            .collect();
         scripts.truncate(SCRIPTS_EXAMINED_MAX);
         let program = self.named.program_found.as_ref().map(|(name, _)| name);
-        if program.into_iter().chain(&self.named.bare).any(|word| word == "make") {
+        if program
+            .into_iter()
+            .chain(&self.named.bare)
+            .any(|word| word == "make")
+        {
             scripts.push("Makefile".into());
         }
         for script in scripts {
             let mut text = Vec::new();
-            let _ = std::fs::File::open(script).and_then(|file| file.take(SCRIPT_SIZE_MAX).read_to_end(&mut text));
+            let _ = std::fs::File::open(script)
+                .and_then(|file| file.take(SCRIPT_SIZE_MAX).read_to_end(&mut text));
             let is_used = |name: &&&OsString| {
-                let words = text.split(|byte| byte.is_ascii_whitespace() || b"'\"`;|&<>()=:".contains(byte));
+                let words = text
+                    .split(|byte| byte.is_ascii_whitespace() || b"'\"`;|&<>()=:".contains(byte));
                 words.map(as_path).any(|word| {
                     word.ancestors().any(|above| above.ends_with(name))
                         && (word.iter().count() > 1 || name.as_bytes().ends_with(b"venv"))
                 })
             };
-            self.named
-                .used_environments
-                .extend(environments.iter().filter(is_used).map(|name| self.here.path.join(name)));
+            self.named.used_environments.extend(
+                environments
+                    .iter()
+                    .filter(is_used)
+                    .map(|name| self.here.path.join(name)),
+            );
         }
     }
 
     /// True if an input lies at, above or below this path. The file of one chunk provides nothing to the others.
     fn is_provided(&self, path: &Path, is_varying: bool) -> bool {
         let has_below = |paths: &BTreeSet<PathBuf>| {
-            paths.range(path.to_owned()..).find(|other| *other != path).is_some_and(|other| other.starts_with(path))
+            paths
+                .range(path.to_owned()..)
+                .find(|other| *other != path)
+                .is_some_and(|other| other.starts_with(path))
         };
-        let has_above = |paths: &BTreeSet<PathBuf>| path.ancestors().any(|above| paths.contains(above));
-        let is_of_one =
-            !is_varying && path.ancestors().any(|above| self.chunks.sources.contains(&FilePlace::Inside(above.into())));
+        let has_above =
+            |paths: &BTreeSet<PathBuf>| path.ancestors().any(|above| paths.contains(above));
+        let is_of_one = !is_varying
+            && path.ancestors().any(|above| {
+                self.chunks
+                    .sources
+                    .contains(&FilePlace::Inside(above.into()))
+            });
         has_above(&self.provided)
             || has_below(&self.provided)
             || has_below(&self.chunks.provided)
@@ -354,7 +495,9 @@ impl WordSearch<'_> {
 }
 
 fn is_system_program(path: &Path) -> bool {
-    SYSTEM_PROGRAMS.iter().any(|system| path.parent() == Some(Path::new(system)))
+    SYSTEM_PROGRAMS
+        .iter()
+        .any(|system| path.parent() == Some(Path::new(system)))
 }
 
 /// The parts of an argument that may be paths: all of it, what follows `=` or an option such as `-I`, quoted texts, and
@@ -371,12 +514,25 @@ fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
             words.insert(value);
         }
     }
-    words.into_iter().filter(|word| !word.is_empty()).map(|word| replace(word, ESCAPED_SPACE, b" ").into()).collect()
+    words
+        .into_iter()
+        .filter(|word| !word.is_empty())
+        .map(|word| replace(word, ESCAPED_SPACE, b" ").into())
+        .collect()
 }
 
 /// The rest of a script's first line, after `#!`.
 fn interpreter(program: &Path) -> Option<Vec<u8>> {
     let mut head = Vec::new();
-    std::fs::File::open(program).ok()?.take(256).read_to_end(&mut head).ok()?;
-    Some(head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?.to_vec())
+    std::fs::File::open(program)
+        .ok()?
+        .take(256)
+        .read_to_end(&mut head)
+        .ok()?;
+    Some(
+        head.strip_prefix(b"#!")?
+            .split(|byte| *byte == b'\n')
+            .next()?
+            .to_vec(),
+    )
 }

@@ -44,7 +44,11 @@ pub(super) fn is_environment(path: &Path) -> bool {
 }
 
 fn is_conda_base(path: &Path) -> bool {
-    path.join("conda-meta").is_dir() && NOT_OF_BASE.iter().chain(&["condabin"]).any(|name| path.join(name).is_dir())
+    path.join("conda-meta").is_dir()
+        && NOT_OF_BASE
+            .iter()
+            .chain(&["condabin"])
+            .any(|name| path.join(name).is_dir())
 }
 
 /// The environment that an absolute path lies in.
@@ -55,18 +59,33 @@ fn environment_of(path: &Path) -> Option<&Path> {
 impl<'a> SoftwareSet<'a> {
     pub(super) fn new(here: &'a Here, can_mount: bool) -> Self {
         let (whole, prefixes, editables, sources, interpreters, notes) = Default::default();
-        Self { here, can_mount, whole, prefixes, editables, sources, interpreters, notes }
+        Self {
+            here,
+            can_mount,
+            whole,
+            prefixes,
+            editables,
+            sources,
+            interpreters,
+            notes,
+        }
     }
 
     /// Adds a directory of `--software`.
     pub(super) fn add_prefix(&mut self, typed: &Path) -> Result<(), Failure> {
         let refused = |why: &str| Failure::usage(format!("--software {}: {why}", typed.display()));
         let path = self.here.absolute(typed);
-        if !typed.metadata().map_err(|error| Failure::unreadable(typed, &error))?.is_dir() {
+        if !typed
+            .metadata()
+            .map_err(|error| Failure::unreadable(typed, &error))?
+            .is_dir()
+        {
             return Err(refused("it is not a directory").hint("Name the directory above bin"));
         }
         if !self.can_mount {
-            return Err(refused("an image brings its own software").hint("Remove --software or --image"));
+            return Err(
+                refused("an image brings its own software").hint("Remove --software or --image")
+            );
         }
         if path == self.here.path || !can_be_covered(&path) {
             let hint = "Install the software in a directory of its own, outside /usr";
@@ -95,28 +114,59 @@ impl<'a> SoftwareSet<'a> {
 
     /// Adds the environments that the command uses, and removes their files from `named`. Returns true if it names one
     /// by a relative path.
-    pub(super) fn add_defaults(&mut self, named: &mut NamedPaths, has_folder: bool) -> Result<bool, Failure> {
+    pub(super) fn add_defaults(
+        &mut self,
+        named: &mut NamedPaths,
+        has_folder: bool,
+    ) -> Result<bool, Failure> {
         // A tool of pipx is a link into its venv.
-        if let Some((_, path)) = named.program_found.as_mut().filter(|(_, path)| environment_of(path).is_none())
-            && let Some(real) = path.canonicalize().ok().filter(|real| environment_of(real).is_some())
+        if let Some((_, path)) = named
+            .program_found
+            .as_mut()
+            .filter(|(_, path)| environment_of(path).is_none())
+            && let Some(real) = path
+                .canonicalize()
+                .ok()
+                .filter(|real| environment_of(real).is_some())
         {
             named.programs.insert(real.clone());
             *path = real;
         }
-        if named.program_found.as_ref().is_some_and(|(name, _)| self.find_program(name).is_some()) {
+        if named
+            .program_found
+            .as_ref()
+            .is_some_and(|(name, _)| self.find_program(name).is_some())
+        {
             named.programs.clear();
         }
         let inside = named.inside.iter().map(|inner| self.here.path.join(inner));
-        let relative: Vec<PathBuf> =
-            inside.chain(named.program_outside.clone()).chain(named.used_environments.clone()).collect();
-        let outside = named.outside.iter().map(|(path, _)| path).filter(|path| path.exists());
+        let relative: Vec<PathBuf> = inside
+            .chain(named.program_outside.clone())
+            .chain(named.used_environments.clone())
+            .collect();
+        let outside = named
+            .outside
+            .iter()
+            .map(|(path, _)| path)
+            .filter(|path| path.exists());
         let paths = relative.iter().chain(&named.programs).chain(outside);
-        let mut used: BTreeSet<PathBuf> = paths.filter_map(|path| environment_of(path)).map(Path::to_owned).collect();
+        let mut used: BTreeSet<PathBuf> = paths
+            .filter_map(|path| environment_of(path))
+            .map(Path::to_owned)
+            .collect();
         let active = ["VIRTUAL_ENV", "CONDA_PREFIX"]
             .map(|name| std::env::var_os(name).map(|path| self.here.absolute(path.as_ref())));
-        for environment in active.into_iter().flatten().filter(|path| is_environment(path)) {
-            let is_called = named.bare.iter().any(|word| is_executable(&environment.join("bin").join(word)));
-            let is_replaced = is_conda_base(&environment) && !(used.is_empty() && self.whole.is_empty());
+        for environment in active
+            .into_iter()
+            .flatten()
+            .filter(|path| is_environment(path))
+        {
+            let is_called = named
+                .bare
+                .iter()
+                .any(|word| is_executable(&environment.join("bin").join(word)));
+            let is_replaced =
+                is_conda_base(&environment) && !(used.is_empty() && self.whole.is_empty());
             if (has_folder || is_called) && !is_replaced {
                 used.insert(environment);
             }
@@ -133,9 +183,15 @@ impl<'a> SoftwareSet<'a> {
             }
         }
         let is_sent = |path: &Path| used.iter().any(|environment| path.starts_with(environment));
-        named.inside.retain(|inner| !is_sent(&self.here.path.join(inner)));
-        named.parents.retain(|inner| !is_sent(&self.here.path.join(inner)));
-        named.program_inside.take_if(|inner| is_sent(&self.here.path.join(inner)));
+        named
+            .inside
+            .retain(|inner| !is_sent(&self.here.path.join(inner)));
+        named
+            .parents
+            .retain(|inner| !is_sent(&self.here.path.join(inner)));
+        named
+            .program_inside
+            .take_if(|inner| is_sent(&self.here.path.join(inner)));
         named.program_outside.take_if(|path| is_sent(path));
         Ok(relative.iter().any(|path| is_sent(path)))
     }
@@ -147,15 +203,21 @@ impl<'a> SoftwareSet<'a> {
             return Ok(());
         }
         if !self.can_mount || !can_place || !can_be_covered(directory) {
-            let message =
-                format!("the program {} is outside this folder, and cannot be sent to its path", program.display());
-            return Err(Failure::usage(message).hint("Copy it into this folder, or run zg in its directory"));
+            let message = format!(
+                "the program {} is outside this folder, and cannot be sent to its path",
+                program.display()
+            );
+            return Err(Failure::usage(message)
+                .hint("Copy it into this folder, or run zg in its directory"));
         }
         if !self.add_sources(directory)? {
-            self.sources.insert(directory.to_owned(), FileSet::default());
+            self.sources
+                .insert(directory.to_owned(), FileSet::default());
         }
-        let (set, name) =
-            (self.sources.get_mut(directory).expect("added above"), program.file_name().expect("it is a file"));
+        let (set, name) = (
+            self.sources.get_mut(directory).expect("added above"),
+            program.file_name().expect("it is a file"),
+        );
         set.add(name.as_ref(), program, &WalkRules::default())?;
         set.make_executable(name.as_ref());
         Ok(())
@@ -167,16 +229,23 @@ impl<'a> SoftwareSet<'a> {
         if is_possible {
             self.add_whole(path)?;
         } else {
-            self.notes
-                .push(format!("{} is in a directory of the system, so the workers need their own", path.display()));
+            self.notes.push(format!(
+                "{} is in a directory of the system, so the workers need their own",
+                path.display()
+            ));
         }
         Ok(is_possible)
     }
 
     fn add_whole(&mut self, path: &Path) -> Result<(), Failure> {
-        let real = path.canonicalize().map_err(|error| Failure::unreadable(path, &error))?;
+        let real = path
+            .canonicalize()
+            .map_err(|error| Failure::unreadable(path, &error))?;
         let is_new = !self.whole.contains_key(&real);
-        self.whole.entry(real.clone()).or_default().extend([path.to_owned(), real.clone()]);
+        self.whole
+            .entry(real.clone())
+            .or_default()
+            .extend([path.to_owned(), real.clone()]);
         if is_new && is_environment(path) {
             self.editables.extend(editables(&real));
             self.add_interpreter(path)?;
@@ -186,16 +255,27 @@ impl<'a> SoftwareSet<'a> {
 
     /// Adds the Python that a venv was made from, or requires it of the workers if it is the system's.
     fn add_interpreter(&mut self, venv: &Path) -> Result<(), Failure> {
-        let Ok(settings) = fs::read_to_string(venv.join("pyvenv.cfg")) else { return Ok(()) };
+        let Ok(settings) = fs::read_to_string(venv.join("pyvenv.cfg")) else {
+            return Ok(());
+        };
         let is_home = |(key, _): &(&str, &str)| key.trim() == "home";
         let home = settings
             .lines()
             .filter_map(|line| line.split_once('='))
             .find(is_home)
             .map(|(_, home)| Path::new(home.trim()));
-        let version =
-            libraries(venv).find_map(|library| Some(library.file_name()?.to_str()?.strip_prefix("python")?.to_owned()));
-        let (Some(home), Some(version)) = (home, version) else { return Ok(()) };
+        let version = libraries(venv).find_map(|library| {
+            Some(
+                library
+                    .file_name()?
+                    .to_str()?
+                    .strip_prefix("python")?
+                    .to_owned(),
+            )
+        });
+        let (Some(home), Some(version)) = (home, version) else {
+            return Ok(());
+        };
         // The first file outside the venv that its links lead to. A venv may also have a copy.
         let links = std::iter::successors(Some(venv.join("bin/python")), |link| {
             Some(link.parent()?.join(link.read_link().ok()?))
@@ -205,11 +285,21 @@ impl<'a> SoftwareSet<'a> {
         let real = path.canonicalize().unwrap_or_else(|_| path.clone());
         if is_of_system(&real) {
             let path = if is_of_system(&path) { path } else { real };
-            self.interpreters.push(SystemPython { path: path.into_os_string().into_encoded_bytes(), version });
+            self.interpreters.push(SystemPython {
+                path: path.into_os_string().into_encoded_bytes(),
+                version,
+            });
             return Ok(());
         }
-        for prefix in [real.ancestors().nth(2), home.parent()].into_iter().flatten() {
-            if prefix.join("lib").join(format!("python{version}/os.py")).is_file() {
+        for prefix in [real.ancestors().nth(2), home.parent()]
+            .into_iter()
+            .flatten()
+        {
+            if prefix
+                .join("lib")
+                .join(format!("python{version}/os.py"))
+                .is_file()
+            {
                 self.add_environment(&self.here.absolute(prefix))?;
             }
         }
@@ -218,7 +308,10 @@ impl<'a> SoftwareSet<'a> {
 
     /// True if this path is sent.
     pub(super) fn has(&self, path: &Path) -> bool {
-        self.whole.values().flatten().any(|directory| path.starts_with(directory))
+        self.whole
+            .values()
+            .flatten()
+            .any(|directory| path.starts_with(directory))
     }
 
     pub(super) fn has_environment(&self) -> bool {
@@ -227,11 +320,19 @@ impl<'a> SoftwareSet<'a> {
 
     /// Adds the directories of the job's `PYTHONPATH`, like editable packages.
     pub(super) fn add_python_path(&mut self, request: &JobRequest) {
-        let own = request.env.iter().rfind(|variable| variable.name.0 == b"PYTHONPATH");
-        let value = own.and_then(|variable| variable.value.as_ref()).map(|value| value.as_os_str().to_owned());
-        let value = value.or_else(|| std::env::var_os("PYTHONPATH")).unwrap_or_default();
+        let own = request
+            .env
+            .iter()
+            .rfind(|variable| variable.name.0 == b"PYTHONPATH");
+        let value = own
+            .and_then(|variable| variable.value.as_ref())
+            .map(|value| value.as_os_str().to_owned());
+        let value = value
+            .or_else(|| std::env::var_os("PYTHONPATH"))
+            .unwrap_or_default();
         let directories = std::env::split_paths(&value).map(|path| self.here.absolute(&path));
-        self.editables.extend(directories.filter(|path| *path != self.here.path && path.is_dir()));
+        self.editables
+            .extend(directories.filter(|path| *path != self.here.path && path.is_dir()));
     }
 
     pub(super) fn has_editables(&self) -> bool {
@@ -240,16 +341,29 @@ impl<'a> SoftwareSet<'a> {
 
     /// The first program with this name in a directory of `--software`.
     pub(super) fn find_program(&self, name: &OsStr) -> Option<PathBuf> {
-        self.prefixes.iter().map(|prefix| prefix.join("bin").join(name)).find(|path| is_executable(path))
+        self.prefixes
+            .iter()
+            .map(|prefix| prefix.join("bin").join(name))
+            .find(|path| is_executable(path))
     }
 
     /// Adds the editable packages. `is_placed` means that the folder appears at its own path.
-    pub(super) fn add_editables(&mut self, folder: &mut FolderFiles<'_>, is_placed: bool) -> Result<(), Failure> {
+    pub(super) fn add_editables(
+        &mut self,
+        folder: &mut FolderFiles<'_>,
+        is_placed: bool,
+    ) -> Result<(), Failure> {
         for directory in self.editables.clone() {
             let is_sent = match self.here.locate(&directory) {
                 _ if self.has(&directory) || is_of_system(&directory) => true,
                 FilePlace::Inside(inner) if is_placed => folder.add_package(&inner)?,
-                _ if self.sources.keys().any(|above| directory.starts_with(above)) => true,
+                _ if self
+                    .sources
+                    .keys()
+                    .any(|above| directory.starts_with(above)) =>
+                {
+                    true
+                }
                 _ => can_be_covered(&directory) && self.add_sources(&directory)?,
             };
             if !is_sent {
@@ -274,8 +388,20 @@ impl<'a> SoftwareSet<'a> {
             return Ok(false);
         }
         let mut set = FileSet::default();
-        if add_sources(&mut set, [Path::new(""), directory], &is_apart, Some(DEFAULT_SIZE_MAX), true)?.is_too_large {
-            self.notes.push(format!("{} has more than {}", directory.display(), size_text(DEFAULT_SIZE_MAX)));
+        if add_sources(
+            &mut set,
+            [Path::new(""), directory],
+            &is_apart,
+            Some(DEFAULT_SIZE_MAX),
+            true,
+        )?
+        .is_too_large
+        {
+            self.notes.push(format!(
+                "{} has more than {}",
+                directory.display(),
+                size_text(DEFAULT_SIZE_MAX)
+            ));
             return Ok(false);
         }
         self.sources.insert(directory.to_owned(), set);
@@ -283,12 +409,21 @@ impl<'a> SoftwareSet<'a> {
     }
 
     pub(super) fn finish(mut self, plan: &mut ProjectPlan, is_placed: bool) -> Result<(), Failure> {
-        let kept: Vec<PathBuf> = self.whole.values().flatten().chain(self.sources.keys()).cloned().collect();
+        let kept: Vec<PathBuf> = self
+            .whole
+            .values()
+            .flatten()
+            .chain(self.sources.keys())
+            .cloned()
+            .collect();
         let mut trees = Vec::new();
         for (real, paths) in std::mem::take(&mut self.whole) {
             let is_base = is_conda_base(&real);
-            let is_of_conda = |path: &Path| is_base && NOT_OF_BASE.iter().any(|name| path == real.join(name));
-            let skips = |path: &Path, metadata: &Metadata| is_of_conda(path) || metadata.is_dir() && is_cluster(path);
+            let is_of_conda =
+                |path: &Path| is_base && NOT_OF_BASE.iter().any(|name| path == real.join(name));
+            let skips = |path: &Path, metadata: &Metadata| {
+                is_of_conda(path) || metadata.is_dir() && is_cluster(path)
+            };
             let rules = WalkRules {
                 links: LinkRule::FollowLeaving(&kept),
                 skips: Some(&skips),
@@ -301,23 +436,41 @@ impl<'a> SoftwareSet<'a> {
             plan.project.architecture = Some(std::env::consts::ARCH.into());
         }
         trees.extend(
-            std::mem::take(&mut self.sources).into_iter().map(|(path, set)| (path.clone(), [path].into(), set)),
+            std::mem::take(&mut self.sources)
+                .into_iter()
+                .map(|(path, set)| (path.clone(), [path].into(), set)),
         );
-        plan.project.mounts.extend(self.prefixes.iter().map(|prefix| mount(prefix, MountKind::Prefix)));
+        plan.project.mounts.extend(
+            self.prefixes
+                .iter()
+                .map(|prefix| mount(prefix, MountKind::Prefix)),
+        );
         for (root, mut paths, set) in trees {
             // If the folder cannot have its own path, relative paths must still lead to the software in it.
-            let inner = paths.iter().filter_map(|path| path.strip_prefix(&self.here.path).ok());
-            let in_work: Vec<PathBuf> = inner.map(|inner| Path::new(WORK_DIRECTORY).join(inner)).collect();
+            let inner = paths
+                .iter()
+                .filter_map(|path| path.strip_prefix(&self.here.path).ok());
+            let in_work: Vec<PathBuf> = inner
+                .map(|inner| Path::new(WORK_DIRECTORY).join(inner))
+                .collect();
             paths.retain(|path| can_be_covered(path));
-            paths.extend(
-                in_work
-                    .into_iter()
-                    .filter(|path| !is_placed && !can_be_covered(&self.here.path) && path != Path::new(WORK_DIRECTORY)),
-            );
+            paths.extend(in_work.into_iter().filter(|path| {
+                !is_placed && !can_be_covered(&self.here.path) && path != Path::new(WORK_DIRECTORY)
+            }));
             let others = paths.iter().filter(|path| !self.prefixes.contains(path));
-            plan.project.mounts.extend(others.map(|path| mount(path, MountKind::Software)));
-            let paths = paths.into_iter().map(|path| FilePlace::Outside(path).input_path()).collect();
-            plan.trees.push(PlannedTree { paths, title: Some(self.here.shown(&root)), root, set });
+            plan.project
+                .mounts
+                .extend(others.map(|path| mount(path, MountKind::Software)));
+            let paths = paths
+                .into_iter()
+                .map(|path| FilePlace::Outside(path).input_path())
+                .collect();
+            plan.trees.push(PlannedTree {
+                paths,
+                title: Some(self.here.shown(&root)),
+                root,
+                set,
+            });
         }
         plan.project.interpreters = self.interpreters;
         plan.notes.append(&mut self.notes);
@@ -326,39 +479,61 @@ impl<'a> SoftwareSet<'a> {
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// The directories `lib/python3.N` of an environment.
 fn libraries(environment: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(&environment.join("lib")).filter(|path| !path.is_symlink() && path.join("site-packages").is_dir())
+    entries(&environment.join("lib"))
+        .filter(|path| !path.is_symlink() && path.join("site-packages").is_dir())
 }
 
 /// The directories outside an environment from which it imports packages.
 fn editables(environment: &Path) -> BTreeSet<PathBuf> {
     let (mut found, mut projects) = (BTreeSet::new(), Vec::new());
-    for entry in libraries(environment).flat_map(|library| entries(&library.join("site-packages"))) {
+    for entry in libraries(environment).flat_map(|library| entries(&library.join("site-packages")))
+    {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         if name.ends_with(".pth") {
             found.extend(
-                read(&entry).lines().filter(|line| line.starts_with('/')).map(|line| PathBuf::from(line.trim_end())),
+                read(&entry)
+                    .lines()
+                    .filter(|line| line.starts_with('/'))
+                    .map(|line| PathBuf::from(line.trim_end())),
             );
         } else if name.starts_with("__editable__") && name.ends_with("_finder.py") {
             // setuptools maps each package to its directory, or to a module without its extension.
             let text = read(&entry);
-            let texts =
-                text.lines().filter(|line| line.starts_with("MAPPING")).flat_map(|line| line.split(['\'', '"']));
+            let texts = text
+                .lines()
+                .filter(|line| line.starts_with("MAPPING"))
+                .flat_map(|line| line.split(['\'', '"']));
             let paths = texts.filter(|text| text.starts_with('/')).map(Path::new);
             found.extend(
-                paths.filter_map(|path| if path.is_dir() { Some(path) } else { path.parent() }).map(Path::to_owned),
+                paths
+                    .filter_map(|path| {
+                        if path.is_dir() {
+                            Some(path)
+                        } else {
+                            path.parent()
+                        }
+                    })
+                    .map(Path::to_owned),
             );
         } else if name.ends_with(".dist-info") {
             let origin: serde_json::Value =
                 serde_json::from_str(&read(&entry.join("direct_url.json"))).unwrap_or_default();
-            let url = origin["url"].as_str().filter(|_| origin["dir_info"]["editable"] == true);
+            let url = origin["url"]
+                .as_str()
+                .filter(|_| origin["dir_info"]["editable"] == true);
             projects.extend(
-                url.and_then(|url| url.strip_prefix("file://")).map(|path| PathBuf::from(path.replace("%20", " "))),
+                url.and_then(|url| url.strip_prefix("file://"))
+                    .map(|path| PathBuf::from(path.replace("%20", " "))),
             );
         }
     }

@@ -21,13 +21,30 @@ pub struct UnkeyedFiles {
 
 impl UnkeyedFiles {
     pub fn new(request: &JobRequest, rows: &LocalRows) -> Result<Self, Failure> {
-        let command = command_hash(request.command.iter().chain(&request.shell).map(|word| &word.0[..]));
+        let command = command_hash(
+            request
+                .command
+                .iter()
+                .chain(&request.shell)
+                .map(|word| &word.0[..]),
+        );
         let mut commands = BTreeSet::from([command]);
-        rows.for_each(if rows.table.table.is_empty() { 0 } else { u64::MAX }, |values| {
-            commands.insert(row_hash(command, values.row));
-            Ok(())
-        })?;
-        Ok(Self { rows: RowFiles::default(), results: AddedResults::default(), commands })
+        rows.for_each(
+            if rows.table.table.is_empty() {
+                0
+            } else {
+                u64::MAX
+            },
+            |values| {
+                commands.insert(row_hash(command, values.row));
+                Ok(())
+            },
+        )?;
+        Ok(Self {
+            rows: RowFiles::default(),
+            results: AddedResults::default(),
+            commands,
+        })
     }
 
     /// True for what an earlier `--get` has added. `path` is absolute.
@@ -37,6 +54,7 @@ impl UnkeyedFiles {
 
     /// True for what an earlier run of the same command and row has made anew. If the command names it, it names its output.
     pub(super) fn is_own_result(&self, path: &Path) -> bool {
-        path.symlink_metadata().is_ok_and(|found| self.results.contains(path, &found, Some(&self.commands)))
+        path.symlink_metadata()
+            .is_ok_and(|found| self.results.contains(path, &found, Some(&self.commands)))
     }
 }

@@ -41,7 +41,15 @@ const DEFAULT: [&str; 27] = [
     "TZ",
 ];
 /// The categories of the locale. Other names with `LC_` carry all kinds of values through ssh.
-const LOCALE: [&str; 7] = ["LC_ALL", "LC_COLLATE", "LC_CTYPE", "LC_MESSAGES", "LC_MONETARY", "LC_NUMERIC", "LC_TIME"];
+const LOCALE: [&str; 7] = [
+    "LC_ALL",
+    "LC_COLLATE",
+    "LC_CTYPE",
+    "LC_MESSAGES",
+    "LC_MONETARY",
+    "LC_NUMERIC",
+    "LC_TIME",
+];
 
 /// True for a variable that describes this shell or the job that this process runs in, and that no job inherits.
 pub fn is_own_variable(name: &str) -> bool {
@@ -51,10 +59,19 @@ pub fn is_own_variable(name: &str) -> bool {
 }
 
 /// Gives all variables of a request their values. One whose typed value has a column then differs for each chunk.
-pub fn settle_variables(request: &mut JobRequest, names: &TemplateNames<'_>) -> Result<(), Failure> {
-    let columns = TemplateNames { replace: None, ..names.clone() };
+pub fn settle_variables(
+    request: &mut JobRequest,
+    names: &TemplateNames<'_>,
+) -> Result<(), Failure> {
+    let columns = TemplateNames {
+        replace: None,
+        ..names.clone()
+    };
     let is_final = request.submit_dir.is_some();
-    let mut prefixes: Vec<Vec<u8>> = std::mem::take(&mut request.env_all).then(Vec::new).into_iter().collect();
+    let mut prefixes: Vec<Vec<u8>> = std::mem::take(&mut request.env_all)
+        .then(Vec::new)
+        .into_iter()
+        .collect();
     for mut variable in std::mem::take(&mut request.env) {
         match (&variable.value, variable.name.0.strip_suffix(b"*")) {
             (None, Some(prefix)) => prefixes.push(prefix.to_vec()),
@@ -69,8 +86,10 @@ pub fn settle_variables(request: &mut JobRequest, names: &TemplateNames<'_>) -> 
         fill(variable)?;
     }
     for prefix in prefixes {
-        let is_meant =
-            |name: &OsStr| name.as_encoded_bytes().starts_with(&prefix) && !is_own_variable(&name.to_string_lossy());
+        let is_meant = |name: &OsStr| {
+            name.as_encoded_bytes().starts_with(&prefix)
+                && !is_own_variable(&name.to_string_lossy())
+        };
         let matching: Vec<_> = env::vars_os().filter(|(name, _)| is_meant(name)).collect();
         if matching.is_empty() {
             let message = format!("--env '{}*': no such variable is set", Text(prefix));
@@ -101,9 +120,12 @@ pub(super) fn add_defaults(request: &mut JobRequest, project: &Project, is_progr
         let text = name.to_string_lossy();
         let is_listed = DEFAULT.iter().chain(&LOCALE).any(|listed| *listed == text);
         // Activating a conda environment sets such variables, for certificates or data.
-        let mut software = project.mounts.iter().filter(|mount| super::software::is_environment(mount.path()));
-        let is_of_software =
-            !is_own_variable(&text) && software.any(|mount| Path::new(&value).starts_with(mount.path()));
+        let mut software = project
+            .mounts
+            .iter()
+            .filter(|mount| super::software::is_environment(mount.path()));
+        let is_of_software = !is_own_variable(&text)
+            && software.any(|mount| Path::new(&value).starts_with(mount.path()));
         if (is_listed || is_of_software) && !(is_program_unknown && text == "PATH") {
             add(request, name, value);
         }
@@ -119,7 +141,15 @@ pub(super) fn add_defaults(request: &mut JobRequest, project: &Project, is_progr
 /// Sets a variable, unless the request has it.
 fn add(request: &mut JobRequest, name: impl Into<Text>, value: impl Into<Text>) {
     let name = name.into();
-    if !request.env.iter().chain(&request.chunk_env).any(|variable| variable.name == name) {
-        request.env.push(Variable { name, value: Some(value.into()) });
+    if !request
+        .env
+        .iter()
+        .chain(&request.chunk_env)
+        .any(|variable| variable.name == name)
+    {
+        request.env.push(Variable {
+            name,
+            value: Some(value.into()),
+        });
     }
 }

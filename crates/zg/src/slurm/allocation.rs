@@ -30,12 +30,19 @@ impl JobAllocation {
     /// The allocation of the job that this process belongs to.
     pub fn of_this_job() -> Self {
         let variable = |name| std::env::var(name).unwrap_or_default();
-        let scratch = std::env::var_os("ZG_SCRATCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
+        let scratch =
+            std::env::var_os("ZG_SCRATCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let gpus = variable("CUDA_VISIBLE_DEVICES");
         Self {
             directory: scratch.join(".srun"),
-            cpus: variable("ZG_CPUS").parse::<f64>().map_or(1, |cpus| cpus.ceil() as u32),
-            gpus: gpus.split(',').filter(|gpu| !gpu.is_empty()).map(str::to_owned).collect(),
+            cpus: variable("ZG_CPUS")
+                .parse::<f64>()
+                .map_or(1, |cpus| cpus.ceil() as u32),
+            gpus: gpus
+                .split(',')
+                .filter(|gpu| !gpu.is_empty())
+                .map(str::to_owned)
+                .collect(),
         }
     }
 
@@ -53,7 +60,11 @@ impl JobAllocation {
                 let number = steps.metadata()?.len();
                 steps.write_all(b".")?;
                 locks.extend(gpu_locks);
-                return Ok(StepHold { number, gpus, _locks: locks });
+                return Ok(StepHold {
+                    number,
+                    gpus,
+                    _locks: locks,
+                });
             }
             drop(steps);
             std::thread::sleep(PAUSE);
@@ -81,6 +92,9 @@ impl JobAllocation {
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
-        File::options().append(true).create(true).open(self.directory.join(name))
+        File::options()
+            .append(true)
+            .create(true)
+            .open(self.directory.join(name))
     }
 }

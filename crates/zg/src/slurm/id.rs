@@ -42,9 +42,15 @@ impl std::str::FromStr for SlurmId {
 
     /// Parses `12`, `12_3`, `12_[1-5,7]` or `120000000003`. A step such as `12.batch` refers to its job.
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || ParseError { value: text.into(), what: "a job id", examples: "12, 12_3 or 12_[1-5]" };
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a job id",
+            examples: "12, 12_3 or 12_[1-5]",
+        };
         let id = text.split('.').next().unwrap_or(text);
-        let (job, elements) = id.split_once('_').map_or((id, None), |(job, elements)| (job, Some(elements)));
+        let (job, elements) = id
+            .split_once('_')
+            .map_or((id, None), |(job, elements)| (job, Some(elements)));
         let number: u64 = job.parse().map_err(|_| wrong())?;
         let elements = match elements {
             Some("*") => None,
@@ -54,12 +60,21 @@ impl std::str::FromStr for SlurmId {
             }
             None if number >= ELEMENTS => {
                 let element = number % ELEMENTS;
-                let elements = ArraySpec { parts: vec![(element, element, 1)], running_max: None };
-                return Ok(Self { job: number / ELEMENTS, elements: Some(elements) });
+                let elements = ArraySpec {
+                    parts: vec![(element, element, 1)],
+                    running_max: None,
+                };
+                return Ok(Self {
+                    job: number / ELEMENTS,
+                    elements: Some(elements),
+                });
             }
             None => None,
         };
-        Ok(Self { job: number, elements })
+        Ok(Self {
+            job: number,
+            elements,
+        })
     }
 }
 
@@ -70,7 +85,10 @@ pub fn parse_list(text: &str) -> Result<Vec<SlurmId>, ParseError> {
         depth += i32::from(character == '[') - i32::from(character == ']');
         character == ',' && depth == 0
     });
-    parts.filter(|part| !part.trim().is_empty()).map(|part| part.trim().parse()).collect()
+    parts
+        .filter(|part| !part.trim().is_empty())
+        .map(|part| part.trim().parse())
+        .collect()
 }
 
 #[cfg(test)]
@@ -78,7 +96,13 @@ mod tests {
     use super::*;
 
     fn element(job: u64, element: u64) -> SlurmId {
-        SlurmId { job, elements: Some(ArraySpec { parts: vec![(element, element, 1)], running_max: None }) }
+        SlurmId {
+            job,
+            elements: Some(ArraySpec {
+                parts: vec![(element, element, 1)],
+                running_max: None,
+            }),
+        }
     }
 
     #[test]
@@ -87,7 +111,13 @@ mod tests {
         for text in ["12_3", "120000000003", "12_3.batch"] {
             assert_eq!(text.parse(), Ok(element(12, 3)), "{text}");
         }
-        assert_eq!("12.batch".parse(), Ok(SlurmId { job: 12, elements: None }));
+        assert_eq!(
+            "12.batch".parse(),
+            Ok(SlurmId {
+                job: 12,
+                elements: None
+            })
+        );
     }
 
     #[test]
@@ -95,7 +125,13 @@ mod tests {
         let list = parse_list("1,12_[1-3,7],4_*").unwrap();
         assert_eq!(list.len(), 3);
         assert_eq!(list[1].elements, Some(ArraySpec::parse("1-3,7").unwrap()));
-        assert_eq!(list[2], SlurmId { job: 4, elements: None });
+        assert_eq!(
+            list[2],
+            SlurmId {
+                job: 4,
+                elements: None
+            }
+        );
         for text in ["x", "1_", "1_a", "-1"] {
             assert!(parse_list(text).is_err(), "{text}");
         }

@@ -17,7 +17,12 @@ use super::queue::{check_cluster, parsed};
 
 /// Show the nodes
 #[derive(Parser)]
-#[command(name = "sinfo", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
+#[command(
+    name = "sinfo",
+    no_binary_name = true,
+    disable_help_flag = true,
+    infer_long_args = true
+)]
 pub struct SinfoCommand {
     #[arg(short = 'h', long)]
     noheader: bool,
@@ -49,8 +54,13 @@ pub struct SinfoCommand {
 }
 
 /// The short and the long name of each state.
-const STATES: [(&str, &str); 5] =
-    [("idle", "idle"), ("mix", "mixed"), ("alloc", "allocated"), ("drain", "drained"), ("down", "down")];
+const STATES: [(&str, &str); 5] = [
+    ("idle", "idle"),
+    ("mix", "mixed"),
+    ("alloc", "allocated"),
+    ("drain", "drained"),
+    ("down", "down"),
+];
 /// The fields that summarize the nodes of a row.
 const SUMS: [&str; 5] = ["nodes_ai", "cpus_aiot", "nodes", "nodes_aiot", "nodelist"];
 
@@ -80,10 +90,21 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
     let states = command.states.as_deref().map(parse_states).transpose()?;
     let mut nodes = context.connect()?.nodes()?;
     nodes.retain(|node| {
-        let has_name = names.as_ref().is_none_or(|names| names.contains(&node.name));
-        node.role == Role::Worker && has_name && states.as_ref().is_none_or(|states| states.contains(&state_of(node)))
+        let has_name = names
+            .as_ref()
+            .is_none_or(|names| names.contains(&node.name));
+        node.role == Role::Worker
+            && has_name
+            && states
+                .as_ref()
+                .is_none_or(|states| states.contains(&state_of(node)))
     });
-    let name_width = nodes.iter().map(|node| node.name.len() + 1).max().unwrap_or(0).max(9);
+    let name_width = nodes
+        .iter()
+        .map(|node| node.name.len() + 1)
+        .max()
+        .unwrap_or(0)
+        .max(9);
     let default = match (command.node, command.summarize, command.long) {
         (true, _, false) => format!("%{name_width}N %.6D %.9P %6t"),
         (true, _, true) => format!("%{name_width}N %.6D %.9P %.11T %4c %.6m %f"),
@@ -99,15 +120,22 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut groups: Vec<(Vec<String>, Vec<&NodeRecord>)> = Vec::new();
     for node in &nodes {
         let own = columns(&pieces).filter(|column| !SUMS.contains(&&*column.field));
-        let key: Vec<String> = own.map(|column| field(&[node], PARTITION, &column.field)).collect();
-        match groups.iter_mut().find(|(other, _)| !command.node && *other == key) {
+        let key: Vec<String> = own
+            .map(|column| field(&[node], PARTITION, &column.field))
+            .collect();
+        match groups
+            .iter_mut()
+            .find(|(other, _)| !command.node && *other == key)
+        {
             Some((_, group)) => group.push(node),
             None => groups.push((key, vec![node])),
         }
     }
     for partition in command.partition.split(',') {
         for (_, group) in &groups {
-            print(&line(&pieces, |column| field(group, partition, &column.field)));
+            print(&line(&pieces, |column| {
+                field(group, partition, &column.field)
+            }));
         }
     }
     Ok(0)
@@ -115,9 +143,14 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
 
 fn parse_states(list: &str) -> Result<Vec<(&'static str, &'static str)>, Failure> {
     let state = |word: &str| {
-        let found =
-            STATES.into_iter().find(|(short, long)| [short, long].iter().any(|it| it.eq_ignore_ascii_case(word)));
-        found.ok_or_else(|| Failure::usage(format!("--states: '{word}' is not idle, mix, alloc, drain or down")))
+        let found = STATES
+            .into_iter()
+            .find(|(short, long)| [short, long].iter().any(|it| it.eq_ignore_ascii_case(word)));
+        found.ok_or_else(|| {
+            Failure::usage(format!(
+                "--states: '{word}' is not idle, mix, alloc, drain or down"
+            ))
+        })
     };
     list.split(',').map(state).collect()
 }
@@ -149,24 +182,45 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
         cpus[0] += used;
         cpus[kind.max(1)] += total - used;
     }
-    let with_total =
-        |[allocated, idle, other]: [u64; 3]| format!("{allocated}/{idle}/{other}/{}", allocated + idle + other);
-    let listed = |words: Vec<String>| if words.is_empty() { "(null)".into() } else { words.join(",") };
+    let with_total = |[allocated, idle, other]: [u64; 3]| {
+        format!("{allocated}/{idle}/{other}/{}", allocated + idle + other)
+    };
+    let listed = |words: Vec<String>| {
+        if words.is_empty() {
+            "(null)".into()
+        } else {
+            words.join(",")
+        }
+    };
     let first = nodes[0];
     match field {
         "nodes_ai" => format!("{}/{}", counts[0], counts[1]),
         "nodes_aiot" => with_total(counts),
         "cpus_aiot" => with_total(cpus),
         "nodes" => nodes.len().to_string(),
-        "nodelist" | "hostname" => nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(","),
+        "nodelist" | "hostname" => nodes
+            .iter()
+            .map(|node| node.name.as_str())
+            .collect::<Vec<_>>()
+            .join(","),
         "partition" if partition == PARTITION => format!("{PARTITION}*"),
         "partition" | "partition_name" => partition.into(),
         "state" => state_of(first).0.into(),
         "long_state" => state_of(first).1.into(),
         "cpus" => (first.cpus_milli / 1_000).to_string(),
         "memory" => (first.memory >> 20).to_string(),
-        "gres" => listed(gres(u64::from(first.offer.gpus) * WHOLE, &first.offer.pools)),
-        "features" => listed(first.offer.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()),
+        "gres" => listed(gres(
+            u64::from(first.offer.gpus) * WHOLE,
+            &first.offer.pools,
+        )),
+        "features" => listed(
+            first
+                .offer
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}"))
+                .collect(),
+        ),
         word => word.into(),
     }
 }

@@ -41,20 +41,30 @@ type HelpText = fn() -> String;
 
 /// The name of each command, what it does, and its help text.
 const COMMANDS: [(&str, Command, HelpText); 9] = [
-    ("sbatch", sbatch::execute, || options::help("sbatch [OPTIONS] [SCRIPT [ARGUMENTS]]")),
-    ("srun", srun::execute, || options::help("srun [OPTIONS] COMMAND [ARGUMENTS]")),
-    ("salloc", salloc, || format!("{NO_SALLOC}. {INSTEAD_OF_SALLOC}")),
+    ("sbatch", sbatch::execute, || {
+        options::help("sbatch [OPTIONS] [SCRIPT [ARGUMENTS]]")
+    }),
+    ("srun", srun::execute, || {
+        options::help("srun [OPTIONS] COMMAND [ARGUMENTS]")
+    }),
+    ("salloc", salloc, || {
+        format!("{NO_SALLOC}. {INSTEAD_OF_SALLOC}")
+    }),
     ("squeue", queue::squeue, help::<queue::SqueueCommand>),
     ("sacct", queue::sacct, help::<queue::SacctCommand>),
     ("scancel", steer::scancel, help::<steer::ScancelCommand>),
-    ("scontrol", steer::scontrol, || format!("Usage: scontrol [--oneliner] COMMAND\n\nCommands: {}", steer::CONTROLS)),
+    ("scontrol", steer::scontrol, || {
+        format!(
+            "Usage: scontrol [--oneliner] COMMAND\n\nCommands: {}",
+            steer::CONTROLS
+        )
+    }),
     ("sinfo", info::sinfo, help::<info::SinfoCommand>),
     ("sacctmgr", steer::sacctmgr, || steer::SACCTMGR_USAGE.into()),
 ];
 
 const NO_SALLOC: &str = "salloc is not supported";
-const INSTEAD_OF_SALLOC: &str =
-    "For a shell on a node, submit a job (sbatch --wrap 'sleep 1h') and enter it: zg job shell last";
+const INSTEAD_OF_SALLOC: &str = "For a shell on a node, submit a job (sbatch --wrap 'sleep 1h') and enter it: zg job shell last";
 
 fn salloc(_: &Context, _: Vec<OsString>) -> CommandResult {
     Err(Failure::usage(NO_SALLOC).hint(INSTEAD_OF_SALLOC))
@@ -71,18 +81,33 @@ pub fn main() -> Option<std::process::ExitCode> {
     let name = program.file_name()?.to_str()?;
     let (_, command, help) = COMMANDS.into_iter().find(|(known, ..)| *known == name)?;
     let words: Vec<OsString> = words.collect();
-    if words.first().is_some_and(|word| word == "--version" || word == "-V") {
+    if words
+        .first()
+        .is_some_and(|word| word == "--version" || word == "-V")
+    {
         // Tools parse the version number.
-        print(&format!("slurm 24.05.0 (Ziggurat {})", env!("CARGO_PKG_VERSION")));
+        print(&format!(
+            "slurm 24.05.0 (Ziggurat {})",
+            env!("CARGO_PKG_VERSION")
+        ));
         return Some(std::process::ExitCode::SUCCESS);
     }
     // For the others, `-h` leaves out the header.
     let has_short_help = !["squeue", "sinfo"].contains(&name);
-    if words.first().is_some_and(|word| word == "--help" || word == "--usage" || word == "-h" && has_short_help) {
-        print(&format!("{}\n\nThis is Ziggurat's {name}. See doc/slurm.md.", help().trim_end()));
+    if words
+        .first()
+        .is_some_and(|word| word == "--help" || word == "--usage" || word == "-h" && has_short_help)
+    {
+        print(&format!(
+            "{}\n\nThis is Ziggurat's {name}. See doc/slurm.md.",
+            help().trim_end()
+        ));
         return Some(std::process::ExitCode::SUCCESS);
     }
-    let context = Context { cluster: None, output: Output::new(false, true, true) };
+    let context = Context {
+        cluster: None,
+        output: Output::new(false, true, true),
+    };
     Some(match command(&context, words) {
         Ok(code) => code.into(),
         Err(failure) => failure.at(name).print(false),
@@ -100,12 +125,20 @@ pub struct SlurmCommand {
 
 impl SlurmCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share/ziggurat/slurm"));
+        let home = || {
+            std::env::var_os("HOME")
+                .map(|home| Path::new(&home).join(".local/share/ziggurat/slurm"))
+        };
         let directory = self.directory.or_else(home);
-        let directory = directory.ok_or_else(|| Failure::usage("$HOME is not set").hint("Use: zg slurm DIRECTORY"))?;
-        let program = std::env::current_exe().map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
-        std::fs::create_dir_all(&directory).map_err(|error| Failure::unwritable(&directory, &error))?;
-        let directory = directory.canonicalize().map_err(|error| Failure::unwritable(&directory, &error))?;
+        let directory = directory
+            .ok_or_else(|| Failure::usage("$HOME is not set").hint("Use: zg slurm DIRECTORY"))?;
+        let program = std::env::current_exe()
+            .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
+        std::fs::create_dir_all(&directory)
+            .map_err(|error| Failure::unwritable(&directory, &error))?;
+        let directory = directory
+            .canonicalize()
+            .map_err(|error| Failure::unwritable(&directory, &error))?;
         for (name, ..) in COMMANDS {
             let link = directory.join(name);
             // An existing link may point to another version of `zg`.
@@ -114,7 +147,11 @@ impl SlurmCommand {
             }
             symlink(&program, &link).map_err(|error| Failure::unwritable(&link, &error))?;
         }
-        context.output.value("directory", directory.to_string_lossy().into(), || directory.display().to_string());
+        context
+            .output
+            .value("directory", directory.to_string_lossy().into(), || {
+                directory.display().to_string()
+            });
         Ok(0)
     }
 }
@@ -122,13 +159,24 @@ impl SlurmCommand {
 /// The path of the link by which this process was started.
 fn own_path() -> Option<PathBuf> {
     let name = PathBuf::from(std::env::args_os().next()?);
-    let found = if name.components().count() > 1 { name } else { task::on_path(name.as_os_str())? };
+    let found = if name.components().count() > 1 {
+        name
+    } else {
+        task::on_path(name.as_os_str())?
+    };
     std::path::absolute(found).ok()
 }
 
 /// The user that runs this process.
 fn user_name() -> String {
-    let name =
-        ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
-    name.unwrap_or_else(|| if rustix::process::getuid().is_root() { "root".into() } else { "user".into() })
+    let name = ["USER", "LOGNAME"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
+    name.unwrap_or_else(|| {
+        if rustix::process::getuid().is_root() {
+            "root".into()
+        } else {
+            "user".into()
+        }
+    })
 }

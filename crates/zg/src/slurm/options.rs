@@ -36,7 +36,12 @@ pub struct SlurmOption {
 }
 
 const fn option(long: &'static str, short: char, takes: Takes, support: Support) -> SlurmOption {
-    SlurmOption { long, short: if short == ' ' { None } else { Some(short) }, takes, support }
+    SlurmOption {
+        long,
+        short: if short == ' ' { None } else { Some(short) },
+        takes,
+        support,
+    }
 }
 
 use Support::{Hint, Met, Refused};
@@ -151,30 +156,58 @@ pub const OPTIONS: &[SlurmOption] = &[
 /// Parses the words after the program's name. The words after the options are returned as `command`.
 pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, Failure> {
     let args = OPTIONS.iter().map(|option| {
-        let arg = Arg::new(option.long).long(option.long).overrides_with(option.long);
-        let arg = arg.aliases(ALIASES.iter().filter(|(_, long)| *long == option.long).map(|(alias, _)| *alias));
-        let arg = if let Some(short) = option.short { arg.short(short) } else { arg };
+        let arg = Arg::new(option.long)
+            .long(option.long)
+            .overrides_with(option.long);
+        let arg = arg.aliases(
+            ALIASES
+                .iter()
+                .filter(|(_, long)| *long == option.long)
+                .map(|(alias, _)| *alias),
+        );
+        let arg = if let Some(short) = option.short {
+            arg.short(short)
+        } else {
+            arg
+        };
         match option.takes {
             Takes::Nothing => arg.action(ArgAction::SetTrue),
             Takes::Value => arg.allow_hyphen_values(true),
-            Takes::Maybe => arg.num_args(0..=1).require_equals(true).default_missing_value(""),
+            Takes::Maybe => arg
+                .num_args(0..=1)
+                .require_equals(true)
+                .default_missing_value(""),
         }
     });
     let rest = Arg::new("command").num_args(0..).trailing_var_arg(true);
     let rest = rest.value_parser(clap::value_parser!(OsString));
-    let command = Command::new(program).no_binary_name(true).infer_long_args(true).disable_help_flag(true);
-    let matches = command.args(args).arg(rest).try_get_matches_from(words).map_err(|error| {
-        let message = error.to_string();
-        let message = message.split("\n\n").next().unwrap_or_default();
-        Failure::usage(format!("{program}: {}", message.trim_start_matches("error: "))).hint("See doc/slurm.md")
-    })?;
+    let command = Command::new(program)
+        .no_binary_name(true)
+        .infer_long_args(true)
+        .disable_help_flag(true);
+    let matches = command
+        .args(args)
+        .arg(rest)
+        .try_get_matches_from(words)
+        .map_err(|error| {
+            let message = error.to_string();
+            let message = message.split("\n\n").next().unwrap_or_default();
+            Failure::usage(format!(
+                "{program}: {}",
+                message.trim_start_matches("error: ")
+            ))
+            .hint("See doc/slurm.md")
+        })?;
     for option in OPTIONS {
         if let Support::Refused(why) = option.support
             && is_given(&matches, option.long)
             && text(&matches, option.long)
                 .is_none_or(|value| !value.eq_ignore_ascii_case("none") && !value.ends_with(":0"))
         {
-            return Err(Failure::usage(format!("{program}: --{}: {why}", option.long)).hint("See doc/slurm.md"));
+            return Err(
+                Failure::usage(format!("{program}: --{}: {why}", option.long))
+                    .hint("See doc/slurm.md"),
+            );
         }
     }
     check_values(&matches)?;
@@ -206,17 +239,28 @@ pub fn is_given(matches: &ArgMatches, option: &str) -> bool {
 
 /// Says in one line which of the given options have no effect.
 pub fn note_hints(program: &str, matches: &ArgMatches) {
-    let hints = OPTIONS.iter().filter(|option| option.support == Hint && is_given(matches, option.long));
+    let hints = OPTIONS
+        .iter()
+        .filter(|option| option.support == Hint && is_given(matches, option.long));
     let names: Vec<String> = hints.map(|option| format!("--{}", option.long)).collect();
     if !names.is_empty() && !matches.get_flag("quiet") {
-        eprint(&format!("{program}: note: without effect here: {}\n", names.join(" ")));
+        eprint(&format!(
+            "{program}: note: without effect here: {}\n",
+            names.join(" ")
+        ));
     }
 }
 
 pub fn help(usage: &str) -> String {
     let mut help = format!("Usage: {usage}\n\nOptions, as in Slurm:\n");
     let (mut hints, mut refused) = (String::new(), String::new());
-    for SlurmOption { long, short, takes, support } in OPTIONS {
+    for SlurmOption {
+        long,
+        short,
+        takes,
+        support,
+    } in OPTIONS
+    {
         let short = short.map_or("   ".into(), |short| format!("-{short},"));
         let value = match takes {
             Nothing => "",
@@ -234,28 +278,43 @@ pub fn help(usage: &str) -> String {
 
 /// The value of an option.
 pub fn text<'a>(matches: &'a ArgMatches, option: &str) -> Option<&'a str> {
-    matches.try_get_one::<String>(option).ok().flatten().map(String::as_str)
+    matches
+        .try_get_one::<String>(option)
+        .ok()
+        .flatten()
+        .map(String::as_str)
 }
 
 /// The value of an option as a number of at least 1.
 pub fn count(matches: &ArgMatches, option: &str) -> Result<Option<u32>, Failure> {
-    let Some(value) = text(matches, option) else { return Ok(None) };
+    let Some(value) = text(matches, option) else {
+        return Ok(None);
+    };
     // `--nodes` may be a range, such as 1-1.
-    let number = value.split('-').next().and_then(|number| number.parse().ok()).filter(|number| *number > 0);
+    let number = value
+        .split('-')
+        .next()
+        .and_then(|number| number.parse().ok())
+        .filter(|number| *number > 0);
     let wrong = || Failure::usage(format!("--{option}: '{value}' is not a positive integer"));
     number.ok_or_else(wrong).map(Some)
 }
 
 /// Fails if the job needs several nodes.
 pub fn check_nodes(matches: &ArgMatches) -> Result<(), Failure> {
-    if let (Some(tasks), Some(each)) = (count(matches, "ntasks")?, count(matches, "ntasks-per-node")?)
-        && tasks > each
+    if let (Some(tasks), Some(each)) = (
+        count(matches, "ntasks")?,
+        count(matches, "ntasks-per-node")?,
+    ) && tasks > each
     {
-        return Err(Failure::usage(format!("--ntasks {tasks} with --ntasks-per-node {each}: {ONE_NODE}")));
+        return Err(Failure::usage(format!(
+            "--ntasks {tasks} with --ntasks-per-node {each}: {ONE_NODE}"
+        )));
     }
     match count(matches, "nodes")? {
         None | Some(1) => Ok(()),
-        Some(nodes) => Err(Failure::usage(format!("--nodes {nodes}: {ONE_NODE}")).hint("Use an array: --array 1-4")),
+        Some(nodes) => Err(Failure::usage(format!("--nodes {nodes}: {ONE_NODE}"))
+            .hint("Use an array: --array 1-4")),
     }
 }
 
@@ -269,8 +328,15 @@ mod tests {
 
     #[test]
     fn later_options_override_earlier_ones_and_names_can_be_short() {
-        let matches = parse("sbatch", words("-t10 --time=20 --mem 4G --job-n=x -n 2 run.sh --time=9")).unwrap();
-        assert_eq!((text(&matches, "time"), text(&matches, "job-name")), (Some("20"), Some("x")));
+        let matches = parse(
+            "sbatch",
+            words("-t10 --time=20 --mem 4G --job-n=x -n 2 run.sh --time=9"),
+        )
+        .unwrap();
+        assert_eq!(
+            (text(&matches, "time"), text(&matches, "job-name")),
+            (Some("20"), Some("x"))
+        );
         assert_eq!(count(&matches, "ntasks").unwrap(), Some(2));
         let rest: Vec<&OsString> = matches.get_many("command").unwrap().collect();
         assert_eq!(rest, ["run.sh", "--time=9"]);
@@ -279,7 +345,10 @@ mod tests {
     #[test]
     fn unsupported_options_are_refused_by_name() {
         let refused = |line| parse("sbatch", words(line)).unwrap_err().message;
-        assert_eq!(refused("--deadline=now run.sh"), "sbatch: --deadline: use --time");
+        assert_eq!(
+            refused("--deadline=now run.sh"),
+            "sbatch: --deadline: use --time"
+        );
         assert!(refused("--nonsense run.sh").contains("--nonsense"));
         assert!(parse("sbatch", words("--gres=gpu:1 --partition=gpu run.sh")).is_ok());
         assert!(check_nodes(&parse("srun", words("-N 2 hostname")).unwrap()).is_err());
@@ -294,8 +363,15 @@ mod tests {
                 Hint => "| accepted ",
                 Refused(_) => "| refused ",
             };
-            let row = document.lines().find(|line| line.starts_with(start)).expect("the row exists");
-            assert!(row.contains(&format!("`--{}`", option.long)), "--{}", option.long);
+            let row = document
+                .lines()
+                .find(|line| line.starts_with(start))
+                .expect("the row exists");
+            assert!(
+                row.contains(&format!("`--{}`", option.long)),
+                "--{}",
+                option.long
+            );
         }
     }
 }

@@ -13,7 +13,9 @@ use super::super::output::print;
 use super::format::{Column, FormatPiece, columns, line, of_letters, of_long_names, of_names};
 use super::id::{SlurmId, parse_list};
 use super::place::hosts;
-use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, add_requests, parse_states, read, tag};
+use super::row::{
+    PENDING, RUNNING, Row, RowFilter, STATES, Style, add_requests, parse_states, read, tag,
+};
 use super::time::moment;
 use super::{CLUSTER, user_name};
 
@@ -81,7 +83,13 @@ pub struct Choice {
     /// Jobs, such as 12,13_4
     #[arg(short, long = "jobs", alias = "job", value_name = "LIST", action = clap::ArgAction::Append)]
     jobs: Vec<String>,
-    #[arg(short, long = "user", alias = "users", alias = "uid", value_name = "LIST")]
+    #[arg(
+        short,
+        long = "user",
+        alias = "users",
+        alias = "uid",
+        value_name = "LIST"
+    )]
     user: Option<String>,
     #[arg(long)]
     me: bool,
@@ -104,7 +112,9 @@ pub struct Choice {
 /// Refuses a `--clusters` that does not name this one.
 pub fn check_cluster(list: Option<&str>) -> Result<(), Failure> {
     match list.filter(|list| !list.split(',').any(|name| name == "all" || name == CLUSTER)) {
-        Some(list) => Err(Failure::usage(format!("--clusters {list} is not supported: this cluster is {CLUSTER}"))),
+        Some(list) => Err(Failure::usage(format!(
+            "--clusters {list} is not supported: this cluster is {CLUSTER}"
+        ))),
         None => Ok(()),
     }
 }
@@ -112,29 +122,49 @@ pub fn check_cluster(list: Option<&str>) -> Result<(), Failure> {
 impl Choice {
     pub fn ids(&self, further: &[String]) -> Result<Vec<SlurmId>, Failure> {
         let lists = self.jobs.iter().chain(further).map(|list| parse_list(list));
-        let lists = lists.collect::<Result<Vec<_>, _>>().map_err(|error| Failure::usage(error.to_string()))?;
+        let lists = lists
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| Failure::usage(error.to_string()))?;
         Ok(lists.concat())
     }
 
     /// Fails if the selection may be wider than what was meant.
     pub fn check_exact(&self, ids: &[String]) -> Result<(), Failure> {
         // An empty value is usually an unset variable, and must not widen the selection.
-        let mut values = ids.iter().chain(&self.jobs).chain(self.filters()).chain(&self.states);
+        let mut values = ids
+            .iter()
+            .chain(&self.jobs)
+            .chain(self.filters())
+            .chain(&self.states);
         if values.any(|value| value.trim_matches([' ', ',']).is_empty()) {
-            return Err(Failure::usage("an empty job id or filter is not supported, so nothing was canceled"));
+            return Err(Failure::usage(
+                "an empty job id or filter is not supported, so nothing was canceled",
+            ));
         }
         if let Some(step) = ids.iter().chain(&self.jobs).find(|id| id.contains('.')) {
-            let message = format!("{step}: canceling a step is not supported, so nothing was canceled");
+            let message =
+                format!("{step}: canceling a step is not supported, so nothing was canceled");
             return Err(Failure::usage(message).hint("To cancel the whole job, give only its id"));
         }
         if self.me && self.user.is_some() {
-            return Err(Failure::usage("--me with --user is not supported, so nothing was canceled"));
+            return Err(Failure::usage(
+                "--me with --user is not supported, so nothing was canceled",
+            ));
         }
         Ok(())
     }
 
     fn filters(&self) -> impl Iterator<Item = &String> {
-        [&self.user, &self.name, &self.partition, &self.account, &self.qos, &self.nodelist].into_iter().flatten()
+        [
+            &self.user,
+            &self.name,
+            &self.partition,
+            &self.account,
+            &self.qos,
+            &self.nodelist,
+        ]
+        .into_iter()
+        .flatten()
     }
 
     /// True if the options filter jobs by more than ids and states.
@@ -156,25 +186,50 @@ impl Choice {
     }
 
     /// Returns the jobs that match the filters and `ids`. `ended` includes jobs that have ended.
-    pub fn jobs(&self, connection: &mut Connection, ids: &[SlurmId], ended: bool) -> Result<Vec<JobRecord>, Failure> {
+    pub fn jobs(
+        &self,
+        connection: &mut Connection,
+        ids: &[SlurmId],
+        ended: bool,
+    ) -> Result<Vec<JobRecord>, Failure> {
         check_cluster(self.clusters.as_deref())?;
         let own = user_name();
-        let users: Vec<&str> = self.user.iter().flat_map(|users| users.split(',')).collect();
+        let users: Vec<&str> = self
+            .user
+            .iter()
+            .flat_map(|users| users.split(','))
+            .collect();
         let is_own = self.me || !users.is_empty() && users.iter().all(|user| *user == own);
         let mut jobs = connection.jobs_of(ended || !ids.is_empty(), !is_own)?;
-        let names: Vec<&str> = self.name.iter().flat_map(|names| names.split(',')).collect();
+        let names: Vec<&str> = self
+            .name
+            .iter()
+            .flat_map(|names| names.split(','))
+            .collect();
         jobs.retain(|job| {
             let owner = client::shape::owner(job);
-            let is_of_user = is_own || users.is_empty() || users.contains(&owner.as_deref().unwrap_or(&own));
+            let is_of_user =
+                is_own || users.is_empty() || users.contains(&owner.as_deref().unwrap_or(&own));
             let has_name = names.is_empty() || names.iter().any(|name| name.as_bytes() == job.name);
             let has_tag = |(key, wanted): (&str, &Option<String>)| {
-                let is_listed = |list: &String| tag(job, key).split(',').any(|own| list.split(',').any(|it| it == own));
+                let is_listed = |list: &String| {
+                    tag(job, key)
+                        .split(',')
+                        .any(|own| list.split(',').any(|it| it == own))
+                };
                 wanted.as_ref().is_none_or(is_listed)
             };
-            let has_tags = [("partition", &self.partition), ("account", &self.account), ("qos", &self.qos)]
-                .into_iter()
-                .all(has_tag);
-            is_of_user && has_name && has_tags && (ids.is_empty() || ids.iter().any(|id| id.job == job.number))
+            let has_tags = [
+                ("partition", &self.partition),
+                ("account", &self.account),
+                ("qos", &self.qos),
+            ]
+            .into_iter()
+            .all(has_tag);
+            is_of_user
+                && has_name
+                && has_tags
+                && (ids.is_empty() || ids.iter().any(|id| id.job == job.number))
         });
         Ok(jobs)
     }
@@ -182,7 +237,12 @@ impl Choice {
 
 /// List the jobs that wait or run
 #[derive(Parser)]
-#[command(name = "squeue", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
+#[command(
+    name = "squeue",
+    no_binary_name = true,
+    disable_help_flag = true,
+    infer_long_args = true
+)]
 pub struct SqueueCommand {
     #[command(flatten)]
     choice: Choice,
@@ -216,7 +276,9 @@ pub struct SqueueCommand {
 pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = parsed::<SqueueCommand>(words)?;
     if command.steps {
-        return Err(Failure::usage("--steps is not supported: steps are not recorded"));
+        return Err(Failure::usage(
+            "--steps is not supported: steps are not recorded",
+        ));
     }
     let order = parse_order(&command.sort)?;
     let states = match &command.choice.states {
@@ -233,26 +295,48 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
                 (false, true) => QUEUE_FORMAT_LONG,
                 (false, false) => QUEUE_FORMAT,
             };
-            let format = command.format.or_else(|| std::env::var("SQUEUE_FORMAT").ok());
+            let format = command
+                .format
+                .or_else(|| std::env::var("SQUEUE_FORMAT").ok());
             of_letters(format.as_deref().unwrap_or(default), QUEUE_LETTERS)?
         }
     };
     check_fields(&pieces)?;
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
-    let wants_ended = states.iter().any(|state| ![PENDING, RUNNING].contains(state));
+    let wants_ended = states
+        .iter()
+        .any(|state| ![PENDING, RUNNING].contains(state));
     let jobs = command.choice.jobs(&mut connection, &ids, wants_ended)?;
     if let ([id], true) = (&ids[..], jobs.is_empty() && !command.choice.is_narrow()) {
         return Err(Failure::new(
             ErrorCode::UnknownJob,
-            format!("slurm_load_jobs error: Invalid job id specified: {}", id.job),
+            format!(
+                "slurm_load_jobs error: Invalid job id specified: {}",
+                id.job
+            ),
         )
         .exit(1));
     }
-    let is_listed = |job: &JobRecord| job.finished_at.is_none_or(|end| now.0.saturating_sub(end.0) < ENDED_AGE_MAX_US);
+    let is_listed = |job: &JobRecord| {
+        job.finished_at
+            .is_none_or(|end| now.0.saturating_sub(end.0) < ENDED_AGE_MAX_US)
+    };
     let jobs = jobs.into_iter().filter(is_listed).collect();
-    let mut rows = command.choice.rows(&mut connection, jobs, &RowFilter { ids, states, each: command.array })?;
-    add_requests(&mut connection, &mut rows, columns(&pieces).map(|column| &*column.field));
+    let mut rows = command.choice.rows(
+        &mut connection,
+        jobs,
+        &RowFilter {
+            ids,
+            states,
+            each: command.array,
+        },
+    )?;
+    add_requests(
+        &mut connection,
+        &mut rows,
+        columns(&pieces).map(|column| &*column.field),
+    );
     for (field, is_descending) in order.into_iter().rev() {
         match is_descending {
             true => rows.sort_by_cached_key(|row| std::cmp::Reverse(row.sort_key(field, now))),
@@ -262,15 +346,21 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     if !command.noheader {
         print(&line(&pieces, |column| column.header.clone()));
     }
-    print_rows(&rows, &pieces, |row, column| row.field(&column.field, Style::Queue, now).unwrap_or_default())
+    print_rows(&rows, &pieces, |row, column| {
+        row.field(&column.field, Style::Queue, now)
+            .unwrap_or_default()
+    })
 }
 
 /// Parses a list such as `P,-p`. Returns each field, and true if it descends.
 fn parse_order(list: &str) -> Result<Vec<(&'static str, bool)>, Failure> {
     let key = |item: &str| {
-        let found = QUEUE_LETTERS.iter().find(|(letter, ..)| item.trim_start_matches(['+', '-']) == letter.to_string());
-        let (_, field, _) =
-            found.ok_or_else(|| Failure::usage(format!("--sort: '{item}' is not a letter of --format")))?;
+        let found = QUEUE_LETTERS
+            .iter()
+            .find(|(letter, ..)| item.trim_start_matches(['+', '-']) == letter.to_string());
+        let (_, field, _) = found.ok_or_else(|| {
+            Failure::usage(format!("--sort: '{item}' is not a letter of --format"))
+        })?;
         Ok((*field, item.starts_with('-')))
     };
     list.split(',').map(key).collect()
@@ -278,15 +368,24 @@ fn parse_order(list: &str) -> Result<Vec<(&'static str, bool)>, Failure> {
 
 fn check_fields(pieces: &[FormatPiece]) -> Result<(), Failure> {
     match columns(pieces).find(|column| !Row::has_field(&column.field)) {
-        Some(column) => {
-            Err(Failure::usage(format!("Invalid field requested: \"{}\"", column.field)).hint("See doc/slurm.md"))
-        }
+        Some(column) => Err(Failure::usage(format!(
+            "Invalid field requested: \"{}\"",
+            column.field
+        ))
+        .hint("See doc/slurm.md")),
         None => Ok(()),
     }
 }
 
-fn print_rows(rows: &[Row], pieces: &[FormatPiece], value: impl Fn(&Row, &Column) -> String) -> CommandResult {
-    let lines: Vec<String> = rows.iter().map(|row| line(pieces, |column| value(row, column))).collect();
+fn print_rows(
+    rows: &[Row],
+    pieces: &[FormatPiece],
+    value: impl Fn(&Row, &Column) -> String,
+) -> CommandResult {
+    let lines: Vec<String> = rows
+        .iter()
+        .map(|row| line(pieces, |column| value(row, column)))
+        .collect();
     if !lines.is_empty() {
         print(&lines.join("\n"));
     }
@@ -295,7 +394,12 @@ fn print_rows(rows: &[Row], pieces: &[FormatPiece], value: impl Fn(&Row, &Column
 
 /// List the jobs of today, or those with these ids
 #[derive(Parser)]
-#[command(name = "sacct", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
+#[command(
+    name = "sacct",
+    no_binary_name = true,
+    disable_help_flag = true,
+    infer_long_args = true
+)]
 #[command(mut_arg("name", |it| it.short(None)), mut_arg("partition", |it| it.short('r')))]
 #[command(mut_arg("states", |it| it.short('s')), mut_arg("nodelist", |it| it.short('N')))]
 pub struct SacctCommand {
@@ -338,20 +442,35 @@ pub struct SacctCommand {
 /// Writes an amount such as `2048M` in `unit`, or else in the largest unit that divides it.
 pub fn converted(amount: &str, unit: Option<&str>) -> String {
     const UNITS: [&str; 4] = ["K", "M", "G", "T"];
-    let kibibytes =
-        (0..).zip(UNITS).find_map(|(at, unit)| Some(amount.strip_suffix(unit)?.parse::<u64>().ok()? << (10 * at)));
-    let Some(kibibytes) = kibibytes.filter(|kibibytes| *kibibytes > 0) else { return amount.into() };
+    let kibibytes = (0..)
+        .zip(UNITS)
+        .find_map(|(at, unit)| Some(amount.strip_suffix(unit)?.parse::<u64>().ok()? << (10 * at)));
+    let Some(kibibytes) = kibibytes.filter(|kibibytes| *kibibytes > 0) else {
+        return amount.into();
+    };
     let is_whole = |at: &usize| kibibytes % (1 << (10 * at)) == 0;
-    let at = UNITS.iter().position(|known| Some(*known) == unit).or((0..UNITS.len()).rfind(is_whole)).unwrap_or(0);
+    let at = UNITS
+        .iter()
+        .position(|known| Some(*known) == unit)
+        .or((0..UNITS.len()).rfind(is_whole))
+        .unwrap_or(0);
     let number = kibibytes as f64 / (1_u64 << (10 * at)) as f64;
-    format!("{number:.decimals$}{}", UNITS[at], decimals = if is_whole(&at) { 0 } else { 2 })
+    format!(
+        "{number:.decimals$}{}",
+        UNITS[at],
+        decimals = if is_whole(&at) { 0 } else { 2 }
+    )
 }
 
 fn accounting_columns(format: &str) -> Vec<Column> {
     let mut columns = of_names(format, 0);
     for column in &mut columns {
-        let known = ACCOUNTING_COLUMNS.iter().find(|(header, _)| header.eq_ignore_ascii_case(&column.field));
-        let (header, width) = known.map_or((column.header.clone(), 10), |(header, width)| ((*header).into(), *width));
+        let known = ACCOUNTING_COLUMNS
+            .iter()
+            .find(|(header, _)| header.eq_ignore_ascii_case(&column.field));
+        let (header, width) = known.map_or((column.header.clone(), 10), |(header, width)| {
+            ((*header).into(), *width)
+        });
         column.header = header;
         if column.width == 0 {
             column.width = width;
@@ -364,41 +483,81 @@ fn accounting_columns(format: &str) -> Vec<Column> {
 pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut command = parsed::<SacctCommand>(words)?;
     let ids = command.choice.ids(&[])?;
-    let states = command.choice.states.as_deref().map(parse_states).transpose()?.unwrap_or(STATES.to_vec());
+    let states = command
+        .choice
+        .states
+        .as_deref()
+        .map(parse_states)
+        .transpose()?
+        .unwrap_or(STATES.to_vec());
     command.choice.me |= ids.is_empty() && command.choice.user.is_none() && !command.allusers;
-    command.format.extend(command.brief.then(|| "JobID,State,ExitCode".into()));
+    command
+        .format
+        .extend(command.brief.then(|| "JobID,State,ExitCode".into()));
     if command.format.is_empty() {
-        command.format.push(std::env::var("SACCT_FORMAT").unwrap_or_else(|_| ACCOUNTING_FORMAT.into()));
+        command
+            .format
+            .push(std::env::var("SACCT_FORMAT").unwrap_or_else(|_| ACCOUNTING_FORMAT.into()));
     }
     let columns = accounting_columns(&command.format.join(","));
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
     // Without a start time or job IDs, list the jobs since midnight.
-    let since = command.starttime.as_deref().or(ids.is_empty().then_some("00:00")).map(moment).transpose()?;
+    let since = command
+        .starttime
+        .as_deref()
+        .or(ids.is_empty().then_some("00:00"))
+        .map(moment)
+        .transpose()?;
     let until = command.endtime.as_deref().map(moment).transpose()?;
     let mut jobs = command.choice.jobs(&mut connection, &ids, true)?;
     jobs.retain(|job| {
-        let is_late = job.finished_at.zip(since).is_none_or(|(end, since)| end >= since);
+        let is_late = job
+            .finished_at
+            .zip(since)
+            .is_none_or(|(end, since)| end >= since);
         is_late && until.is_none_or(|until| job.submitted_at <= until)
     });
     let mut rows = Vec::new();
-    for row in command.choice.rows(&mut connection, jobs, &RowFilter { ids, states, each: false })? {
+    for row in command.choice.rows(
+        &mut connection,
+        jobs,
+        &RowFilter {
+            ids,
+            states,
+            each: false,
+        },
+    )? {
         let has_step = !command.allocations && row.has_started();
         rows.push(row.clone());
         rows.extend(has_step.then(|| row.step()));
     }
-    add_requests(&mut connection, &mut rows, columns.iter().map(|column| &*column.field));
+    add_requests(
+        &mut connection,
+        &mut rows,
+        columns.iter().map(|column| &*column.field),
+    );
     let is_parsable = command.parsable || command.parsable2;
     let mut pieces = Vec::new();
     for (position, column) in columns.iter().enumerate() {
         if position > 0 {
-            pieces.push(FormatPiece::Text(if is_parsable { command.delimiter.clone() } else { " ".into() }));
+            pieces.push(FormatPiece::Text(if is_parsable {
+                command.delimiter.clone()
+            } else {
+                " ".into()
+            }));
         }
-        pieces
-            .push(FormatPiece::Column(Column { width: if is_parsable { 0 } else { column.width }, ..column.clone() }));
+        pieces.push(FormatPiece::Column(Column {
+            width: if is_parsable { 0 } else { column.width },
+            ..column.clone()
+        }));
     }
     if !command.parsable2 {
-        pieces.push(FormatPiece::Text(if is_parsable { command.delimiter } else { " ".into() }));
+        pieces.push(FormatPiece::Text(if is_parsable {
+            command.delimiter
+        } else {
+            " ".into()
+        }));
     }
     check_fields(&pieces)?;
     if !command.noheader {
@@ -408,7 +567,9 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
         }
     }
     print_rows(&rows, &pieces, |row, column| {
-        let mut value = row.field(&column.field, Style::Accounting, now).unwrap_or_default();
+        let mut value = row
+            .field(&column.field, Style::Accounting, now)
+            .unwrap_or_default();
         let is_memory = ["ReqMem", "MaxRSS", "AveRSS"].contains(&&*column.header);
         if is_memory && !command.noconvert {
             value = converted(&value, command.units.as_deref());
@@ -436,9 +597,17 @@ mod tests {
 
     #[test]
     fn the_calls_of_known_tools_are_parsed() {
-        let words = |line: &str| line.split_whitespace().map(OsString::from).collect::<Vec<_>>();
-        for line in ["--noheader -o %i-%t -t all -u ann", "--me -h -O JobID,State", "--job 1,2 --format=%i", "-p main"]
-        {
+        let words = |line: &str| {
+            line.split_whitespace()
+                .map(OsString::from)
+                .collect::<Vec<_>>()
+        };
+        for line in [
+            "--noheader -o %i-%t -t all -u ann",
+            "--me -h -O JobID,State",
+            "--job 1,2 --format=%i",
+            "-p main",
+        ] {
             assert!(parsed::<SqueueCommand>(words(line)).is_ok(), "{line}");
         }
         for line in [

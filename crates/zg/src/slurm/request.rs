@@ -10,8 +10,8 @@ use clap::ArgMatches;
 use client::JobRequest;
 use client::quantity::parse_size;
 use client::request::{
-    AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Signal, Tag, Text, Umask,
-    Variable,
+    AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Signal, Tag,
+    Text, Umask, Variable,
 };
 use wire::job::EarlySignal;
 use wire::resources::WHOLE;
@@ -40,10 +40,15 @@ pub enum DefaultStreams {
 }
 
 /// Converts the options to a request. `name` is the default job name.
-pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Result<JobRequest, Failure> {
+pub fn request(
+    matches: &ArgMatches,
+    name: &str,
+    streams: &DefaultStreams,
+) -> Result<JobRequest, Failure> {
     check_nodes(matches)?;
     let here = current_directory()?;
-    let directory = text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
+    let directory =
+        text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
     let name = text(matches, "job-name").unwrap_or(name).to_owned();
     let usage = |option: &str, error: String| Failure::usage(format!("--{option}: {error}"));
     let array = text(matches, "array").map(array).transpose()?;
@@ -55,16 +60,29 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         DefaultStreams::Kept => "0",
     };
     let pattern = |value: &str| output_pattern(value, &directory, array.is_some(), &name, step);
-    let default = if array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
+    let default = if array.is_some() {
+        "slurm-%A_%a.out"
+    } else {
+        "slurm-%j.out"
+    };
     let stdout = match (text(matches, "output"), streams) {
         (Some(value), _) => Some(pattern(value)?),
         (None, DefaultStreams::File) => Some(pattern(default)?),
         (None, DefaultStreams::Kept) => None,
     };
-    let stderr = text(matches, "error").map(pattern).transpose()?.or(stdout.clone());
-    let stdin = text(matches, "input").filter(|path| !["none", "all", "0"].contains(path)).map(pattern).transpose()?;
-    let nice = text(matches, "nice").map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
-    let nice = nice.transpose().map_err(|error| usage("nice", error.to_string()))?;
+    let stderr = text(matches, "error")
+        .map(pattern)
+        .transpose()?
+        .or(stdout.clone());
+    let stdin = text(matches, "input")
+        .filter(|path| !["none", "all", "0"].contains(path))
+        .map(pattern)
+        .transpose()?;
+    let nice = text(matches, "nice")
+        .map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
+    let nice = nice
+        .transpose()
+        .map_err(|error| usage("nice", error.to_string()))?;
     let export = text(matches, "export").unwrap_or("ALL");
     if is_given(matches, "get-user-env") && !exports_all(export) {
         return Err(usage(
@@ -72,12 +90,27 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
             "no login shell is run: use --export=ALL, or begin with #!/bin/bash -l".into(),
         ));
     }
-    let begin = text(matches, "begin").map(next_moment).transpose().map_err(|failure| failure.at("--begin"))?;
-    let tag = |key: &str| Some(Tag { key: key.into(), value: text(matches, key)?.into() });
+    let begin = text(matches, "begin")
+        .map(next_moment)
+        .transpose()
+        .map_err(|failure| failure.at("--begin"))?;
+    let tag = |key: &str| {
+        Some(Tag {
+            key: key.into(),
+            value: text(matches, key)?.into(),
+        })
+    };
     let mut request = JobRequest {
-        time_limit: text(matches, "time").map(time_limit).transpose()?.flatten().map(Interval),
+        time_limit: text(matches, "time")
+            .map(time_limit)
+            .transpose()?
+            .flatten()
+            .map(Interval),
         signal: text(matches, "signal").map(signal).transpose()?,
-        after: text(matches, "dependency").map(dependencies).transpose()?.unwrap_or_default(),
+        after: text(matches, "dependency")
+            .map(dependencies)
+            .transpose()?
+            .unwrap_or_default(),
         begin: begin.map(Begin::At),
         priority: nice.map(|nice| JobPriority(nice.saturating_neg())),
         crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
@@ -87,7 +120,10 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         env: inherited(export).into_iter().map(Variable::from).collect(),
         host_tmp: true,
         name: Some(name.clone().into()),
-        mem: mem.map(MemoryLimit::new).transpose().map_err(|why| usage("mem", why))?,
+        mem: mem
+            .map(MemoryLimit::new)
+            .transpose()
+            .map_err(|why| usage("mem", why))?,
         truncate: stderr.is_some() && !appends(text(matches, "open-mode")),
         host_stdin: stdin.map(Text::from),
         stdout: stdout.map(Text::from),
@@ -108,46 +144,94 @@ pub fn appends(open_mode: Option<&str>) -> bool {
 
 /// The CPUs of the job, and its memory in bytes.
 fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
-    let (tasks, per_task) = (tasks(matches)?.unwrap_or(1), count(matches, "cpus-per-task")?);
+    let (tasks, per_task) = (
+        tasks(matches)?.unwrap_or(1),
+        count(matches, "cpus-per-task")?,
+    );
     let per_gpu = count(matches, "cpus-per-gpu")?;
     if per_gpu.is_some() && per_task.is_some() {
-        return Err(Failure::usage("--cpus-per-gpu and --cpus-per-task exclude each other"));
+        return Err(Failure::usage(
+            "--cpus-per-gpu and --cpus-per-task exclude each other",
+        ));
     }
-    let for_tasks = per_task.unwrap_or(1).saturating_mul(if matches.get_flag("overcommit") { 1 } else { tasks });
+    let for_tasks = per_task
+        .unwrap_or(1)
+        .saturating_mul(if matches.get_flag("overcommit") {
+            1
+        } else {
+            tasks
+        });
     let for_gpus = per_gpu.unwrap_or(0).saturating_mul(gpus as u32);
-    let cpus = for_tasks.max(for_gpus).max(count(matches, "mincpus")?.unwrap_or(1));
+    let cpus = for_tasks
+        .max(for_gpus)
+        .max(count(matches, "mincpus")?.unwrap_or(1));
     let mut amounts = Vec::new();
-    for (option, times) in [("mem", 1), ("mem-per-cpu", cpus.into()), ("mem-per-gpu", gpus)] {
+    for (option, times) in [
+        ("mem", 1),
+        ("mem-per-cpu", cpus.into()),
+        ("mem-per-gpu", gpus),
+    ] {
         amounts.extend(memory(matches, option)?.map(|memory| memory.saturating_mul(times)));
     }
     if amounts.len() > 1 {
-        return Err(Failure::usage("--mem, --mem-per-cpu and --mem-per-gpu exclude each other"));
+        return Err(Failure::usage(
+            "--mem, --mem-per-cpu and --mem-per-gpu exclude each other",
+        ));
     }
-    if let Some(option) = ["cpus-per-gpu", "mem-per-gpu"].into_iter().find(|it| gpus == 0 && is_given(matches, it)) {
+    if let Some(option) = ["cpus-per-gpu", "mem-per-gpu"]
+        .into_iter()
+        .find(|it| gpus == 0 && is_given(matches, it))
+    {
         return Err(Failure::usage(format!("--{option} needs GPUs")).hint("Add --gpus 1"));
     }
     Ok((cpus, amounts.pop().filter(|memory| *memory > 0)))
 }
 
 /// Adds the variables that Slurm sets for a job.
-fn set_variables(request: &mut JobRequest, matches: &ArgMatches, name: String, here: &Path) -> Result<(), Failure> {
+fn set_variables(
+    request: &mut JobRequest,
+    matches: &ArgMatches,
+    name: String,
+    here: &Path,
+) -> Result<(), Failure> {
     let given = |option: &str| text(matches, option).map(str::to_owned);
     let fixed = |value: &str| Some(value.to_owned());
-    let mebibytes = |option: &str| Ok::<_, Failure>(memory(matches, option)?.map(|bytes| (bytes >> 20).to_string()));
+    let mebibytes = |option: &str| {
+        Ok::<_, Failure>(memory(matches, option)?.map(|bytes| (bytes >> 20).to_string()))
+    };
     let tasks = tasks(matches)?.map(|tasks| tasks.to_string());
     let partition = text(matches, "partition").and_then(|list| list.split(',').next());
     let array = request.array.as_ref().map(|array| &array.0);
-    let of_array = |value: fn(&ArraySpec) -> Option<u64>| array.and_then(value).map(|number| number.to_string());
+    let of_array = |value: fn(&ArraySpec) -> Option<u64>| {
+        array.and_then(value).map(|number| number.to_string())
+    };
     let variables = [
         ("JOB_NAME", Some(name)),
         ("SUBMIT_DIR", Some(here.to_string_lossy().into_owned())),
-        ("SUBMIT_HOST", Some(rustix::system::uname().nodename().to_string_lossy().into_owned())),
+        (
+            "SUBMIT_HOST",
+            Some(
+                rustix::system::uname()
+                    .nodename()
+                    .to_string_lossy()
+                    .into_owned(),
+            ),
+        ),
         ("JOB_USER", Some(user_name())),
-        ("JOB_UID", Some(rustix::process::getuid().as_raw().to_string())),
-        ("JOB_GID", Some(rustix::process::getgid().as_raw().to_string())),
+        (
+            "JOB_UID",
+            Some(rustix::process::getuid().as_raw().to_string()),
+        ),
+        (
+            "JOB_GID",
+            Some(rustix::process::getgid().as_raw().to_string()),
+        ),
         ("CLUSTER_NAME", fixed(CLUSTER)),
         ("JOB_PARTITION", fixed(partition.unwrap_or(PARTITION))),
-        ("JOB_ACCOUNT", given("account").or_else(|| Some(user_name()))),
+        (
+            "JOB_ACCOUNT",
+            given("account").or_else(|| Some(user_name())),
+        ),
         ("JOB_QOS", given("qos").or(fixed(QOS))),
         ("NTASKS", tasks.clone()),
         ("NPROCS", tasks.clone()),
@@ -155,7 +239,10 @@ fn set_variables(request: &mut JobRequest, matches: &ArgMatches, name: String, h
         ("NTASKS_PER_NODE", given("ntasks-per-node")),
         ("CPUS_PER_TASK", given("cpus-per-task")),
         ("CPUS_PER_GPU", given("cpus-per-gpu")),
-        ("OVERCOMMIT", matches.get_flag("overcommit").then(|| "1".into())),
+        (
+            "OVERCOMMIT",
+            matches.get_flag("overcommit").then(|| "1".into()),
+        ),
         ("OPEN_MODE", given("open-mode").map(|mode| mode[..1].into())),
         ("MEM_PER_NODE", mebibytes("mem")?),
         ("MEM_PER_CPU", mebibytes("mem-per-cpu")?),
@@ -171,14 +258,30 @@ fn set_variables(request: &mut JobRequest, matches: &ArgMatches, name: String, h
         ("LOCALID", fixed("0")),
         ("GTIDS", fixed("0")),
         ("ARRAY_TASK_COUNT", of_array(|array| Some(array.count()))),
-        ("ARRAY_TASK_MIN", of_array(|array| array.parts.iter().map(|part| part.0).min())),
+        (
+            "ARRAY_TASK_MIN",
+            of_array(|array| array.parts.iter().map(|part| part.0).min()),
+        ),
         (
             "ARRAY_TASK_MAX",
-            of_array(|array| array.parts.iter().map(|(first, last, step)| last - (last - first) % step).max()),
+            of_array(|array| {
+                array
+                    .parts
+                    .iter()
+                    .map(|(first, last, step)| last - (last - first) % step)
+                    .max()
+            }),
         ),
-        ("ARRAY_TASK_STEP", of_array(|array| array.parts.first().map(|part| part.2))),
+        (
+            "ARRAY_TASK_STEP",
+            of_array(|array| array.parts.first().map(|part| part.2)),
+        ),
     ];
-    let id = if array.is_some() { ELEMENT_ID } else { "%{JOB}" };
+    let id = if array.is_some() {
+        ELEMENT_ID
+    } else {
+        "%{JOB}"
+    };
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
         ("SLURM_JOBID", id),
@@ -191,12 +294,21 @@ fn set_variables(request: &mut JobRequest, matches: &ArgMatches, name: String, h
         ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
     ];
     if array.is_some() {
-        of_chunk.extend([("SLURM_ARRAY_JOB_ID", "%{JOB}"), ("SLURM_ARRAY_TASK_ID", "%{CHUNK}")]);
+        of_chunk.extend([
+            ("SLURM_ARRAY_JOB_ID", "%{JOB}"),
+            ("SLURM_ARRAY_TASK_ID", "%{CHUNK}"),
+        ]);
     }
     for (name, value) in variables {
-        request.env.extend(value.map(|value| format!("SLURM_{name}={value}").into()));
+        request
+            .env
+            .extend(value.map(|value| format!("SLURM_{name}={value}").into()));
     }
-    request.chunk_env.extend(of_chunk.into_iter().map(|(name, value)| format!("{name}={value}").into()));
+    request.chunk_env.extend(
+        of_chunk
+            .into_iter()
+            .map(|(name, value)| format!("{name}={value}").into()),
+    );
     Ok(())
 }
 
@@ -213,9 +325,14 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
     }
     if array.parts.windows(2).any(|pair| pair[1].0 <= pair[0].1) {
         if array.count() > UNORDERED_MAX {
-            return Err(wrong(format!("'{value}' has more than {UNORDERED_MAX} elements, so they must be in order")));
+            return Err(wrong(format!(
+                "'{value}' has more than {UNORDERED_MAX} elements, so they must be in order"
+            )));
         }
-        let numbers = array.parts.iter().flat_map(|&(first, last, step)| (first..=last).step_by(step as usize));
+        let numbers = array
+            .parts
+            .iter()
+            .flat_map(|&(first, last, step)| (first..=last).step_by(step as usize));
         array.parts = id::runs(numbers.collect::<BTreeSet<u64>>());
     }
     if array.count() == 1 {
@@ -226,21 +343,35 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
 }
 
 /// The project that `--account` names. Sites use this option for many things, so any other name charges none.
-pub fn project(connection: &mut client::Connection, matches: &ArgMatches) -> Result<Option<AccountName>, Failure> {
-    let Some(name) = text(matches, "account").and_then(|name| name.to_lowercase().parse().ok()) else {
+pub fn project(
+    connection: &mut client::Connection,
+    matches: &ArgMatches,
+) -> Result<Option<AccountName>, Failure> {
+    let Some(name) = text(matches, "account").and_then(|name| name.to_lowercase().parse().ok())
+    else {
         return Ok(None);
     };
-    Ok(connection.project(name)?.map(|project| AccountName(project.name)))
+    Ok(connection
+        .project(name)?
+        .map(|project| AccountName(project.name)))
 }
 
 /// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
 /// /tmp.
 fn current_directory() -> Result<PathBuf, Failure> {
-    let here = std::env::current_dir()
-        .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;
-    let shown = std::env::var_os("PWD").map(PathBuf::from).filter(|shown| shown.is_absolute());
+    let here = std::env::current_dir().map_err(|error| {
+        Failure::new(
+            ErrorCode::LocalFile,
+            format!("cannot find the current directory: {error}"),
+        )
+    })?;
+    let shown = std::env::var_os("PWD")
+        .map(PathBuf::from)
+        .filter(|shown| shown.is_absolute());
     let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    Ok(shown.filter(|shown| id(shown).is_some() && id(shown) == id(&here)).unwrap_or(here))
+    Ok(shown
+        .filter(|shown| id(shown).is_some() && id(shown) == id(&here))
+        .unwrap_or(here))
 }
 
 /// The number of processes that `srun` starts, if the options give one.
@@ -250,13 +381,20 @@ pub fn tasks(matches: &ArgMatches) -> Result<Option<u32>, Failure> {
 
 /// Parses a memory option, and returns bytes.
 pub fn memory(matches: &ArgMatches, option: &str) -> Result<Option<u64>, Failure> {
-    text(matches, option).map(size).transpose().map_err(|failure| failure.at(&format!("--{option}")))
+    text(matches, option)
+        .map(size)
+        .transpose()
+        .map_err(|failure| failure.at(&format!("--{option}")))
 }
 
 /// Parses an amount of memory, and returns bytes. A number without a unit is in MiB.
 pub fn size(value: &str) -> Result<u64, Failure> {
     let is_plain = value.bytes().all(|byte| byte.is_ascii_digit());
-    let size = parse_size(&if is_plain { format!("{value}M") } else { value.trim_end_matches(['B', 'b']).to_owned() });
+    let size = parse_size(&if is_plain {
+        format!("{value}M")
+    } else {
+        value.trim_end_matches(['B', 'b']).to_owned()
+    });
     size.map_err(|error| Failure::usage(error.to_string()))
 }
 
@@ -264,24 +402,41 @@ pub fn size(value: &str) -> Result<u64, Failure> {
 /// reservations, is ignored.
 fn signal(value: &str) -> Result<Signal, Failure> {
     let (letters, signal) = value.split_once(':').unwrap_or(("", value));
-    let signal = signal.parse::<Signal>().ok().filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
-    let wrong =
-        || Failure::usage(format!("--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"));
-    let target = if letters.contains(['B', 'b']) { SignalTarget::Program } else { SignalTarget::Steps };
-    Ok(Signal(EarlySignal { target, ..signal.ok_or_else(wrong)?.0 }))
+    let signal = signal
+        .parse::<Signal>()
+        .ok()
+        .filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
+    let wrong = || {
+        Failure::usage(format!(
+            "--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"
+        ))
+    };
+    let target = if letters.contains(['B', 'b']) {
+        SignalTarget::Program
+    } else {
+        SignalTarget::Steps
+    };
+    Ok(Signal(EarlySignal {
+        target,
+        ..signal.ok_or_else(wrong)?.0
+    }))
 }
 
 /// Parses `afterok:12:13,afterany:14` or `singleton`.
 fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
     let wrong = |why: String| Failure::usage(format!("--dependency: {why}"));
     if value.contains('?') {
-        return Err(wrong("alternatives with '?' are not supported: use ',' to require all conditions".into()));
+        return Err(wrong(
+            "alternatives with '?' are not supported: use ',' to require all conditions".into(),
+        ));
     }
     let mut after = Vec::new();
     for part in value.split(',').filter(|part| !part.is_empty()) {
         let (kind, jobs) = match part.split_once(':') {
             Some(halves) => halves,
-            None if part.starts_with(|character: char| character.is_ascii_digit()) => ("afterany", part),
+            None if part.starts_with(|character: char| character.is_ascii_digit()) => {
+                ("afterany", part)
+            }
             None => (part, ""),
         };
         let kind = match kind {
@@ -293,16 +448,30 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
             "afterany" => DependencyKind::Any,
             "afternotok" => DependencyKind::Fail,
             "aftercorr" => DependencyKind::Each,
-            _ => return Err(wrong(format!("'{kind}' is not afterok, afterany, afternotok, aftercorr or singleton"))),
+            _ => {
+                return Err(wrong(format!(
+                    "'{kind}' is not afterok, afterany, afternotok, aftercorr or singleton"
+                )));
+            }
         };
         for job in jobs.split(':') {
-            let id: SlurmId = job.parse().map_err(|error: client::ParseError| wrong(error.to_string()))?;
+            let id: SlurmId = job
+                .parse()
+                .map_err(|error: client::ParseError| wrong(error.to_string()))?;
             let chunk = match id.elements {
                 None => None,
                 Some(elements) if elements.count() == 1 => Some(elements.number(0)),
-                Some(_) => return Err(wrong(format!("{job} is several elements: name each, as in afterok:12_1:12_2"))),
+                Some(_) => {
+                    return Err(wrong(format!(
+                        "{job} is several elements: name each, as in afterok:12_1:12_2"
+                    )));
+                }
             };
-            after.push(After::Job { kind, job: id.job.to_string(), chunk });
+            after.push(After::Job {
+                kind,
+                job: id.job.to_string(),
+                chunk,
+            });
         }
     }
     Ok(after)
@@ -310,13 +479,27 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
 
 /// Escapes the percent signs in a path.
 fn escaped(path: &Path) -> PathBuf {
-    PathBuf::from(OsString::from_vec(wire::job::replace(path.as_os_str().as_encoded_bytes(), b"%", b"%%").into_owned()))
+    PathBuf::from(OsString::from_vec(
+        wire::job::replace(path.as_os_str().as_encoded_bytes(), b"%", b"%%").into_owned(),
+    ))
 }
 
 /// Translates a pattern such as `slurm-%A_%a.out`. A relative path is in the working directory.
-fn output_pattern(value: &str, directory: &Path, is_array: bool, name: &str, step: &str) -> Result<PathBuf, Failure> {
+fn output_pattern(
+    value: &str,
+    directory: &Path,
+    is_array: bool,
+    name: &str,
+    step: &str,
+) -> Result<PathBuf, Failure> {
     let path = pattern::expand(value, |letter, width| {
-        let number = |name: &str| if width == 0 { format!("%{{{name}}}") } else { format!("%{{{name}:{width}}}") };
+        let number = |name: &str| {
+            if width == 0 {
+                format!("%{{{name}}}")
+            } else {
+                format!("%{{{name}:{width}}}")
+            }
+        };
         Some(match letter {
             '%' => "%%".to_owned(),
             'j' | 'J' if is_array => ELEMENT_ID.into(),
@@ -365,16 +548,26 @@ pub fn inherited(export: &str) -> Vec<OsString> {
         variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
     } else if let Some(links) = own_path().as_deref().and_then(Path::parent) {
         // Otherwise the script would not find `srun`, or that of another Slurm.
-        variables.push(["PATH=".as_ref(), links.as_os_str(), ":".as_ref(), PATH.as_ref()].join(OsStr::new("")));
+        variables.push(
+            [
+                "PATH=".as_ref(),
+                links.as_os_str(),
+                ":".as_ref(),
+                PATH.as_ref(),
+            ]
+            .join(OsStr::new("")),
+        );
     }
-    variables.extend(named_exports(export).map(|(name, value)| [name.into(), value].join("=".as_ref())));
+    variables
+        .extend(named_exports(export).map(|(name, value)| [name.into(), value].join("=".as_ref())));
     variables
 }
 
 /// True if `TMPDIR` is deleted with the chunk that this process runs in.
 fn is_temporary_directory_of_chunk() -> bool {
     let path = |name| std::env::var_os(name).map(PathBuf::from);
-    path("ZG_SCRATCH_DIR").is_some_and(|scratch| path("TMPDIR") == Some(scratch.with_file_name("tmp")))
+    path("ZG_SCRATCH_DIR")
+        .is_some_and(|scratch| path("TMPDIR") == Some(scratch.with_file_name("tmp")))
 }
 
 /// The variables that `--export` names. One that is not set is not exported.
@@ -391,16 +584,27 @@ mod tests {
     use super::*;
 
     fn flags_of(line: &str) -> Result<JobRequest, String> {
-        let matches = parse("sbatch", line.split_whitespace().map(OsString::from).collect());
-        matches.and_then(|matches| request(&matches, "run.sh", &DefaultStreams::File)).map_err(|error| error.message)
+        let matches = parse(
+            "sbatch",
+            line.split_whitespace().map(OsString::from).collect(),
+        );
+        matches
+            .and_then(|matches| request(&matches, "run.sh", &DefaultStreams::File))
+            .map_err(|error| error.message)
     }
 
     #[test]
     fn resources_are_those_of_all_tasks_together() {
         let flags = flags_of("-n 4 -c 2 --mem-per-cpu 500 -t 90").unwrap();
-        assert_eq!((flags.cpus, flags.time_limit), (Some(Cpus(8_000)), Some(Interval(5_400_000))));
+        assert_eq!(
+            (flags.cpus, flags.time_limit),
+            (Some(Cpus(8_000)), Some(Interval(5_400_000)))
+        );
         assert_eq!(flags.mem.map(MemoryLimit::bytes), Some(4_000 << 20));
-        assert_eq!(flags_of("--mem=4G").unwrap().mem.map(MemoryLimit::bytes), Some(4 << 30));
+        assert_eq!(
+            flags_of("--mem=4G").unwrap().mem.map(MemoryLimit::bytes),
+            Some(4 << 30)
+        );
         assert_eq!(flags_of("--mem=0").unwrap().mem, None);
     }
 
@@ -408,10 +612,17 @@ mod tests {
     fn output_patterns_become_placeholders() {
         let path = |value: &str, is_array| {
             let path = output_pattern(value, Path::new("/a%b"), is_array, "x", "batch");
-            path.map(|path| path.to_string_lossy().into_owned()).map_err(|error| error.message)
+            path.map(|path| path.to_string_lossy().into_owned())
+                .map_err(|error| error.message)
         };
-        assert_eq!(path("slurm-%A_%a.out", true), Ok("/a%%b/slurm-%{JOB}_%{CHUNK}.out".into()));
-        assert_eq!(path("/logs/%x-%4a_%j_%t%%", true), Ok("/logs/x-%{CHUNK:4}_%{JOB}%{CHUNK:10}_0%%".into()));
+        assert_eq!(
+            path("slurm-%A_%a.out", true),
+            Ok("/a%%b/slurm-%{JOB}_%{CHUNK}.out".into())
+        );
+        assert_eq!(
+            path("/logs/%x-%4a_%j_%t%%", true),
+            Ok("/logs/x-%{CHUNK:4}_%{JOB}%{CHUNK:10}_0%%".into())
+        );
         assert_eq!(path("%j.log", false), Ok("/a%%b/%{JOB}.log".into()));
         assert!(path("%y", false).is_err());
     }
@@ -422,18 +633,35 @@ mod tests {
             let after = dependencies(text).map_err(|error| error.message)?;
             Ok::<_, String>(after.iter().map(After::to_string).collect::<Vec<_>>())
         };
-        assert_eq!(after("afterok:12:13,afterany:14_2").unwrap(), ["ok:12", "ok:13", "any:14.2"]);
+        assert_eq!(
+            after("afterok:12:13,afterany:14_2").unwrap(),
+            ["ok:12", "ok:13", "any:14.2"]
+        );
         assert_eq!(after("singleton").unwrap(), ["singleton"]);
-        for text in ["afterok:1?afterok:2", "after:3", "afterok:1_[2-3]", "afterok"] {
+        for text in [
+            "afterok:1?afterok:2",
+            "after:3",
+            "afterok:1_[2-3]",
+            "afterok",
+        ] {
             assert!(after(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn arrays_and_single_jobs_have_different_ids() {
-        let id = |line: &str| flags_of(line).unwrap().chunk_env[0].value.clone().unwrap().to_string();
+        let id = |line: &str| {
+            flags_of(line).unwrap().chunk_env[0]
+                .value
+                .clone()
+                .unwrap()
+                .to_string()
+        };
         assert_eq!(id("run.sh"), "%{JOB}");
         assert_eq!(id("--array 0 run.sh"), "%{JOB}%{CHUNK:10}");
-        assert_eq!(flags_of("--array 0").unwrap().array.unwrap().0.running_max, Some(1));
+        assert_eq!(
+            flags_of("--array 0").unwrap().array.unwrap().0.running_max,
+            Some(1)
+        );
     }
 }

@@ -8,8 +8,8 @@ use client::{ClientError, Connection, JobRequest, array_text, shape};
 use wire::job::{PlaceholderValues, expand};
 use wire::record::{Awaited, ChunkRecord, JobRecord};
 use wire::{
-    ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, ErrorCode, JobId, JobState, NodeId, WallTime,
-    bytes_text,
+    ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, ErrorCode, JobId, JobState,
+    NodeId, WallTime, bytes_text,
 };
 
 use super::super::failure::Failure;
@@ -57,17 +57,35 @@ pub fn parse_states(text: &str) -> Result<Vec<SlurmState>, Failure> {
         return Ok(STATES.to_vec());
     }
     let state = |word: &str| {
-        let is_it = |(short, long): &SlurmState| short.eq_ignore_ascii_case(word) || long.eq_ignore_ascii_case(word);
+        let is_it = |(short, long): &SlurmState| {
+            short.eq_ignore_ascii_case(word) || long.eq_ignore_ascii_case(word)
+        };
         // States that jobs never have here, such as suspended, match nothing.
-        let is_other =
-            ["S", "SUSPENDED", "CG", "COMPLETING", "CF", "CONFIGURING", "PR", "PREEMPTED", "BF", "BOOT_FAIL"];
-        let is_known = is_other.iter().any(|other| other.eq_ignore_ascii_case(word));
+        let is_other = [
+            "S",
+            "SUSPENDED",
+            "CG",
+            "COMPLETING",
+            "CF",
+            "CONFIGURING",
+            "PR",
+            "PREEMPTED",
+            "BF",
+            "BOOT_FAIL",
+        ];
+        let is_known = is_other
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(word));
         match STATES.into_iter().find(is_it) {
-            None if !is_known => Err(Failure::usage(format!("'{word}' is not a state such as PENDING or R"))),
+            None if !is_known => Err(Failure::usage(format!(
+                "'{word}' is not a state such as PENDING or R"
+            ))),
             state => Ok(state),
         }
     };
-    text.split(',').filter_map(|word| state(word.trim()).transpose()).collect()
+    text.split(',')
+        .filter_map(|word| state(word.trim()).transpose())
+        .collect()
 }
 
 fn state_of(chunk: &ChunkRecord) -> SlurmState {
@@ -83,7 +101,10 @@ fn state_of(chunk: &ChunkRecord) -> SlurmState {
             _ => "F",
         },
     };
-    STATES.into_iter().find(|(short, _)| *short == word).expect("all are listed")
+    STATES
+        .into_iter()
+        .find(|(short, _)| *short == word)
+        .expect("all are listed")
 }
 
 #[derive(Clone)]
@@ -122,16 +143,34 @@ fn is_array(job: &JobRecord) -> bool {
 }
 
 /// Reads the rows of jobs. A job of another account has a single row, because its chunks cannot be read.
-pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &RowFilter) -> Result<Vec<Row>, Failure> {
-    let names: BTreeMap<NodeId, String> = connection.nodes()?.into_iter().map(|node| (node.node, node.name)).collect();
+pub fn read(
+    connection: &mut Connection,
+    jobs: Vec<JobRecord>,
+    wanted: &RowFilter,
+) -> Result<Vec<Row>, Failure> {
+    let names: BTreeMap<NodeId, String> = connection
+        .nodes()?
+        .into_iter()
+        .map(|node| (node.node, node.name))
+        .collect();
     let mut rows = Vec::new();
-    for job in jobs.into_iter().filter(|job| job.num_jobs.is_none()).map(Rc::new) {
+    for job in jobs
+        .into_iter()
+        .filter(|job| job.num_jobs.is_none())
+        .map(Rc::new)
+    {
         if !wanted.ids.is_empty() && wanted.ids.iter().all(|id| id.job != job.number) {
             continue;
         }
         match read_job(connection, &job, wanted, &names) {
             Ok(more) => rows.extend(more),
-            Err(ClientError::NotFound(_) | ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => {
+            Err(
+                ClientError::NotFound(_)
+                | ClientError::Refused {
+                    code: ErrorCode::UnknownJob,
+                    ..
+                },
+            ) => {
                 let state = match job.state {
                     JobState::Waiting => PENDING,
                     JobState::Running => RUNNING,
@@ -157,7 +196,11 @@ pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &RowFilte
 }
 
 /// Reads the requests of the rows' jobs, if one of these fields needs them.
-pub fn add_requests<'a>(connection: &mut Connection, rows: &mut [Row], mut fields: impl Iterator<Item = &'a str>) {
+pub fn add_requests<'a>(
+    connection: &mut Connection,
+    rows: &mut [Row],
+    mut fields: impl Iterator<Item = &'a str>,
+) {
     if !fields.any(|field| OF_REQUEST.contains(&&*field.to_lowercase())) {
         return;
     }
@@ -173,7 +216,11 @@ pub fn tag(job: &JobRecord, key: &str) -> String {
     job.tags.get(key).cloned().unwrap_or_else(|| match key {
         "partition" => PARTITION.into(),
         "qos" => QOS.into(),
-        _ => job.project.map(|project| project.to_string()).or_else(|| shape::owner(job)).unwrap_or_else(user_name),
+        _ => job
+            .project
+            .map(|project| project.to_string())
+            .or_else(|| shape::owner(job))
+            .unwrap_or_else(user_name),
     })
 }
 
@@ -185,36 +232,64 @@ fn read_job(
 ) -> Result<Vec<Row>, ClientError> {
     let row = |chunk: ChunkRecord| Row {
         job: job.clone(),
-        part: if is_array(job) { RowPart::Element(job.array.number(chunk.chunk)) } else { RowPart::Whole },
+        part: if is_array(job) {
+            RowPart::Element(job.array.number(chunk.chunk))
+        } else {
+            RowPart::Whole
+        },
         state: state_of(&chunk),
-        node: chunk.node.and_then(|node| names.get(&node)).cloned().unwrap_or_default(),
+        node: chunk
+            .node
+            .and_then(|node| names.get(&node))
+            .cloned()
+            .unwrap_or_default(),
         chunk: Some(chunk),
         is_step: false,
         request: None,
     };
     if !is_array(job) {
-        return Ok(connection.chunks_from(job.job, 0, 1)?.into_iter().map(row).collect());
+        return Ok(connection
+            .chunks_from(job.job, 0, 1)?
+            .into_iter()
+            .map(row)
+            .collect());
     }
     let count = job.counts.total() as u32;
-    let ids: Vec<&SlurmId> = wanted.ids.iter().filter(|id| id.job == job.number).collect();
+    let ids: Vec<&SlurmId> = wanted
+        .ids
+        .iter()
+        .filter(|id| id.job == job.number)
+        .collect();
     let mut selected = ChunkSet::full(count);
     if ids.iter().all(|id| id.elements.is_some()) && !ids.is_empty() {
         let numbers = ids.iter().filter_map(|id| id.elements.as_ref());
-        let numbers = numbers.flat_map(|elements| (0..elements.count() as u32).map(|at| elements.number(at)));
-        selected = numbers.filter_map(|number| job.array.index(number)).map(ChunkRange::one).collect();
+        let numbers =
+            numbers.flat_map(|elements| (0..elements.count() as u32).map(|at| elements.number(at)));
+        selected = numbers
+            .filter_map(|number| job.array.index(number))
+            .map(ChunkRange::one)
+            .collect();
     }
     let (mut rows, mut waiting) = (Vec::new(), selected.clone());
     for record in connection.chunk_states(job.job)? {
         waiting.subtract(&record.chunks);
         let is_wanted = match record.state {
             ChunkState::Running => wanted.states.contains(&RUNNING),
-            _ => wanted.states.iter().any(|state| ![PENDING, RUNNING].contains(state)),
+            _ => wanted
+                .states
+                .iter()
+                .any(|state| ![PENDING, RUNNING].contains(state)),
         };
         for range in record.chunks.ranges().filter(|_| is_wanted) {
-            read_range(connection, job, range, &selected, |chunk| rows.push(row(chunk)))?;
+            read_range(connection, job, range, &selected, |chunk| {
+                rows.push(row(chunk))
+            })?;
         }
     }
-    let waiting: Vec<u64> = waiting.iter().map(|chunk| job.array.number(chunk)).collect();
+    let waiting: Vec<u64> = waiting
+        .iter()
+        .map(|chunk| job.array.number(chunk))
+        .collect();
     let pending = |part| Row {
         job: job.clone(),
         part,
@@ -225,10 +300,17 @@ fn read_job(
         request: None,
     };
     if wanted.each {
-        rows.extend(waiting.into_iter().map(|number| pending(RowPart::Element(number))));
+        rows.extend(
+            waiting
+                .into_iter()
+                .map(|number| pending(RowPart::Element(number))),
+        );
     } else if !waiting.is_empty() {
         let parts = runs(waiting);
-        rows.push(pending(RowPart::Waiting(ArraySpec { parts, running_max: job.control.running_max })));
+        rows.push(pending(RowPart::Waiting(ArraySpec {
+            parts,
+            running_max: job.control.running_max,
+        })));
     }
     Ok(rows)
 }
@@ -245,7 +327,9 @@ fn read_range(
         while u64::from(first) < end {
             let count = PAGE_LENGTH.min((end - u64::from(first)) as u32);
             let page = connection.chunks_from(job.job, first, count)?;
-            let Some(last) = page.last().map(|chunk| chunk.chunk) else { break };
+            let Some(last) = page.last().map(|chunk| chunk.chunk) else {
+                break;
+            };
             page.into_iter().for_each(&mut add);
             first = last + 1;
         }
@@ -262,7 +346,12 @@ pub enum Style {
 
 /// Formats a duration as `[D-]HH:MM:SS`. `squeue` leaves out leading zeros.
 fn duration(seconds: u64, style: Style) -> String {
-    let (days, hours, minutes, seconds) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    let (days, hours, minutes, seconds) = (
+        seconds / 86_400,
+        seconds / 3_600 % 24,
+        seconds / 60 % 60,
+        seconds % 60,
+    );
     match (days, hours) {
         (0, 0) if style == Style::Queue => format!("{minutes}:{seconds:02}"),
         (0, hours) if style == Style::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),
@@ -274,7 +363,10 @@ fn duration(seconds: u64, style: Style) -> String {
 impl Row {
     /// Returns the row for the batch step of this job.
     pub fn step(self) -> Self {
-        Self { is_step: true, ..self }
+        Self {
+            is_step: true,
+            ..self
+        }
     }
 
     pub fn has_started(&self) -> bool {
@@ -297,10 +389,23 @@ impl Row {
 
     /// Orders the rows by a field of `squeue`.
     pub fn sort_key(&self, field: &str, now: WallTime) -> (u64, u64, String) {
-        let limit_s = self.job.control.time_limit_ms.map_or(u64::MAX, |limit| limit / 1_000);
+        let limit_s = self
+            .job
+            .control
+            .time_limit_ms
+            .map_or(u64::MAX, |limit| limit / 1_000);
         let number = match field {
-            "JobID" | "JobIDRaw" => return (self.job.number, self.element().unwrap_or(u64::MAX), String::new()),
-            "State" | "StateCompact" => STATES.iter().position(|state| *state == self.state).unwrap_or(0) as u64,
+            "JobID" | "JobIDRaw" => {
+                return (
+                    self.job.number,
+                    self.element().unwrap_or(u64::MAX),
+                    String::new(),
+                );
+            }
+            "State" | "StateCompact" => STATES
+                .iter()
+                .position(|state| *state == self.state)
+                .unwrap_or(0) as u64,
             "TimeUsed" => self.elapsed_s(now),
             "TimeLimit" => limit_s,
             "TimeLeft" => limit_s.saturating_sub(self.elapsed_s(now)),
@@ -315,22 +420,40 @@ impl Row {
 
     /// False after `--no-requeue`.
     fn may_requeue(&self) -> bool {
-        self.request.as_ref().is_none_or(|request| request.crash_limit.is_none_or(|limit| limit.0 > 1))
+        self.request
+            .as_ref()
+            .is_none_or(|request| request.crash_limit.is_none_or(|limit| limit.0 > 1))
     }
 
     /// A variable that `sbatch` has set.
     fn variable(&self, name: &str) -> Option<String> {
         let variables = &self.request.as_ref()?.env;
-        Some(variables.iter().find(|it| it.name.0 == name.as_bytes())?.value.as_ref()?.to_string())
+        Some(
+            variables
+                .iter()
+                .find(|it| it.name.0 == name.as_bytes())?
+                .value
+                .as_ref()?
+                .to_string(),
+        )
     }
 
     /// A path of the request, with its placeholders replaced.
     fn path(&self, pick: fn(&JobRequest) -> &Option<client::request::Text>) -> String {
-        let Some(pattern) = self.request.as_deref().and_then(|request| pick(request).as_ref()) else {
+        let Some(pattern) = self
+            .request
+            .as_deref()
+            .and_then(|request| pick(request).as_ref())
+        else {
             return String::new();
         };
         let (job, chunk) = (self.job.number, self.element().unwrap_or(0));
-        let values = PlaceholderValues { job, chunk, node: &self.node, ..PlaceholderValues::default() };
+        let values = PlaceholderValues {
+            job,
+            chunk,
+            node: &self.node,
+            ..PlaceholderValues::default()
+        };
         bytes_text(&expand(&pattern.0, &values).unwrap_or_else(|_| pattern.0.clone()))
     }
 
@@ -343,34 +466,56 @@ impl Row {
                 DependencyKind::Fail => "notok",
                 DependencyKind::Each => "corr",
             };
-            let element = after.chunk.map(|chunk| format!("_{chunk}")).unwrap_or_default();
+            let element = after
+                .chunk
+                .map(|chunk| format!("_{chunk}"))
+                .unwrap_or_default();
             format!("after{kind}:{}{element}(unfulfilled)", after.job)
         };
-        let open = self.job.after.iter().filter(|after| self.job.waits_for.contains(&after.job));
+        let open = self
+            .job
+            .after
+            .iter()
+            .filter(|after| self.job.waits_for.contains(&after.job));
         open.map(text).collect::<Vec<_>>().join(",")
     }
 
     /// The start and end times; zero = not yet.
     fn times(&self) -> (WallTime, WallTime) {
-        self.chunk.as_ref().map_or((WallTime(0), WallTime(0)), |chunk| {
-            (chunk.started_at.unwrap_or_default(), chunk.finished_at.unwrap_or_default())
-        })
+        self.chunk
+            .as_ref()
+            .map_or((WallTime(0), WallTime(0)), |chunk| {
+                (
+                    chunk.started_at.unwrap_or_default(),
+                    chunk.finished_at.unwrap_or_default(),
+                )
+            })
     }
 
     fn elapsed_s(&self, now: WallTime) -> u64 {
         let (start, end) = self.times();
         let end = if end == WallTime(0) { now } else { end };
-        if start == WallTime(0) { 0 } else { end.0.saturating_sub(start.0) / 1_000_000 }
+        if start == WallTime(0) {
+            0
+        } else {
+            end.0.saturating_sub(start.0) / 1_000_000
+        }
     }
 
     /// The chunk of an array element, or else all chunks of the job.
     pub fn range(&self) -> ChunkRange {
-        let chunk = self.element().and_then(|element| self.job.array.index(element));
+        let chunk = self
+            .element()
+            .and_then(|element| self.job.array.index(element));
         chunk.map_or(ChunkRange::new(0, u32::MAX), ChunkRange::one)
     }
 
     pub fn element(&self) -> Option<u64> {
-        if let RowPart::Element(element) = self.part { Some(element) } else { None }
+        if let RowPart::Element(element) = self.part {
+            Some(element)
+        } else {
+            None
+        }
     }
 
     /// The ID as Slurm displays it, such as `12`, `12_3` or `12_[4-9%2]`.
@@ -398,7 +543,12 @@ impl Row {
             PENDING if job.control.is_held => "JobHeldUser",
             PENDING if !job.waits_for.is_empty() || job.blocked > 0 => "Dependency",
             PENDING if job.control.begin_at.is_some_and(|at| at > now) => "BeginTime",
-            PENDING if job.control.running_max.is_some_and(|max| job.counts.running >= max.into()) => {
+            PENDING
+                if job
+                    .control
+                    .running_max
+                    .is_some_and(|max| job.counts.running >= max.into()) =>
+            {
                 "JobArrayTaskLimit"
             }
             PENDING => "Resources",
@@ -413,21 +563,45 @@ impl Row {
     /// The value of a field, by any of its names in `squeue` and `sacct`. `None` = there is no such field.
     pub fn field(&self, name: &str, style: Style, now: WallTime) -> Option<String> {
         let (job, chunk) = (&self.job, self.chunk.as_ref());
-        let missing = if style == Style::Queue { "N/A" } else { "Unknown" };
+        let missing = if style == Style::Queue {
+            "N/A"
+        } else {
+            "Unknown"
+        };
         let time = |at: WallTime| {
             let known = DateTime::from_timestamp_micros(at.0 as i64).filter(|_| at != WallTime(0));
-            let local = known.map(|at| at.with_timezone(&Local).format("%Y-%m-%dT%H:%M:%S").to_string());
+            let local = known.map(|at| {
+                at.with_timezone(&Local)
+                    .format("%Y-%m-%dT%H:%M:%S")
+                    .to_string()
+            });
             local.unwrap_or_else(|| missing.into())
         };
         let (start, end) = self.times();
         let result = chunk.and_then(|chunk| chunk.result.as_ref());
         let cpus = job.cpus_milli.div_ceil(1_000);
         let memory = format!("{}M", job.control.memory.unwrap_or(0) >> 20);
-        let batch = |id: String| if self.is_step { format!("{id}.batch") } else { id };
+        let batch = |id: String| {
+            if self.is_step {
+                format!("{id}.batch")
+            } else {
+                id
+            }
+        };
         let of_job = |value: String| if self.is_step { String::new() } else { value };
-        let or_null = |value: String| if value.is_empty() && style == Style::Queue { "(null)".into() } else { value };
+        let or_null = |value: String| {
+            if value.is_empty() && style == Style::Queue {
+                "(null)".into()
+            } else {
+                value
+            }
+        };
         let nodes = || {
-            if self.node.is_empty() && style == Style::Accounting { "None assigned".into() } else { self.node.clone() }
+            if self.node.is_empty() && style == Style::Accounting {
+                "None assigned".into()
+            } else {
+                self.node.clone()
+            }
         };
         Some(match name.to_ascii_lowercase().as_str() {
             "jobid" | "jobarrayid" => batch(self.id()),
@@ -450,15 +624,19 @@ impl Row {
             "comment" => or_null(of_job(job.tags.get("comment").cloned().unwrap_or_default())),
             "exitcode" | "derivedexitcode" | "exit_code" => {
                 // Only the step shows the signal with which a job was stopped.
-                let result = result.filter(|_| self.is_step || !["CA", "TO"].contains(&self.state.0));
-                let (code, signal) =
-                    result.map_or((0, 0), |result| (result.exit_code.unwrap_or(0), result.signal.unwrap_or(0)));
+                let result =
+                    result.filter(|_| self.is_step || !["CA", "TO"].contains(&self.state.0));
+                let (code, signal) = result.map_or((0, 0), |result| {
+                    (result.exit_code.unwrap_or(0), result.signal.unwrap_or(0))
+                });
                 format!("{code}:{signal}")
             }
             "elapsed" | "timeused" => duration(self.elapsed_s(now), style),
             "elapsedraw" => self.elapsed_s(now).to_string(),
             // The meter counts whole jobs, with all attempts.
-            "cputimeraw" | "cputime" | "totalcpu" | "usercpu" if job.counts.total() == 1 && job.state.is_terminal() => {
+            "cputimeraw" | "cputime" | "totalcpu" | "usercpu"
+                if job.counts.total() == 1 && job.state.is_terminal() =>
+            {
                 match name.to_ascii_lowercase().as_str() {
                     "cputimeraw" => (job.used.cpus_held_us / 1_000_000).to_string(),
                     "cputime" => duration(job.used.cpus_held_us / 1_000_000, style),
@@ -467,17 +645,29 @@ impl Row {
             }
             "cputimeraw" => (self.elapsed_s(now) * u64::from(cpus)).to_string(),
             "cputime" => duration(self.elapsed_s(now) * u64::from(cpus), style),
-            "totalcpu" | "usercpu" => duration(result.map_or(0, |result| result.cpu_us / 1_000_000), style),
-            "timelimit" | "timeleft" if job.control.time_limit_ms.is_none() => of_job("UNLIMITED".into()),
-            "timelimit" => of_job(duration(job.control.time_limit_ms.unwrap_or(0) / 1_000, style)),
+            "totalcpu" | "usercpu" => {
+                duration(result.map_or(0, |result| result.cpu_us / 1_000_000), style)
+            }
+            "timelimit" | "timeleft" if job.control.time_limit_ms.is_none() => {
+                of_job("UNLIMITED".into())
+            }
+            "timelimit" => of_job(duration(
+                job.control.time_limit_ms.unwrap_or(0) / 1_000,
+                style,
+            )),
             "timelimitraw" => of_job((job.control.time_limit_ms.unwrap_or(0) / 60_000).to_string()),
-            "timeleft" => {
-                duration((job.control.time_limit_ms.unwrap_or(0) / 1_000).saturating_sub(self.elapsed_s(now)), style)
-            }
+            "timeleft" => duration(
+                (job.control.time_limit_ms.unwrap_or(0) / 1_000)
+                    .saturating_sub(self.elapsed_s(now)),
+                style,
+            ),
             "submit" | "submittime" | "eligible" | "eligibletime" => time(job.submitted_at),
-            "start" | "starttime" if self.state == PENDING && style == Style::Queue => {
-                time(job.control.begin_at.filter(|at| *at > now).unwrap_or_default())
-            }
+            "start" | "starttime" if self.state == PENDING && style == Style::Queue => time(
+                job.control
+                    .begin_at
+                    .filter(|at| *at > now)
+                    .unwrap_or_default(),
+            ),
             "start" | "starttime" => time(start),
             "end" | "endtime" => time(end),
             "nodelist" => nodes(),
@@ -503,7 +693,9 @@ impl Row {
             "stdout" => self.path(|request| &request.stdout),
             "stderr" => self.path(|request| &request.stderr),
             "requeue" => u8::from(self.may_requeue()).to_string(),
-            "restartcnt" => chunk.map_or(0, |chunk| chunk.attempt.saturating_sub(1)).to_string(),
+            "restartcnt" => chunk
+                .map_or(0, |chunk| chunk.attempt.saturating_sub(1))
+                .to_string(),
             "nice" => job.control.priority.saturating_neg().to_string(),
             "numcpus" | "ncpus" | "alloccpus" | "reqcpus" | "mincpus" => cpus.to_string(),
             "minmemory" | "reqmem" if job.control.memory.is_none() => of_job("0".into()),
@@ -515,19 +707,37 @@ impl Row {
             "maxrss" | "averss" => String::new(),
             "alloctres" | "reqtres" | "tres" => {
                 let gpus = job.requirements.gpus_milli.div_ceil(1_000);
-                let gpus = if gpus == 0 { String::new() } else { format!("gres/gpu={gpus},") };
-                format!("billing={cpus},cpu={cpus},{gpus}mem={},node=1", converted(&memory, None))
+                let gpus = if gpus == 0 {
+                    String::new()
+                } else {
+                    format!("gres/gpu={gpus},")
+                };
+                format!(
+                    "billing={cpus},cpu={cpus},{gpus}mem={},node=1",
+                    converted(&memory, None)
+                )
             }
             "dependency" => or_null(self.dependencies()),
-            "priority" | "prioritylong" => (1_i64 << 31).saturating_add(job.control.priority.into()).to_string(),
+            "priority" | "prioritylong" => (1_i64 << 31)
+                .saturating_add(job.control.priority.into())
+                .to_string(),
             "command" | "submitline" => String::from_utf8_lossy(&job.command).into_owned(),
-            "gres" | "tres-per-node" if job.requirements.gpus_milli == 0 && job.requirements.named.is_empty() => {
+            "gres" | "tres-per-node"
+                if job.requirements.gpus_milli == 0 && job.requirements.named.is_empty() =>
+            {
                 "N/A".into()
             }
             "gres" | "tres-per-node" => {
                 super::place::gres(job.requirements.gpus_milli, &job.requirements.named).join(",")
             }
-            "features" => or_null(job.requirements.labels.iter().cloned().collect::<Vec<_>>().join("&")),
+            "features" => or_null(
+                job.requirements
+                    .labels
+                    .iter()
+                    .cloned()
+                    .collect::<Vec<_>>()
+                    .join("&"),
+            ),
             "admincomment" | "reservation" => or_null(String::new()),
             "oversubscribe" => "OK".into(),
             _ => return None,
@@ -543,9 +753,24 @@ mod tests {
     use super::*;
 
     fn a_row(array: &str, part: RowPart) -> Row {
-        let mut job = JobRecord::new(JobId([1; 16]), 12, ChunkCounts { waiting: 9, ..ChunkCounts::default() });
+        let mut job = JobRecord::new(
+            JobId([1; 16]),
+            12,
+            ChunkCounts {
+                waiting: 9,
+                ..ChunkCounts::default()
+            },
+        );
         job.array = ArraySpec::parse(array).unwrap();
-        Row { job: job.into(), part, state: PENDING, chunk: None, node: String::new(), is_step: false, request: None }
+        Row {
+            job: job.into(),
+            part,
+            state: PENDING,
+            chunk: None,
+            node: String::new(),
+            is_step: false,
+            request: None,
+        }
     }
 
     #[test]
@@ -555,11 +780,23 @@ mod tests {
                 .map(|name| row.field(name, Style::Queue, WallTime(0)).unwrap())
         };
         assert_eq!(ids(&a_row("0", RowPart::Whole)), ["12", "12", "12", "N/A"]);
-        assert_eq!(ids(&a_row("0-8", RowPart::Element(3))), ["12_3", "120000000003", "12", "3"]);
+        assert_eq!(
+            ids(&a_row("0-8", RowPart::Element(3))),
+            ["12_3", "120000000003", "12", "3"]
+        );
         let waiting = ArraySpec::parse("4-8%2").unwrap();
-        assert_eq!(ids(&a_row("0-8", RowPart::Waiting(waiting))), ["12_[4-8%2]", "12", "12", "4-8%2"]);
-        let step = Row { is_step: true, ..a_row("0", RowPart::Whole) };
-        assert_eq!(step.field("jobid", Style::Accounting, WallTime(0)).unwrap(), "12.batch");
+        assert_eq!(
+            ids(&a_row("0-8", RowPart::Waiting(waiting))),
+            ["12_[4-8%2]", "12", "12", "4-8%2"]
+        );
+        let step = Row {
+            is_step: true,
+            ..a_row("0", RowPart::Whole)
+        };
+        assert_eq!(
+            step.field("jobid", Style::Accounting, WallTime(0)).unwrap(),
+            "12.batch"
+        );
         assert_eq!(step.field("nonsense", Style::Accounting, WallTime(0)), None);
     }
 

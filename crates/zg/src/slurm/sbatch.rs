@@ -51,15 +51,25 @@ const STDIN_NAME: &str = "sbatch";
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let matches = parse(PROGRAM, words.clone())?;
-    let command: Vec<OsString> = matches.get_many("command").into_iter().flatten().cloned().collect();
+    let command: Vec<OsString> = matches
+        .get_many("command")
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect();
     let (path, content, arguments) = match (text(&matches, "wrap"), command.split_first()) {
-        (Some(_), Some(_)) => return Err(Failure::usage("--wrap cannot be combined with a script")),
-        (Some(line), None) => {
-            (PathBuf::from("wrap"), format!("#!/bin/sh\n# Made by sbatch --wrap.\n\n{line}\n").into_bytes(), &[][..])
+        (Some(_), Some(_)) => {
+            return Err(Failure::usage("--wrap cannot be combined with a script"));
         }
+        (Some(line), None) => (
+            PathBuf::from("wrap"),
+            format!("#!/bin/sh\n# Made by sbatch --wrap.\n\n{line}\n").into_bytes(),
+            &[][..],
+        ),
         (None, Some((path, arguments))) => {
             let path = PathBuf::from(path);
-            let content = std::fs::read(&path).map_err(|error| Failure::unreadable(&path, &error))?;
+            let content =
+                std::fs::read(&path).map_err(|error| Failure::unreadable(&path, &error))?;
             (path, content, arguments)
         }
         (None, None) => {
@@ -70,7 +80,10 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         }
     };
     if !content.starts_with(b"#!") {
-        let message = format!("{} is not a batch script: it must start with #! and an interpreter", path.display());
+        let message = format!(
+            "{} is not a batch script: it must start with #! and an interpreter",
+            path.display()
+        );
         return Err(Failure::usage(message).hint("E.g. #!/bin/sh"));
     }
     script::check_line_ends(&path, &content)?;
@@ -82,25 +95,45 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let of_script = script::options(PREFIX, &path, &as_slurm_reads(&content))?;
     // All options after such a word would be taken for its arguments.
     if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
-        let message = format!("{}: '{}' in a {PREFIX} line is not an option", path.display(), word.display());
+        let message = format!(
+            "{}: '{}' in a {PREFIX} line is not an option",
+            path.display(),
+            word.display()
+        );
         return Err(Failure::usage(message).hint("Put values with spaces in quotes"));
     }
     // Later options override earlier ones.
     let matches = parse(PROGRAM, [of_script, variables.collect(), words].concat())?;
     if let Some(prefix) = other_directives(&content).filter(|_| !matches.get_flag("ignore-pbs")) {
-        let message = format!("{}: {prefix} lines are options for Slurm, but are not read here", path.display());
-        return Err(Failure::usage(message).hint("Write them as #SBATCH lines, or add --ignore-pbs"));
+        let message = format!(
+            "{}: {prefix} lines are options for Slurm, but are not read here",
+            path.display()
+        );
+        return Err(
+            Failure::usage(message).hint("Write them as #SBATCH lines, or add --ignore-pbs")
+        );
     }
     note_hints(PROGRAM, &matches);
-    let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
+    let name = path
+        .file_name()
+        .unwrap_or(STDIN_NAME.as_ref())
+        .to_os_string();
     let mut request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
     request.env.push("ENVIRONMENT=BATCH".to_owned().into());
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let command = command.into_iter().map(Text::from).collect();
     let project = super::request::project(&mut connection, &matches)?;
-    let request = JobRequest { command, project, program: Some(ProgramBytes(content)), ..request };
-    let draft = draft::prepare(&mut connection, request, Defaults::Nothing, &context.output)?.graph.jobs.remove(0);
+    let request = JobRequest {
+        command,
+        project,
+        program: Some(ProgramBytes(content)),
+        ..request
+    };
+    let draft = draft::prepare(&mut connection, request, Defaults::Nothing, &context.output)?
+        .graph
+        .jobs
+        .remove(0);
     if matches.get_flag("test-only") {
         connection.check_fit(std::slice::from_ref(&draft))?;
         eprint("sbatch: the job can run\n");
@@ -112,7 +145,11 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         (false, true) => {}
         (false, false) => print(&format!("Submitted batch job {}", submitted.number)),
     }
-    if text(&matches, "wait").is_none() { Ok(0) } else { exit_code(context, &mut connection, &submitted) }
+    if text(&matches, "wait").is_none() {
+        Ok(0)
+    } else {
+        exit_code(context, &mut connection, &submitted)
+    }
 }
 
 /// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix, and a comment may begin
@@ -120,7 +157,9 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
     let mut rewritten = Vec::new();
     for line in content.split_inclusive(|byte| *byte == b'\n') {
-        let options = line.strip_prefix(PREFIX.as_bytes()).filter(|rest| matches!(rest, [b' ' | b'\t' | b'-', ..]));
+        let options = line
+            .strip_prefix(PREFIX.as_bytes())
+            .filter(|rest| matches!(rest, [b' ' | b'\t' | b'-', ..]));
         let Some(options) = options else {
             rewritten.extend(line);
             continue;
@@ -144,13 +183,20 @@ fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
 
 /// The prefix of option lines for PBS or LSF, if the script has some.
 fn other_directives(content: &[u8]) -> Option<&'static str> {
-    let has =
-        |prefix: &&str| script::options(prefix, Path::new(""), content).ok().is_none_or(|words| !words.is_empty());
+    let has = |prefix: &&str| {
+        script::options(prefix, Path::new(""), content)
+            .ok()
+            .is_none_or(|words| !words.is_empty())
+    };
     ["#PBS", "#BSUB"].into_iter().find(has)
 }
 
 /// Waits until a job has ended. Returns the highest exit code of its chunks.
-fn exit_code(context: &Context, connection: &mut Connection, submitted: &Submitted) -> CommandResult {
+fn exit_code(
+    context: &Context,
+    connection: &mut Connection,
+    submitted: &Submitted,
+) -> CommandResult {
     wait::survive_restarts(connection, &context.output, submitted.number);
     let ended: JobRecord = connection
         .wait_job(submitted.job, None, |_, _| {})
@@ -159,6 +205,8 @@ fn exit_code(context: &Context, connection: &mut Connection, submitted: &Submitt
         return Ok(0);
     }
     let chunks = connection.chunks(submitted.job)?;
-    let codes = chunks.iter().filter_map(|chunk| chunk.result.as_ref()?.exit_code);
+    let codes = chunks
+        .iter()
+        .filter_map(|chunk| chunk.result.as_ref()?.exit_code);
     Ok(codes.max().unwrap_or(0).max(1))
 }

@@ -41,20 +41,36 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn number(name: &str) -> Option<u32> {
-    variable(name)?.rsplit(':').next()?.parse().ok().filter(|number| *number > 0)
+    variable(name)?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
+        .filter(|number| *number > 0)
 }
 
 pub fn is_mpi(matches: &ArgMatches) -> bool {
-    text(matches, "mpi").map(str::to_owned).or_else(|| variable("SLURM_MPI_TYPE")).is_some_and(|kind| kind != "none")
+    text(matches, "mpi")
+        .map(str::to_owned)
+        .or_else(|| variable("SLURM_MPI_TYPE"))
+        .is_some_and(|kind| kind != "none")
 }
 
 /// The variables that all tasks of a step get.
 pub fn variables(step: u64, tasks: u32) -> impl Iterator<Item = (&'static str, String)> {
     let of_step = ["SLURM_STEP_ID", "SLURM_STEPID"].map(|name| (name, step.to_string()));
-    let counts =
-        ["SLURM_NTASKS", "SLURM_NPROCS", "SLURM_TASKS_PER_NODE", "SLURM_STEP_NUM_TASKS", "SLURM_STEP_TASKS_PER_NODE"];
+    let counts = [
+        "SLURM_NTASKS",
+        "SLURM_NPROCS",
+        "SLURM_TASKS_PER_NODE",
+        "SLURM_STEP_NUM_TASKS",
+        "SLURM_STEP_TASKS_PER_NODE",
+    ];
     let counts = counts.map(|name| (name, tasks.to_string()));
-    of_step.into_iter().chain(counts).chain([("SLURM_STEP_NUM_NODES", "1".into())])
+    of_step
+        .into_iter()
+        .chain(counts)
+        .chain([("SLURM_STEP_NUM_NODES", "1".into())])
 }
 
 /// What a step asks of its job.
@@ -68,58 +84,113 @@ struct StepNeed {
 impl StepNeed {
     fn of(matches: &ArgMatches, job: &JobAllocation) -> Result<Self, Failure> {
         // In Slurm, the job's number of tasks wins over the step's `--ntasks-per-node`.
-        let tasks = count(matches, "ntasks")?.or(number("SLURM_NTASKS")).or(tasks(matches)?).unwrap_or(1);
+        let tasks = count(matches, "ntasks")?
+            .or(number("SLURM_NTASKS"))
+            .or(tasks(matches)?)
+            .unwrap_or(1);
         let own_cpus = count(matches, "cpus-per-task")?.or(number("SRUN_CPUS_PER_TASK"));
-        let is_overcommitted = matches.get_flag("overcommit") || variable("SLURM_OVERCOMMIT").is_some();
+        let is_overcommitted =
+            matches.get_flag("overcommit") || variable("SLURM_OVERCOMMIT").is_some();
         let least = own_cpus.unwrap_or(1).saturating_mul(tasks);
         let too_much = |what: &str, need: String, has: String| {
-            Failure::usage(format!("the step needs {need} {what}, but its job has {has}")).exit(1)
+            Failure::usage(format!(
+                "the step needs {need} {what}, but its job has {has}"
+            ))
+            .exit(1)
         };
         if least > job.cpus && !is_overcommitted {
-            return Err(
-                too_much("CPUs", least.to_string(), job.cpus.to_string()).hint("Lower --ntasks, or add --overcommit")
-            );
+            return Err(too_much("CPUs", least.to_string(), job.cpus.to_string())
+                .hint("Lower --ntasks, or add --overcommit"));
         }
-        let job_memory = variable("ZG_MEM").and_then(|bytes| bytes.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
-        if let Some((need, has)) = memory(matches, "mem")?.zip(job_memory).filter(|(need, has)| need > has) {
-            return Err(too_much("MiB", (need >> 20).to_string(), (has >> 20).to_string()));
+        let job_memory = variable("ZG_MEM")
+            .and_then(|bytes| bytes.parse::<u64>().ok())
+            .filter(|bytes| *bytes > 0);
+        if let Some((need, has)) = memory(matches, "mem")?
+            .zip(job_memory)
+            .filter(|(need, has)| need > has)
+        {
+            return Err(too_much(
+                "MiB",
+                (need >> 20).to_string(),
+                (has >> 20).to_string(),
+            ));
         }
-        let is_exact = own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
-        let exact = own_cpus.or(number("SLURM_CPUS_PER_TASK")).unwrap_or(1).saturating_mul(tasks).min(job.cpus);
-        let own_gpus = place::request(matches, tasks)?.gpus.map(|gpus| (gpus.0 / WHOLE) as u32);
+        let is_exact =
+            own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
+        let exact = own_cpus
+            .or(number("SLURM_CPUS_PER_TASK"))
+            .unwrap_or(1)
+            .saturating_mul(tasks)
+            .min(job.cpus);
+        let own_gpus = place::request(matches, tasks)?
+            .gpus
+            .map(|gpus| (gpus.0 / WHOLE) as u32);
         let gpus_per_task = match own_gpus {
             Some(gpus) => is_given(matches, "gpus-per-task").then_some(gpus / tasks),
             None => number("SLURM_GPUS_PER_TASK"),
         };
-        let gpus = own_gpus.or(gpus_per_task.map(|each| each.saturating_mul(tasks))).unwrap_or(0);
+        let gpus = own_gpus
+            .or(gpus_per_task.map(|each| each.saturating_mul(tasks)))
+            .unwrap_or(0);
         if gpus as usize > job.gpus.len() {
-            return Err(too_much("GPUs", gpus.to_string(), job.gpus.len().to_string()));
+            return Err(too_much(
+                "GPUs",
+                gpus.to_string(),
+                job.gpus.len().to_string(),
+            ));
         }
-        Ok(Self { tasks, cpus: if is_exact { exact } else { job.cpus }, gpus, gpus_per_task })
+        Ok(Self {
+            tasks,
+            cpus: if is_exact { exact } else { job.cpus },
+            gpus,
+            gpus_per_task,
+        })
     }
 }
 
 pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     check_nodes(matches)?;
     if let Some(option) = OF_JOB.into_iter().find(|option| is_given(matches, option)) {
-        return Err(Failure::usage(format!("--{option} is not supported inside a job")).hint("Give it to sbatch"));
+        return Err(
+            Failure::usage(format!("--{option} is not supported inside a job"))
+                .hint("Give it to sbatch"),
+        );
     }
     let job = JobAllocation::of_this_job();
     let need = StepNeed::of(matches, &job)?;
     let is_mpi = is_mpi(matches);
     let has_label = matches.get_flag("label") || number("SLURM_LABELIO").is_some();
-    let has_own_files = ["output", "error"].iter().any(|it| text(matches, it).is_some_and(|name| name.contains("%t")));
+    let has_own_files = ["output", "error"]
+        .iter()
+        .any(|it| text(matches, it).is_some_and(|name| name.contains("%t")));
     if is_mpi && (has_label || has_own_files || need.gpus_per_task.is_some() && need.tasks > 1) {
-        return Err(Failure::usage("--mpi cannot be combined with --label, --gpus-per-task, or %t in a file name"));
+        return Err(Failure::usage(
+            "--mpi cannot be combined with --label, --gpus-per-task, or %t in a file name",
+        ));
     }
-    let time_limit = text(matches, "time").map(time_limit).transpose()?.flatten().map(Duration::from_millis);
+    let time_limit = text(matches, "time")
+        .map(time_limit)
+        .transpose()?
+        .flatten()
+        .map(Duration::from_millis);
     let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
-    let held = if overlaps { job.hold(0, 0) } else { job.hold(need.cpus, need.gpus) };
-    let mut hold = held.map_err(|error| Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}")))?;
+    let held = if overlaps {
+        job.hold(0, 0)
+    } else {
+        job.hold(need.cpus, need.gpus)
+    };
+    let mut hold = held.map_err(|error| {
+        Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}"))
+    })?;
     if overlaps {
         hold.gpus = job.gpus[..need.gpus as usize].to_vec();
     }
-    let mut step = StepLaunch { matches, need, hold, files: BTreeMap::new() };
+    let mut step = StepLaunch {
+        matches,
+        need,
+        hold,
+        files: BTreeMap::new(),
+    };
     let mut tasks = Vec::new();
     for rank in 0..if is_mpi { 1 } else { step.need.tasks } {
         let width = (step.need.tasks - 1).to_string().len();
@@ -136,15 +207,25 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
             label: has_label.then(|| format!("{rank:width$}: ")),
         });
     }
-    let ends_together =
-        text(matches, "kill-on-bad-exit").map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |value| value != "0");
+    let ends_together = text(matches, "kill-on-bad-exit")
+        .map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |value| {
+            value != "0"
+        });
     let node = variable("SLURMD_NODENAME").unwrap_or_default();
-    task::run(tasks, &Supervision { node, time_limit, ends_together })
+    task::run(
+        tasks,
+        &Supervision {
+            node,
+            time_limit,
+            ends_together,
+        },
+    )
 }
 
 fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
     let copy = stream.as_fd().try_clone_to_owned();
-    copy.map(File::from).map_err(|error| Failure::new(ErrorCode::System, error.to_string()))
+    copy.map(File::from)
+        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))
 }
 
 struct StepLaunch<'a> {
@@ -162,17 +243,31 @@ impl StepLaunch<'_> {
 
     fn command(&self, words: &[OsString], rank: u32, is_mpi: bool) -> Command {
         let program = task::program(&words[0], self.directory());
-        let mut command = Command::new(if is_mpi { "mpirun".as_ref() } else { program.as_os_str() });
+        let mut command = Command::new(if is_mpi {
+            "mpirun".as_ref()
+        } else {
+            program.as_os_str()
+        });
         let export = text(self.matches, "export").unwrap_or("ALL");
         if !exports_all(export) {
             let is_kept = |name: &str| {
-                name.starts_with("SLURM") || name.starts_with("ZG_") || ["PATH", "CUDA_VISIBLE_DEVICES"].contains(&name)
+                name.starts_with("SLURM")
+                    || name.starts_with("ZG_")
+                    || ["PATH", "CUDA_VISIBLE_DEVICES"].contains(&name)
             };
-            command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
+            command
+                .env_clear()
+                .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
         }
-        command.envs(named_exports(export)).envs(variables(self.hold.number, self.need.tasks));
-        command.env("SLURM_PROCID", rank.to_string()).env("SLURM_LOCALID", rank.to_string());
-        let cpus = text(self.matches, "cpus-per-task").map(str::to_owned).or_else(|| variable("SRUN_CPUS_PER_TASK"));
+        command
+            .envs(named_exports(export))
+            .envs(variables(self.hold.number, self.need.tasks));
+        command
+            .env("SLURM_PROCID", rank.to_string())
+            .env("SLURM_LOCALID", rank.to_string());
+        let cpus = text(self.matches, "cpus-per-task")
+            .map(str::to_owned)
+            .or_else(|| variable("SRUN_CPUS_PER_TASK"));
         command.envs(cpus.map(|cpus| ("SLURM_CPUS_PER_TASK", cpus)));
         command.envs(variable("SLURMD_NODENAME").map(|node| ("SLURM_STEP_NODELIST", node)));
         if self.need.gpus > 0 {
@@ -184,7 +279,16 @@ impl StepLaunch<'_> {
         }
         if is_mpi {
             let job = variable("SLURM_JOB_ID").unwrap_or_default();
-            command.args(["-n", &self.need.tasks.to_string(), "/bin/sh", "-c", RANK, &job]).arg(program);
+            command
+                .args([
+                    "-n",
+                    &self.need.tasks.to_string(),
+                    "/bin/sh",
+                    "-c",
+                    RANK,
+                    &job,
+                ])
+                .arg(program);
             command
                 .envs(MPI_VARIABLES)
                 .env_remove("SLURM_JOB_ID")
@@ -208,7 +312,11 @@ impl StepLaunch<'_> {
                 'j' => padded(&id),
                 'J' => format!("{}.{step}", padded(&id)),
                 'A' => padded(&variable("SLURM_ARRAY_JOB_ID").unwrap_or_else(|| id.clone())),
-                'a' => padded(variable("SLURM_ARRAY_TASK_ID").as_deref().unwrap_or(pattern::NO_ELEMENT)),
+                'a' => padded(
+                    variable("SLURM_ARRAY_TASK_ID")
+                        .as_deref()
+                        .unwrap_or(pattern::NO_ELEMENT),
+                ),
                 't' => padded(&rank.to_string()),
                 's' => padded(&step.to_string()),
                 'n' => padded("0"),
@@ -230,8 +338,14 @@ impl StepLaunch<'_> {
         };
         let unwritable = |error| Failure::unwritable(&path, &error);
         if !self.files.contains_key(&path) {
-            let file = File::options().append(true).create(true).open(&path).map_err(unwritable)?;
-            let mode = text(self.matches, "open-mode").map(str::to_owned).or_else(|| variable("SLURM_OPEN_MODE"));
+            let file = File::options()
+                .append(true)
+                .create(true)
+                .open(&path)
+                .map_err(unwritable)?;
+            let mode = text(self.matches, "open-mode")
+                .map(str::to_owned)
+                .or_else(|| variable("SLURM_OPEN_MODE"));
             if !appends(mode.as_deref()) && file.metadata().is_ok_and(|found| found.is_file()) {
                 file.set_len(0).map_err(unwritable)?;
             }
@@ -248,7 +362,9 @@ impl StepLaunch<'_> {
             ("none", _) | (_, Ok(_)) => TaskInput::Nothing,
             (pattern, Err(_)) => {
                 let path = self.path(pattern, rank)?;
-                TaskInput::File(File::open(&path).map_err(|error| Failure::unreadable(&path, &error))?)
+                TaskInput::File(
+                    File::open(&path).map_err(|error| Failure::unreadable(&path, &error))?,
+                )
             }
         })
     }

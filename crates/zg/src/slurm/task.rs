@@ -19,8 +19,15 @@ use super::super::failure::Failure;
 use super::super::output::eprint;
 
 /// The signals that `srun` passes on to its tasks.
-const PASSED: [Signal; 7] =
-    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM];
+const PASSED: [Signal; 7] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+    Signal::TERM,
+];
 /// For each signal that has arrived and was not passed on yet, the process id of its sender; 0 = none.
 static SENDERS: [AtomicI32; 32] = [const { AtomicI32::new(0) }; 32];
 
@@ -57,7 +64,9 @@ fn is_executable(path: &Path) -> bool {
 }
 
 pub fn on_path(name: &OsStr) -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?).map(|directory| directory.join(name)).find(|it| is_executable(it))
+    std::env::split_paths(&std::env::var_os("PATH")?)
+        .map(|directory| directory.join(name))
+        .find(|it| is_executable(it))
 }
 
 /// The word to execute in `directory`. Slurm looks there too for a name that is not on `PATH`.
@@ -72,24 +81,42 @@ pub fn program(name: &OsStr, directory: &Path) -> OsString {
 /// Returns the highest exit code of the tasks.
 pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
     catch_signals();
-    let is_input_shared = tasks.iter().filter(|task| matches!(task.input, TaskInput::Own)).count() > 1;
+    let is_input_shared = tasks
+        .iter()
+        .filter(|task| matches!(task.input, TaskInput::Own))
+        .count()
+        > 1;
     let (mut children, mut printers) = (Vec::new(), Vec::new());
     for task in tasks {
         children.push(start(task, is_input_shared, &mut printers)?);
     }
     if is_input_shared {
-        let readers = children.iter_mut().filter_map(|child| child.stdin.take()).collect();
+        let readers = children
+            .iter_mut()
+            .filter_map(|child| child.stdin.take())
+            .collect();
         std::thread::spawn(|| copy_input(readers));
     }
-    let code = supervise(children, supervision).map_err(|error| Failure::new(ErrorCode::System, error.to_string()));
+    let code = supervise(children, supervision)
+        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()));
     for printer in printers {
         printer.join().expect("a printer does not panic");
     }
     code
 }
 
-fn start(task: StepTask, is_input_shared: bool, printers: &mut Vec<JoinHandle<()>>) -> Result<Child, Failure> {
-    let StepTask { mut command, input, stdout, stderr, label } = task;
+fn start(
+    task: StepTask,
+    is_input_shared: bool,
+    printers: &mut Vec<JoinHandle<()>>,
+) -> Result<Child, Failure> {
+    let StepTask {
+        mut command,
+        input,
+        stdout,
+        stderr,
+        label,
+    } = task;
     command.stdin(match input {
         TaskInput::Own if is_input_shared => Stdio::piped(),
         TaskInput::Own => Stdio::inherit(),
@@ -101,7 +128,13 @@ fn start(task: StepTask, is_input_shared: bool, printers: &mut Vec<JoinHandle<()
         command.process_group(0);
     }
     // SAFETY: the closure makes one system call.
-    unsafe { command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    unsafe {
+        command.pre_exec(|| {
+            Ok(rustix::process::set_parent_process_death_signal(Some(
+                Signal::KILL,
+            ))?)
+        })
+    };
     let program = command.get_program().display().to_string();
     let failed = |error: io::Error| {
         // Slurm exits with the number of the error.
@@ -109,17 +142,28 @@ fn start(task: StepTask, is_input_shared: bool, printers: &mut Vec<JoinHandle<()
         Failure::new(ErrorCode::System, format!("cannot run {program}: {error}")).exit(code)
     };
     let mut stream = |file: File| -> io::Result<Stdio> {
-        let Some(label) = label.clone() else { return Ok(file.into()) };
+        let Some(label) = label.clone() else {
+            return Ok(file.into());
+        };
         let (reader, writer) = io::pipe()?;
-        printers.push(std::thread::spawn(move || print_labeled(reader, &label, file)));
+        printers.push(std::thread::spawn(move || {
+            print_labeled(reader, &label, file)
+        }));
         Ok(writer.into())
     };
-    command.stdout(stream(stdout).map_err(failed)?).stderr(stream(stderr).map_err(failed)?).spawn().map_err(failed)
+    command
+        .stdout(stream(stdout).map_err(failed)?)
+        .stderr(stream(stderr).map_err(failed)?)
+        .spawn()
+        .map_err(failed)
 }
 
 fn print_labeled(from: impl Read, label: &str, mut to: File) {
     for line in BufReader::new(from).split(b'\n').map_while(Result::ok) {
-        if to.write_all(&[label.as_bytes(), &line, b"\n"].concat()).is_err() {
+        if to
+            .write_all(&[label.as_bytes(), &line, b"\n"].concat())
+            .is_err()
+        {
             return;
         }
     }
@@ -139,7 +183,11 @@ fn copy_input(mut readers: Vec<ChildStdin>) {
 }
 
 fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> {
-    let Supervision { node, time_limit, ends_together } = supervision;
+    let Supervision {
+        node,
+        time_limit,
+        ends_together,
+    } = supervision;
     let mut running: Vec<(usize, Child)> = children.into_iter().enumerate().collect();
     let clock = node::Clock::new();
     let started = clock.now();
@@ -147,25 +195,41 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
     while !running.is_empty() {
         std::thread::sleep(pause);
         pause = CHECK_INTERVAL_MAX.min(pause * 2);
-        let mut signals: Vec<Signal> = PASSED.into_iter().filter(|signal| is_for_tasks(*signal)).collect();
+        let mut signals: Vec<Signal> = PASSED
+            .into_iter()
+            .filter(|signal| is_for_tasks(*signal))
+            .collect();
         for (rank, mut child) in std::mem::take(&mut running) {
             let Some(status) = child.try_wait()? else {
                 running.push((rank, child));
                 continue;
             };
             if !status.success() {
-                eprint(&format!("srun: error: {node}: task {rank}: {}\n", end_text(status)));
+                eprint(&format!(
+                    "srun: error: {node}: task {rank}: {}\n",
+                    end_text(status)
+                ));
                 signals.extend(ends_together.then_some(Signal::KILL));
             }
-            code = code.max(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8);
+            code = code.max(
+                status
+                    .code()
+                    .unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8,
+            );
         }
         let elapsed = clock.now().since(started);
         if !is_late && time_limit.is_some_and(|limit| elapsed >= limit) {
             is_late = true;
-            eprint(&format!("srun: *** STEP ON {node} CANCELLED DUE TO TIME LIMIT ***\n"));
+            eprint(&format!(
+                "srun: *** STEP ON {node} CANCELLED DUE TO TIME LIMIT ***\n"
+            ));
             signals.push(Signal::TERM);
         }
-        signals.extend(time_limit.filter(|limit| elapsed >= *limit + GRACE).map(|_| Signal::KILL));
+        signals.extend(
+            time_limit
+                .filter(|limit| elapsed >= *limit + GRACE)
+                .map(|_| Signal::KILL),
+        );
         for signal in signals {
             for pid in running.iter().map(|(_, child)| Pid::from_child(child)) {
                 // It may have just ended.
@@ -180,7 +244,9 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
 fn end_text(status: ExitStatus) -> String {
     match status.signal() {
         // SAFETY: the function returns a string for any number, and no other thread calls it.
-        Some(signal) => unsafe { CStr::from_ptr(libc::strsignal(signal)) }.to_string_lossy().into_owned(),
+        Some(signal) => unsafe { CStr::from_ptr(libc::strsignal(signal)) }
+            .to_string_lossy()
+            .into_owned(),
         None => format!("Exited with exit code {}", status.code().unwrap_or(1)),
     }
 }
@@ -208,7 +274,10 @@ fn is_for_tasks(signal: Signal) -> bool {
         && match std::fs::read(format!("/proc/{sender}/environ")) {
             // A process that has ended has no variables.
             Ok(variables) => {
-                variables.is_empty() || variables.split(|byte| *byte == 0).any(|it| it.starts_with(b"ZG_JOB_ID="))
+                variables.is_empty()
+                    || variables
+                        .split(|byte| *byte == 0)
+                        .any(|it| it.starts_with(b"ZG_JOB_ID="))
             }
             Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
         }

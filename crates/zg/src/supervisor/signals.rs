@@ -22,8 +22,12 @@ impl Signals {
     /// Blocks the signals in this thread and in threads that are started later. SIGHUP has no effect, unless
     /// `stops_at_hangup`.
     pub fn take(stops_at_hangup: bool) -> Result<Signals, Failure> {
-        let failed =
-            || Failure::new(ErrorCode::System, format!("cannot receive signals: {}", io::Error::last_os_error()));
+        let failed = || {
+            Failure::new(
+                ErrorCode::System,
+                format!("cannot receive signals: {}", io::Error::last_os_error()),
+            )
+        };
         // SAFETY: the set is initialised by `sigemptyset` before it is used; the calls keep no pointer to it.
         let fd = unsafe {
             let mut set: libc::sigset_t = std::mem::zeroed();
@@ -42,7 +46,11 @@ impl Signals {
             return Err(failed());
         }
         // SAFETY: the descriptor is new and has no other owner.
-        Ok(Signals { fd: unsafe { OwnedFd::from_raw_fd(fd) }, stops_at_hangup, was_interrupt: Cell::new(false) })
+        Ok(Signals {
+            fd: unsafe { OwnedFd::from_raw_fd(fd) },
+            stops_at_hangup,
+            was_interrupt: Cell::new(false),
+        })
     }
 
     /// Undoes `take` in a child, between fork and exec.
@@ -62,8 +70,12 @@ impl Signals {
     /// Waits for a signal, up to `timeout`. Returns true if one has asked to stop.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
         // Rounded up, so that the caller's deadline has passed afterwards.
-        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout + Duration::from_millis(1)).ok());
-        let _ = poll(&mut [PollFd::new(&self.fd, PollFlags::IN)], timeout.as_ref());
+        let timeout =
+            timeout.and_then(|timeout| Timespec::try_from(timeout + Duration::from_millis(1)).ok());
+        let _ = poll(
+            &mut [PollFd::new(&self.fd, PollFlags::IN)],
+            timeout.as_ref(),
+        );
         let mut must_stop = false;
         let mut info = [0; size_of::<libc::signalfd_siginfo>()];
         while rustix::io::read(&self.fd, &mut info) == Ok(info.len()) {

@@ -8,7 +8,8 @@ use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
 use wire::{
-    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId, StatusState, WallTime,
+    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId,
+    StatusState, WallTime,
 };
 
 /// A request in a log entry.

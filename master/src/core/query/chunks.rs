@@ -27,7 +27,12 @@ impl Core {
                 break;
             }
         }
-        page_of(records.into_iter().map(|record| (record.chunk.into(), record)), paging)
+        page_of(
+            records
+                .into_iter()
+                .map(|record| (record.chunk.into(), record)),
+            paging,
+        )
     }
 
     fn add_chunks(&self, job: &AcceptedJob, range: ChunkRange, records: &mut Vec<ChunkRecord>) {
@@ -35,31 +40,70 @@ impl Core {
         let accepted = job.results.read(range);
         let mut accepted = accepted.iter().peekable();
         for chunk in range.chunks() {
-            let result = accepted.next_if(|accepted| accepted.chunk == chunk).filter(|_| !job.is_hidden);
+            let result = accepted
+                .next_if(|accepted| accepted.chunk == chunk)
+                .filter(|_| !job.is_hidden);
             records.push(chunk_record(job, chunk, result, running.get(&chunk)));
         }
     }
 
     /// Lists the set of chunks in each state except waiting.
     pub(super) fn states(&self, job: &AcceptedJob, paging: Paging) -> Page<StateRecord> {
-        let running: ChunkSet = self.presence.runs_of(job, job.range()).into_keys().map(ChunkRange::one).collect();
-        let ended = job.ended_sets().map(|(state, chunks)| StateRecord { state, chunks: chunks.clone() });
-        by_position(std::iter::once(StateRecord { state: ChunkState::Running, chunks: running }).chain(ended), paging)
+        let running: ChunkSet = self
+            .presence
+            .runs_of(job, job.range())
+            .into_keys()
+            .map(ChunkRange::one)
+            .collect();
+        let ended = job.ended_sets().map(|(state, chunks)| StateRecord {
+            state,
+            chunks: chunks.clone(),
+        });
+        by_position(
+            std::iter::once(StateRecord {
+                state: ChunkState::Running,
+                chunks: running,
+            })
+            .chain(ended),
+            paging,
+        )
     }
 
     pub(super) fn segments(&self, job: &AcceptedJob, paging: Paging) -> Page<SegmentRecord> {
-        let segments = job.segments.iter().skip_while(|(range, _)| range.end() <= paging.start.unwrap_or(0));
+        let segments = job
+            .segments
+            .iter()
+            .skip_while(|(range, _)| range.end() <= paging.start.unwrap_or(0));
         let records = segments.map(|(range, file)| {
-            let TrackedFile { hash, length, .. } = *self.state.files.get(file).expect("a job references its segments");
-            (range.first.into(), SegmentRecord { range, file, hash, length })
+            let TrackedFile { hash, length, .. } = *self
+                .state
+                .files
+                .get(file)
+                .expect("a job references its segments");
+            (
+                range.first.into(),
+                SegmentRecord {
+                    range,
+                    file,
+                    hash,
+                    length,
+                },
+            )
         });
         page_of(records, paging)
     }
 
     pub(super) fn running_on(&self, by: Caller, list: &ListRunning) -> Page<ChunkOfJob> {
         let running = self.presence.running_on(list.worker).filter_map(|run| {
-            let job = self.state.jobs.get(&run.job).filter(|job| run.is_current(job) && may_see(by, job))?;
-            Some(ChunkOfJob { job: run.job, chunk: chunk_record(job, run.chunk, None, Some(run)) })
+            let job = self
+                .state
+                .jobs
+                .get(&run.job)
+                .filter(|job| run.is_current(job) && may_see(by, job))?;
+            Some(ChunkOfJob {
+                job: run.job,
+                chunk: chunk_record(job, run.chunk, None, Some(run)),
+            })
         });
         by_position(running, list.page)
     }
@@ -68,25 +112,46 @@ impl Core {
 /// Lists a job's remains. The key holds the chunk in its upper 32 bits and the attempt in its lower 32 bits.
 pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord> {
     let key_of = |chunk: u32, attempt: u32| u64::from(chunk) << 32 | u64::from(attempt);
-    let start = list.page.start.unwrap_or(0).max(key_of(list.first_chunk, 0));
+    let start = list
+        .page
+        .start
+        .unwrap_or(0)
+        .max(key_of(list.first_chunk, 0));
     let first = (start >> 32) as u32;
-    let count = if job.is_hidden { 0 } else { job.settings.chunk_count.saturating_sub(first) };
-    let records = job.remains.read(ChunkRange::new(first, count)).into_iter().map(|kept| {
-        let AcceptedResult { chunk, attempt, worker, result } = kept;
-        let is_canceled = matches!(result.cause, Cause::None | Cause::Canceled);
-        let record = ChunkRecord {
-            chunk,
-            state: if is_canceled { ChunkState::Canceled } else { ChunkState::Failed },
-            attempt,
-            failures: 0,
-            node: Some(worker),
-            started_at: result.started_at,
-            finished_at: result.finished_at(),
-            result: Some(result),
-            load: None,
-        };
-        (key_of(chunk, attempt), record)
-    });
+    let count = if job.is_hidden {
+        0
+    } else {
+        job.settings.chunk_count.saturating_sub(first)
+    };
+    let records = job
+        .remains
+        .read(ChunkRange::new(first, count))
+        .into_iter()
+        .map(|kept| {
+            let AcceptedResult {
+                chunk,
+                attempt,
+                worker,
+                result,
+            } = kept;
+            let is_canceled = matches!(result.cause, Cause::None | Cause::Canceled);
+            let record = ChunkRecord {
+                chunk,
+                state: if is_canceled {
+                    ChunkState::Canceled
+                } else {
+                    ChunkState::Failed
+                },
+                attempt,
+                failures: 0,
+                node: Some(worker),
+                started_at: result.started_at,
+                finished_at: result.finished_at(),
+                result: Some(result),
+                load: None,
+            };
+            (key_of(chunk, attempt), record)
+        });
     page_of(records.filter(|(key, _)| *key >= start), list.page)
 }
 
@@ -103,7 +168,11 @@ fn chunk_record(
     let tries = job.tries.of(chunk);
     ChunkRecord {
         chunk,
-        state: if running.is_some() { ChunkState::Running } else { ChunkState::Waiting },
+        state: if running.is_some() {
+            ChunkState::Running
+        } else {
+            ChunkState::Waiting
+        },
         attempt: tries.attempt,
         failures: tries.failures(),
         node: running.map(|item| item.worker),

@@ -27,30 +27,59 @@ const SAMPLE_SIZE: u32 = 256;
 const WORKER: u64 = 1_000_000;
 
 impl Core {
-    pub(super) fn allocators(&self, asker: Asker, list: &ListAllocators) -> Result<Page<AllocatorRecord>, ErrorReply> {
+    pub(super) fn allocators(
+        &self,
+        asker: Asker,
+        list: &ListAllocators,
+    ) -> Result<Page<AllocatorRecord>, ErrorReply> {
         let job = list.job.map(|job| self.job(asker.by, job)).transpose()?;
         let fits = |allocator: &&AllocatorRecord| {
-            job.is_none_or(|job| self.demand_of(job, &job.shape()).fits(allocator.facts(&allocator.kind())))
+            job.is_none_or(|job| {
+                self.demand_of(job, &job.shape())
+                    .fits(allocator.facts(&allocator.kind()))
+            })
         };
-        let serving =
-            self.state.directory.allocators.serving(job.map_or(asker.by.account(), |job| job.owner), asker.wall);
+        let serving = self
+            .state
+            .directory
+            .allocators
+            .serving(job.map_or(asker.by.account(), |job| job.owner), asker.wall);
         Ok(by_position(serving.filter(fits).cloned(), list.page))
     }
 
-    pub(super) fn worker_demand(&self, asker: Asker, name: &str) -> Result<WorkerDemand, ErrorReply> {
+    pub(super) fn worker_demand(
+        &self,
+        asker: Asker,
+        name: &str,
+    ) -> Result<WorkerDemand, ErrorReply> {
         let account = asker.by.account();
         let mut serving = self.state.directory.allocators.serving(account, asker.wall);
-        let Some(allocator) = serving.find(|known| known.account == account && known.plan.name == name) else {
-            return Err(ErrorReply::new(ErrorCode::InvalidRequest, format!("no allocator '{name}' is recorded")));
+        let Some(allocator) =
+            serving.find(|known| known.account == account && known.plan.name == name)
+        else {
+            return Err(ErrorReply::new(
+                ErrorCode::InvalidRequest,
+                format!("no allocator '{name}' is recorded"),
+            ));
         };
         let is_own = |node: &&NodeRecord| {
-            node.offer.allocation.as_ref().is_some_and(|name| allocator.plan.owns(name))
+            node.offer
+                .allocation
+                .as_ref()
+                .is_some_and(|name| allocator.plan.owns(name))
                 && self.state.directory.account_of(node.public_key) == Some(account)
         };
-        let own: Vec<&NodeRecord> = self.state.worker_kinds().flat_map(|(_, workers)| workers).filter(is_own).collect();
+        let own: Vec<&NodeRecord> = self
+            .state
+            .worker_kinds()
+            .flat_map(|(_, workers)| workers)
+            .filter(is_own)
+            .collect();
         let is_idle = |node: &&NodeRecord| {
             node.state == NodeState::Up
-                && self.presence.is_alive(node.node, asker.now, self.config.timings.grace_ms)
+                && self
+                    .presence
+                    .is_alive(node.node, asker.now, self.config.timings.grace_ms)
                 && self.presence.running_on(node.node).next().is_none()
         };
         let mut idle: Vec<&NodeRecord> = own.iter().copied().filter(is_idle).collect();
@@ -78,27 +107,47 @@ impl Core {
             let per_worker = kind.total.count_of(&need).max(1);
             // An idle worker is about to get these chunks, unless its end is too near.
             while chunks >= per_worker
-                && let Some(at) = idle.iter().position(|node| demand.fits(node.facts(&kind, asker.wall)))
+                && let Some(at) = idle
+                    .iter()
+                    .position(|node| demand.fits(node.facts(&kind, asker.wall)))
             {
                 idle.swap_remove(at);
                 chunks -= per_worker;
             }
-            if !idle.iter().any(|node| demand.fits(node.facts(&kind, asker.wall))) {
+            if !idle
+                .iter()
+                .any(|node| demand.fits(node.facts(&kind, asker.wall)))
+            {
                 needed = needed.saturating_add(chunks.saturating_mul(WORKER) / per_worker);
             }
         }
-        let registered = own.iter().filter_map(|node| Some((node.offer.allocation.clone()?, node.name.clone())));
-        Ok(WorkerDemand { workers: needed.div_ceil(WORKER), registered: registered.collect(), too_long })
+        let registered = own
+            .iter()
+            .filter_map(|node| Some((node.offer.allocation.clone()?, node.name.clone())));
+        Ok(WorkerDemand {
+            workers: needed.div_ceil(WORKER),
+            registered: registered.collect(),
+            too_long,
+        })
     }
 
     fn demand_of<'a>(&'a self, job: &AcceptedJob, shape: &'a JobShape) -> JobDemand<'a> {
         let time_limit = job.control.time_limit_ms.map(Duration::from_millis);
-        JobDemand { shape, owner: job.owner, time_limit, pools: &self.state.quotas.pools }
+        JobDemand {
+            shape,
+            owner: job.owner,
+            time_limit,
+            pools: &self.state.quotas.pools,
+        }
     }
 
     /// Number of further chunks of a job that are worth running at the same time.
     fn chunks_to_start(&self, job: &AcceptedJob, asker: Asker) -> u64 {
-        if job.control.is_held || job.is_over_budget || job.control.begin_at.is_some() || !job.copies.is_empty() {
+        if job.control.is_held
+            || job.is_over_budget
+            || job.control.begin_at.is_some()
+            || !job.copies.is_empty()
+        {
             return 0;
         }
         let counts = self.counts(job);
@@ -106,41 +155,93 @@ impl Core {
         if ready == 0 {
             return 0;
         }
-        let rounds = self.chunk_time_us(job, asker).map_or(1, |time_us| (WORK_MIN_US / time_us.max(1)).max(1));
+        let rounds = self
+            .chunk_time_us(job, asker)
+            .map_or(1, |time_us| (WORK_MIN_US / time_us.max(1)).max(1));
         // A worker that is near its end must not cost a queued allocation its place.
         let ends_soon = |worker| {
-            let end = self.state.nodes.get(&worker).and_then(|node| node.offer.ends_at);
+            let end = self
+                .state
+                .nodes
+                .get(&worker)
+                .and_then(|node| node.offer.ends_at);
             end.is_some_and(|end| end.0 < asker.wall.0.saturating_add(WORK_MIN_US))
         };
-        let ending = self.presence.runs_of(job, job.range()).values().filter(|run| ends_soon(run.worker)).count();
-        let left = ready.saturating_sub(counts.running.saturating_sub(ending as u64).saturating_mul(rounds - 1));
+        let ending = self
+            .presence
+            .runs_of(job, job.range())
+            .values()
+            .filter(|run| ends_soon(run.worker))
+            .count();
+        let left = ready.saturating_sub(
+            counts
+                .running
+                .saturating_sub(ending as u64)
+                .saturating_mul(rounds - 1),
+        );
         let caps = [job.control.running_max, job.covered].into_iter().flatten();
-        caps.map(|cap| u64::from(cap).saturating_sub(counts.running)).fold(left.div_ceil(rounds), u64::min)
+        caps.map(|cap| u64::from(cap).saturating_sub(counts.running))
+            .fold(left.div_ceil(rounds), u64::min)
     }
 
     /// Estimates the duration of a job's chunks. `None` until one has ended.
     fn chunk_time_us(&self, job: &AcceptedJob, asker: Asker) -> Option<u64> {
         let first = job.results.next(0)?;
-        let sample = job.results.read(ChunkRange::new(first, SAMPLE_SIZE.min(job.settings.chunk_count - first)));
+        let sample = job.results.read(ChunkRange::new(
+            first,
+            SAMPLE_SIZE.min(job.settings.chunk_count - first),
+        ));
         let ended = mean(sample.iter().map(|accepted| accepted.result.duration_us))?;
         // The shortest chunks end first.
         let runs = self.presence.runs_of(job, job.range());
-        Some(ended.max(mean(runs.values().map(|run| asker.wall.0.saturating_sub(run.started_at.0))).unwrap_or(0)))
+        Some(
+            ended.max(
+                mean(
+                    runs.values()
+                        .map(|run| asker.wall.0.saturating_sub(run.started_at.0)),
+                )
+                .unwrap_or(0),
+            ),
+        )
     }
 
     /// Number of further chunks with this need that the account's limits and the cluster's pools allow.
-    fn count_within_quotas(&self, account: AccountId, need: &Resources, held: &BTreeMap<AccountId, Resources>) -> u64 {
+    fn count_within_quotas(
+        &self,
+        account: AccountId,
+        need: &Resources,
+        held: &BTreeMap<AccountId, Resources>,
+    ) -> u64 {
         let own = held.get(&account).cloned().unwrap_or_default();
-        let within = |limit: Option<u64>, held: u64, each: u64| limit?.saturating_sub(held).checked_div(each);
+        let within = |limit: Option<u64>, held: u64, each: u64| {
+            limit?.saturating_sub(held).checked_div(each)
+        };
         let of_account = [
-            within(self.state.quotas.limit(account, LimitKind::Cpus), own.cpus_milli, need.cpus_milli),
-            within(self.state.quotas.limit(account, LimitKind::Gpus), own.gpus_milli, need.gpus_milli),
+            within(
+                self.state.quotas.limit(account, LimitKind::Cpus),
+                own.cpus_milli,
+                need.cpus_milli,
+            ),
+            within(
+                self.state.quotas.limit(account, LimitKind::Gpus),
+                own.gpus_milli,
+                need.gpus_milli,
+            ),
         ];
         let of_pools = need.named.iter().map(|(name, each)| {
-            let all = held.values().filter_map(|held| held.named.get(name)).copied().fold(0, u64::saturating_add);
+            let all = held
+                .values()
+                .filter_map(|held| held.named.get(name))
+                .copied()
+                .fold(0, u64::saturating_add);
             within(self.state.quotas.pools.get(name).copied(), all, *each)
         });
-        of_account.into_iter().chain(of_pools).flatten().min().unwrap_or(u64::MAX)
+        of_account
+            .into_iter()
+            .chain(of_pools)
+            .flatten()
+            .min()
+            .unwrap_or(u64::MAX)
     }
 }
 

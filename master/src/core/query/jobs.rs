@@ -20,29 +20,48 @@ impl Core {
     /// Lists jobs and graphs.
     pub(super) fn jobs(&self, by: Caller, list: &ListJobs) -> Page<JobRecord> {
         let is_listed = |owner| list.of_all_users || owner == by.account();
-        let listed = numbered(&self.state.jobs_by_number, list.is_newest_first, list.page).filter_map(|id| {
-            let job = self.state.jobs.get(id).filter(|job| is_listed(job.owner) && (list.with_ended || job.is_live()));
-            let is_live = |graph: &&JobGraph| list.with_ended || self.state.jobs_of(graph).any(AcceptedJob::is_live);
-            let graph = || self.state.graphs.get(id).filter(|graph| is_listed(graph.owner)).filter(is_live);
-            let (mut record, is_seen) = match job {
-                Some(job) => (self.job_record(job), may_see(by, job)),
-                None => graph().map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
-            };
-            // Other accounts see the job, but neither its name, its command nor its comment.
-            if !is_seen {
-                record.name.clear();
-                record.command.clear();
-                record.tags.remove(wire::job::PRIVATE_TAG);
-            }
-            Some((record.number, record))
-        });
+        let listed = numbered(&self.state.jobs_by_number, list.is_newest_first, list.page)
+            .filter_map(|id| {
+                let job = self
+                    .state
+                    .jobs
+                    .get(id)
+                    .filter(|job| is_listed(job.owner) && (list.with_ended || job.is_live()));
+                let is_live = |graph: &&JobGraph| {
+                    list.with_ended || self.state.jobs_of(graph).any(AcceptedJob::is_live)
+                };
+                let graph = || {
+                    self.state
+                        .graphs
+                        .get(id)
+                        .filter(|graph| is_listed(graph.owner))
+                        .filter(is_live)
+                };
+                let (mut record, is_seen) = match job {
+                    Some(job) => (self.job_record(job), may_see(by, job)),
+                    None => graph()
+                        .map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
+                };
+                // Other accounts see the job, but neither its name, its command nor its comment.
+                if !is_seen {
+                    record.name.clear();
+                    record.command.clear();
+                    record.tags.remove(wire::job::PRIVATE_TAG);
+                }
+                Some((record.number, record))
+            });
         page_of(after_previous(listed, list.page), list.page)
     }
 
     pub(super) fn file_users(&self, by: Caller, list: &ListFileUsers) -> Page<JobRecord> {
         let files = self.state.files.with_trees(list.file);
         let uses_it = |job: &&AcceptedJob| job.references().iter().any(|file| files.contains(file));
-        let users = self.state.jobs.values().filter(|job| may_see(by, job)).filter(uses_it);
+        let users = self
+            .state
+            .jobs
+            .values()
+            .filter(|job| may_see(by, job))
+            .filter(uses_it);
         by_position(users.map(|job| self.job_record(job)), list.page)
     }
 
@@ -56,10 +75,17 @@ impl Core {
     /// Summarizes the jobs of a graph.
     fn graph_record(&self, graph: &JobGraph) -> JobRecord {
         let (counts, needed) = self.state.graph_counts(graph, |job| self.counts(job));
-        let parts: Vec<JobRecord> = self.state.jobs_of(graph).map(|job| self.job_record(job)).collect();
+        let parts: Vec<JobRecord> = self
+            .state
+            .jobs_of(graph)
+            .map(|job| self.job_record(job))
+            .collect();
         let started = parts.iter().filter_map(|job| job.started_at).min();
-        let ended =
-            parts.iter().filter_map(|job| job.finished_at).max().filter(|_| counts.waiting + counts.running == 0);
+        let ended = parts
+            .iter()
+            .filter_map(|job| job.finished_at)
+            .max()
+            .filter(|_| counts.waiting + counts.running == 0);
         let mut used = wire::usage::MeteredUse::default();
         parts.iter().for_each(|job| used.add(&job.used));
         JobRecord {
@@ -73,7 +99,10 @@ impl Core {
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
-            reused: parts.iter().filter_map(|job| job.reused).reduce(u64::saturating_add),
+            reused: parts
+                .iter()
+                .filter_map(|job| job.reused)
+                .reduce(u64::saturating_add),
             ..JobRecord::new(graph.graph, graph.number, counts)
         }
     }
@@ -82,12 +111,26 @@ impl Core {
         let counts = self.counts(job);
         let runs = self.presence.runs_of(job, job.range());
         // The log records the start time with the first result. Until then, take it from heartbeats.
-        let started_at = job.started_at.or_else(|| runs.values().map(|run| run.started_at).min());
+        let started_at = job
+            .started_at
+            .or_else(|| runs.values().map(|run| run.started_at).min());
         let lost = &self.state.files.lost;
-        let files_lost =
-            if lost.is_empty() { 0 } else { job.references().iter().filter(|file| lost.contains(file)).count() };
+        let files_lost = if lost.is_empty() {
+            0
+        } else {
+            job.references()
+                .iter()
+                .filter(|file| lost.contains(file))
+                .count()
+        };
         let number_of = |other| Some(self.state.jobs.get(&other)?.number);
-        let awaited = |on: &Dependency| Some(Awaited { kind: on.kind, job: number_of(on.job)?, chunk: on.chunk });
+        let awaited = |on: &Dependency| {
+            Some(Awaited {
+                kind: on.kind,
+                job: number_of(on.job)?,
+                chunk: on.chunk,
+            })
+        };
         let waits_for: BTreeSet<u64> = job.dependencies.jobs().filter_map(number_of).collect();
         JobRecord {
             job: job.job,
@@ -112,7 +155,11 @@ impl Core {
             num_jobs: None,
             payer: job.payer,
             covered: job.covered,
-            copies: job.copies.iter().map(|copy| self.state.jobs[copy].number).collect(),
+            copies: job
+                .copies
+                .iter()
+                .map(|copy| self.state.jobs[copy].number)
+                .collect(),
             requirements: job.shape().requirements,
             load: load_of(runs.values()),
             reused: job.settings.cache.as_ref().map(|_| job.reused),
@@ -139,19 +186,32 @@ impl Core {
 }
 
 pub(super) fn inputs(job: &AcceptedJob, paging: Paging) -> Page<StoredInput> {
-    by_position(job.described_inputs().into_iter().map(|(file, input)| StoredInput { file, input }), paging)
+    by_position(
+        job.described_inputs()
+            .into_iter()
+            .map(|(file, input)| StoredInput { file, input }),
+        paging,
+    )
 }
 
 pub(super) fn definition(by: Caller, job: &AcceptedJob) -> Result<DefinitionPlace, ErrorReply> {
     let refuse = |detail| Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
     if !owns(by, job) {
-        return refuse(format!("only {} may see the whole definition of job {}", job.owner, job.number));
+        return refuse(format!(
+            "only {} may see the whole definition of job {}",
+            job.owner, job.number
+        ));
     }
-    match (job.definition().filter(|definition| definition.len() < BLOCK_SIZE), job.definition_file) {
+    match (
+        job.definition()
+            .filter(|definition| definition.len() < BLOCK_SIZE),
+        job.definition_file,
+    ) {
         (Some(definition), _) => Ok(DefinitionPlace::Here(definition.to_vec())),
         (None, Some(file)) => Ok(DefinitionPlace::Stored(file)),
-        (None, None) => {
-            refuse(format!("the definition of job {} is too large to be read before the job has ended", job.number))
-        }
+        (None, None) => refuse(format!(
+            "the definition of job {} is too large to be read before the job has ended",
+            job.number
+        )),
     }
 }

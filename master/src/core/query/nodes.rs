@@ -19,7 +19,8 @@ impl Core {
             let mut record = self.with_bulk_token(asker.node, self.node_record(record, asker.now));
             // Accounts get only TCP addresses. Over a local socket or with a bulk token, the storage node could not
             // identify the account.
-            if matches!(asker.by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://") {
+            if matches!(asker.by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://")
+            {
                 record.bulk_endpoint.clear();
             }
             record
@@ -28,20 +29,29 @@ impl Core {
     }
 
     /// Adds the token that admits `reader` to the bulk socket, if the record is that of a storage node.
-    pub(in crate::core) fn with_bulk_token(&self, reader: NodeId, record: NodeRecord) -> NodeRecord {
+    pub(in crate::core) fn with_bulk_token(
+        &self,
+        reader: NodeId,
+        record: NodeRecord,
+    ) -> NodeRecord {
         if record.role != Role::Storage {
             return record;
         }
-        let bulk_endpoint = content::bulk_address(&self.config.receipt_key, reader, &record.bulk_endpoint);
-        NodeRecord { bulk_endpoint, ..record }
+        let bulk_endpoint =
+            content::bulk_address(&self.config.receipt_key, reader, &record.bulk_endpoint);
+        NodeRecord {
+            bulk_endpoint,
+            ..record
+        }
     }
 
     fn node_record(&self, record: &NodeRecord, now: Instant) -> NodeRecord {
         let is_leader = record.node == self.config.node;
         let is_learner = self.state.members.get(&record.node) == Some(&Membership::Learner);
         let grace = self.config.timings.grace_ms;
-        let is_up =
-            is_leader || self.awaits_contact(record.node, now) || self.presence.is_alive(record.node, now, grace);
+        let is_up = is_leader
+            || self.awaits_contact(record.node, now)
+            || self.presence.is_alive(record.node, now, grace);
         let epoch = &self.state.epoch;
         NodeRecord {
             state: if is_up { record.state } else { NodeState::Lost },
@@ -50,7 +60,10 @@ impl Core {
             is_primary: record.role == Role::LoadBalancer
                 && (record.node, record.boot) == (epoch.load_balancer, epoch.boot),
             health: if is_leader {
-                NodeHealth { disk: self.disk_state(now), ..NodeHealth::default() }
+                NodeHealth {
+                    disk: self.disk_state(now),
+                    ..NodeHealth::default()
+                }
             } else {
                 self.health(record, now)
             },
@@ -60,19 +73,27 @@ impl Core {
 
     fn health(&self, record: &NodeRecord, now: Instant) -> NodeHealth {
         // Silence is measured from when this master became leader.
-        let contact = self.presence.last_contact(record.node).or(self.leading_since).unwrap_or(now);
+        let contact = self
+            .presence
+            .last_contact(record.node)
+            .or(self.leading_since)
+            .unwrap_or(now);
         let entries_behind = match record.role {
             Role::Master => self.raft.lag(raft_id(record.node)),
             Role::LoadBalancer => {
                 // Entries without events, such as those of the ledger, do not count.
                 let view = self.presence.balancer(record.node, record.boot);
-                self.watchers.last().saturating_sub(view.map_or(0, |view| view.index))
+                self.watchers
+                    .last()
+                    .saturating_sub(view.map_or(0, |view| view.index))
             }
             Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
         };
         let runs = || self.presence.running_on(record.node);
         let mut held = Resources::default();
-        runs().filter_map(|run| self.state.jobs.get(&run.job)).for_each(|job| held.add(&job.shape().resources(), 1));
+        runs()
+            .filter_map(|run| self.state.jobs.get(&run.job))
+            .for_each(|job| held.add(&job.shape().resources(), 1));
         let primary = self.presence.primary(&self.state.epoch);
         NodeHealth {
             silent_ms: now.since(contact).as_millis() as u64,
@@ -87,8 +108,14 @@ impl Core {
 
     /// The record that `zg status` shows. Only a leader knows which chunks are running.
     pub fn status(&self, now: Instant) -> StatusRecord {
-        let live = || self.state.jobs_live.iter().map(|id| self.counts(&self.state.jobs[id]));
-        let default_limit = |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
+        let live = || {
+            self.state
+                .jobs_live
+                .iter()
+                .map(|id| self.counts(&self.state.jobs[id]))
+        };
+        let default_limit =
+            |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
         let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::health::DiskState::Full;
         StatusRecord {
             leader: self.config.node,
@@ -96,7 +123,10 @@ impl Core {
             commit_index: self.raft.commit_index(),
             epoch: self.state.epoch.number,
             primary: (self.state.epoch.number > 0).then_some(self.state.epoch.load_balancer),
-            primary_index: self.presence.primary(&self.state.epoch).map_or(0, |view| view.index),
+            primary_index: self
+                .presence
+                .primary(&self.state.epoch)
+                .map_or(0, |view| view.index),
             jobs_live: self.state.jobs_live.len() as u64,
             jobs_total: self.state.jobs.len() as u64,
             chunks_running: live().map(|counts| counts.running).sum(),
@@ -108,14 +138,21 @@ impl Core {
             files_lost: self.state.files.lost.len() as u64,
             clocks_wrong: self.clocks.wrong(&self.state),
             totals: self.state.totals.clone(),
-            full: self.presence.full().chain(self.state.members.keys().copied().filter(is_full)).collect(),
+            full: self
+                .presence
+                .full()
+                .chain(self.state.members.keys().copied().filter(is_full))
+                .collect(),
             gateways: self.state.directory.gateways.clone(),
             pools: self.pools(),
             default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
             restores: self.state.recovery.restores.clone(),
             is_deletion_paused: self.state.recovery.is_deletion_paused,
             build: Some(self.config.build.clone()),
-            workers_suspect: self.presence.primary(&self.state.epoch).map_or(0, |view| view.suspects.len() as u64),
+            workers_suspect: self
+                .presence
+                .primary(&self.state.epoch)
+                .map_or(0, |view| view.suspects.len() as u64),
         }
     }
 }

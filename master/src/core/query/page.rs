@@ -11,13 +11,22 @@ const ITEM_OVERHEAD: usize = 4;
 
 /// Maximum number of items in the page.
 pub(super) fn limit_of(paging: Paging) -> u32 {
-    paging.limit.unwrap_or(PAGE_ITEMS_MAX).clamp(1, PAGE_ITEMS_MAX)
+    paging
+        .limit
+        .unwrap_or(PAGE_ITEMS_MAX)
+        .clamp(1, PAGE_ITEMS_MAX)
 }
 
 /// Takes items until the page is full; the first always fits. Each item is paired with the key that requests a page
 /// starting at that item.
-pub(super) fn page_of<T: for<'a> Record<'a>>(items: impl Iterator<Item = (u64, T)>, paging: Paging) -> Page<T> {
-    let mut page = Page { items: Vec::new(), next: None };
+pub(super) fn page_of<T: for<'a> Record<'a>>(
+    items: impl Iterator<Item = (u64, T)>,
+    paging: Paging,
+) -> Page<T> {
+    let mut page = Page {
+        items: Vec::new(),
+        next: None,
+    };
     let mut size = 0;
     for (key, item) in items {
         size += item.record_size() + ITEM_OVERHEAD;
@@ -32,7 +41,10 @@ pub(super) fn page_of<T: for<'a> Record<'a>>(items: impl Iterator<Item = (u64, T
 }
 
 /// A page whose keys are positions. If the list changes between two pages, an item may be missing or repeated.
-pub(super) fn by_position<T: for<'a> Record<'a>>(items: impl Iterator<Item = T>, paging: Paging) -> Page<T> {
+pub(super) fn by_position<T: for<'a> Record<'a>>(
+    items: impl Iterator<Item = T>,
+    paging: Paging,
+) -> Page<T> {
     let skipped = usize::try_from(paging.start.unwrap_or(0)).unwrap_or(usize::MAX);
     page_of((0..).zip(items).skip(skipped), paging)
 }
@@ -42,7 +54,9 @@ pub(super) fn after_previous<T>(
     items: impl Iterator<Item = (u64, T)>,
     paging: Paging,
 ) -> impl Iterator<Item = (u64, T)> {
-    items.scan(paging.start.unwrap_or(0), |previous, (number, item)| Some((std::mem::replace(previous, number), item)))
+    items.scan(paging.start.unwrap_or(0), |previous, (number, item)| {
+        Some((std::mem::replace(previous, number), item))
+    })
 }
 
 /// The items with numbers above the page's key. With `is_newest_first`, those below it, in descending order.
@@ -52,7 +66,16 @@ pub(super) fn numbered<T>(
     paging: Paging,
 ) -> Box<dyn Iterator<Item = &T> + '_> {
     if is_newest_first {
-        return Box::new(by_number.range(..paging.start.unwrap_or(u64::MAX)).rev().map(|(_, id)| id));
+        return Box::new(
+            by_number
+                .range(..paging.start.unwrap_or(u64::MAX))
+                .rev()
+                .map(|(_, id)| id),
+        );
     }
-    Box::new(by_number.range(paging.start.unwrap_or(0).saturating_add(1)..).map(|(_, id)| id))
+    Box::new(
+        by_number
+            .range(paging.start.unwrap_or(0).saturating_add(1)..)
+            .map(|(_, id)| id),
+    )
 }

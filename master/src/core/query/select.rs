@@ -39,14 +39,24 @@ impl JobOrGraph<'_> {
 impl Core {
     /// The job with this uuid, if the caller may see it. A worker sees the jobs that it needs.
     pub(super) fn job(&self, by: Caller, id: JobId) -> Result<&AcceptedJob, ErrorReply> {
-        let is_needed = |job| matches!(by, Caller::Worker(account) if self.state.is_job_needed(account, job));
-        let job = self.state.jobs.get(&id).filter(|job| may_see(by, job) || is_needed(job));
+        let is_needed =
+            |job| matches!(by, Caller::Worker(account) if self.state.is_job_needed(account, job));
+        let job = self
+            .state
+            .jobs
+            .get(&id)
+            .filter(|job| may_see(by, job) || is_needed(job));
         job.ok_or_else(|| ErrorReply::unknown_job(id))
     }
 
     /// Like `job`, but also finds graphs.
     pub(super) fn visible(&self, by: Caller, id: JobId) -> Result<JobOrGraph<'_>, ErrorReply> {
-        match self.state.graphs.get(&id).filter(|graph| self.may_see_graph(by, graph)) {
+        match self
+            .state
+            .graphs
+            .get(&id)
+            .filter(|graph| self.may_see_graph(by, graph))
+        {
             Some(graph) => Ok(JobOrGraph::Graph(graph)),
             None => self.job(by, id).map(JobOrGraph::Job),
         }
@@ -75,7 +85,12 @@ impl Core {
         } else {
             self.prefixed(by, word)?
         };
-        found.ok_or_else(|| ErrorReply::new(ErrorCode::UnknownJob, format!("no job '{}'", bytes_text(word.as_bytes()))))
+        found.ok_or_else(|| {
+            ErrorReply::new(
+                ErrorCode::UnknownJob,
+                format!("no job '{}'", bytes_text(word.as_bytes())),
+            )
+        })
     }
 
     /// Reads a word as a number or a whole uuid.
@@ -89,10 +104,20 @@ impl Core {
 
     /// The jobs and graphs that the caller has submitted, newest first.
     fn submitted(&self, by: Caller) -> impl Iterator<Item = JobOrGraph<'_>> {
-        self.state.jobs_by_number.values().rev().filter_map(move |id| match self.state.jobs.get(id) {
-            Some(job) => (job.owner == by.account() && job.settings.copy.is_none()).then_some(JobOrGraph::Job(job)),
-            None => self.state.graphs.get(id).filter(|graph| graph.owner == by.account()).map(JobOrGraph::Graph),
-        })
+        self.state
+            .jobs_by_number
+            .values()
+            .rev()
+            .filter_map(move |id| match self.state.jobs.get(id) {
+                Some(job) => (job.owner == by.account() && job.settings.copy.is_none())
+                    .then_some(JobOrGraph::Job(job)),
+                None => self
+                    .state
+                    .graphs
+                    .get(id)
+                    .filter(|graph| graph.owner == by.account())
+                    .map(JobOrGraph::Graph),
+            })
     }
 
     /// The caller's last submission. If that was a graph, the whole graph. Transfers only serve other jobs.
@@ -100,7 +125,9 @@ impl Core {
         let is_transfer = |found: &JobOrGraph<'_>| matches!(found, JobOrGraph::Job(job) if job.settings.is_transfer());
         let newest = self.submitted(by).find(|found| !is_transfer(found))?;
         match newest {
-            JobOrGraph::Job(job) => Some(self.state.graph_of(job).map_or(newest, JobOrGraph::Graph)),
+            JobOrGraph::Job(job) => {
+                Some(self.state.graph_of(job).map_or(newest, JobOrGraph::Graph))
+            }
             JobOrGraph::Graph(_) => Some(newest),
         }
     }
@@ -109,10 +136,19 @@ impl Core {
         let command = JobSettings::command_of(&list.arguments);
         let mut found = Vec::new();
         for submitted in self.submitted(by) {
-            let JobOrGraph::Job(job) = submitted else { continue };
+            let JobOrGraph::Job(job) = submitted else {
+                continue;
+            };
             let has_name = !list.name.is_empty() && job.settings.name == list.name;
             let has_command = job.settings.command == command;
-            let Some(cache) = job.settings.cache.as_ref().filter(|_| has_name || has_command) else { continue };
+            let Some(cache) = job
+                .settings
+                .cache
+                .as_ref()
+                .filter(|_| has_name || has_command)
+            else {
+                continue;
+            };
             if job.counts().finished > 0 {
                 found.push((Reverse((has_name, has_command)), job));
             }
@@ -125,11 +161,22 @@ impl Core {
         found.truncate(EARLIER_JOBS_MAX);
         // A later run may have refreshed a result, so the newest job counts first.
         found.sort_by_key(|(_, job)| Reverse(job.number));
-        Page { items: found.into_iter().map(|(_, job)| self.job_record(job)).collect(), next: None }
+        Page {
+            items: found
+                .into_iter()
+                .map(|(_, job)| self.job_record(job))
+                .collect(),
+            next: None,
+        }
     }
 
     /// The caller's newest job or graph with this name.
-    fn named(&self, by: Caller, name: &str, is_for_change: bool) -> Result<Option<JobOrGraph<'_>>, ErrorReply> {
+    fn named(
+        &self,
+        by: Caller,
+        name: &str,
+        is_for_change: bool,
+    ) -> Result<Option<JobOrGraph<'_>>, ErrorReply> {
         let has_name = |found: &JobOrGraph<'_>| match found {
             JobOrGraph::Job(job) => !name.is_empty() && job.settings.name == name.as_bytes(),
             JobOrGraph::Graph(graph) => !name.is_empty() && graph.name == name.as_bytes(),
@@ -146,36 +193,62 @@ impl Core {
         let live: Vec<JobOrGraph<'_>> = named.filter(is_live).collect();
         if let ([only], Some(newest)) = (&live[..], newest.filter(|newest| !is_live(newest))) {
             let (newest, only) = (newest.number(), only.number());
-            let detail = format!("the newest job named '{name}' is {newest}, but {only} is unfinished. Use a number");
+            let detail = format!(
+                "the newest job named '{name}' is {newest}, but {only} is unfinished. Use a number"
+            );
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
         if live.len() < 2 {
             return Ok(newest);
         }
-        let mut numbers: Vec<String> = live.iter().rev().take(LISTED_MAX).map(|it| it.number().to_string()).collect();
+        let mut numbers: Vec<String> = live
+            .iter()
+            .rev()
+            .take(LISTED_MAX)
+            .map(|it| it.number().to_string())
+            .collect();
         if live.len() > LISTED_MAX {
             numbers.push("..".into());
         }
-        let detail =
-            format!("{} unfinished jobs are named '{name}': {}. Use their numbers", live.len(), numbers.join(","));
+        let detail = format!(
+            "{} unfinished jobs are named '{name}': {}. Use their numbers",
+            live.len(),
+            numbers.join(",")
+        );
         Err(ErrorReply::new(ErrorCode::InvalidRequest, detail))
     }
 
     /// The only job or graph whose uuid begins with this word.
     fn prefixed(&self, by: Caller, word: &str) -> Result<Option<JobOrGraph<'_>>, ErrorReply> {
         let prefix = word.to_ascii_lowercase().replace('-', "");
-        let Some(first) = format!("{prefix:0<32}").parse::<JobId>().ok().filter(|_| prefix.len() >= PREFIX_DIGITS_MIN)
+        let Some(first) = format!("{prefix:0<32}")
+            .parse::<JobId>()
+            .ok()
+            .filter(|_| prefix.len() >= PREFIX_DIGITS_MIN)
         else {
             return Ok(None);
         };
         // Uuids sort like their digits, so those with the same prefix are adjacent.
         let has_prefix = |id: &&JobId| id.simple().starts_with(&prefix);
-        let jobs = self.state.jobs.range(first..).map(|(id, _)| id).take_while(has_prefix);
-        let graphs = self.state.graphs.range(first..).map(|(id, _)| id).take_while(has_prefix);
-        let mut found = jobs.chain(graphs).filter_map(|id| Some((id, self.visible(by, *id).ok()?)));
+        let jobs = self
+            .state
+            .jobs
+            .range(first..)
+            .map(|(id, _)| id)
+            .take_while(has_prefix);
+        let graphs = self
+            .state
+            .graphs
+            .range(first..)
+            .map(|(id, _)| id)
+            .take_while(has_prefix);
+        let mut found = jobs
+            .chain(graphs)
+            .filter_map(|id| Some((id, self.visible(by, *id).ok()?)));
         match (found.next(), found.next()) {
             (Some((one, _)), Some((other, _))) => {
-                let detail = format!("'{word}' matches several jobs, for example {one} and {other}");
+                let detail =
+                    format!("'{word}' matches several jobs, for example {one} and {other}");
                 Err(ErrorReply::new(ErrorCode::UnknownJob, detail))
             }
             (only, _) => Ok(only.map(|(_, found)| found)),

@@ -21,56 +21,107 @@ pub(super) fn load_of<'a>(runs: impl Iterator<Item = &'a ReportedRun>) -> Option
 impl Core {
     pub(super) fn usage(&self, by: Caller, list: &ListUsage) -> Page<UsageRecord> {
         let account = by.account();
-        let owns =
-            |project: AccountId| self.state.projects.get(project).is_some_and(|project| project.owner == account);
+        let owns = |project: AccountId| {
+            self.state
+                .projects
+                .get(project)
+                .is_some_and(|project| project.owner == account)
+        };
         let may_see = |key: &UsageKey| {
             by == Caller::Operator
                 || key.account == account
                 || key.node_owner == Some(account)
                 || key.project.is_some_and(owns)
         };
-        let is_selected = |key: &UsageKey| may_see(key) && list.of.is_none_or(|holder| key.is_of(holder));
-        by_position(self.state.usage.report(list.by, list.since, is_selected).into_iter(), list.page)
+        let is_selected =
+            |key: &UsageKey| may_see(key) && list.of.is_none_or(|holder| key.is_of(holder));
+        by_position(
+            self.state
+                .usage
+                .report(list.by, list.since, is_selected)
+                .into_iter(),
+            list.page,
+        )
     }
 
     pub(super) fn budgets(&self, by: Caller, paging: Paging) -> Page<BudgetRecord> {
-        let is_member = |holder| self.state.projects.get(holder).is_some_and(|project| project.has(by.account()));
-        let may_see = |it: &&BudgetRecord| by == Caller::Operator || it.holder == by.account() || is_member(it.holder);
+        let is_member = |holder| {
+            self.state
+                .projects
+                .get(holder)
+                .is_some_and(|project| project.has(by.account()))
+        };
+        let may_see = |it: &&BudgetRecord| {
+            by == Caller::Operator || it.holder == by.account() || is_member(it.holder)
+        };
         by_position(self.state.usage.budgets().filter(may_see).copied(), paging)
     }
 
     /// What the running chunks of each account have asked for.
     pub(super) fn held_by_accounts(&self) -> BTreeMap<AccountId, Resources> {
         let mut held = BTreeMap::<AccountId, Resources>::new();
-        for job in self.presence.running_jobs().filter_map(|job| self.state.jobs.get(&job)) {
-            let running = self.presence.running_count(job.job).min(job.counts().waiting);
-            held.entry(job.owner).or_default().add(&job.shape().resources(), running);
+        for job in self
+            .presence
+            .running_jobs()
+            .filter_map(|job| self.state.jobs.get(&job))
+        {
+            let running = self
+                .presence
+                .running_count(job.job)
+                .min(job.counts().waiting);
+            held.entry(job.owner)
+                .or_default()
+                .add(&job.shape().resources(), running);
         }
         held
     }
 
     /// Adds an account's limits, and what it uses of them.
-    pub(super) fn with_uses(&self, record: AccountRecord, held: &BTreeMap<AccountId, Resources>) -> AccountRecord {
+    pub(super) fn with_uses(
+        &self,
+        record: AccountRecord,
+        held: &BTreeMap<AccountId, Resources>,
+    ) -> AccountRecord {
         let account = record.account;
-        let Resources { cpus_milli, gpus_milli, .. } = held.get(&account).cloned().unwrap_or_default();
+        let Resources {
+            cpus_milli,
+            gpus_milli,
+            ..
+        } = held.get(&account).cloned().unwrap_or_default();
         let use_of = |kind: LimitKind| {
             let used = match kind {
                 LimitKind::Cpus => Some(cpus_milli),
                 LimitKind::Gpus => Some(gpus_milli),
-                LimitKind::Weight | LimitKind::Stored | LimitKind::Jobs | LimitKind::Time | LimitKind::State => {
-                    self.state.used(account, kind)
-                }
+                LimitKind::Weight
+                | LimitKind::Stored
+                | LimitKind::Jobs
+                | LimitKind::Time
+                | LimitKind::State => self.state.used(account, kind),
             };
-            AccountUse { kind, used, limit: self.state.quotas.limit(account, kind) }
+            AccountUse {
+                kind,
+                used,
+                limit: self.state.quotas.limit(account, kind),
+            }
         };
-        AccountRecord { uses: LimitKind::ALL.iter().copied().map(use_of).collect(), ..record }
+        AccountRecord {
+            uses: LimitKind::ALL.iter().copied().map(use_of).collect(),
+            ..record
+        }
     }
 
     /// The pools of the cluster: their sizes, and what running chunks hold of them.
     pub(super) fn pools(&self) -> BTreeMap<String, (u64, u64)> {
         let pools = &self.state.quotas.pools;
-        let held = if pools.is_empty() { BTreeMap::new() } else { self.held_by_accounts() };
+        let held = if pools.is_empty() {
+            BTreeMap::new()
+        } else {
+            self.held_by_accounts()
+        };
         let held_of = |name: &String| held.values().filter_map(|held| held.named.get(name)).sum();
-        pools.iter().map(|(name, size)| (name.clone(), (*size, held_of(name)))).collect()
+        pools
+            .iter()
+            .map(|(name, size)| (name.clone(), (*size, held_of(name))))
+            .collect()
     }
 }

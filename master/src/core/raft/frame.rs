@@ -4,7 +4,9 @@
 //! key.
 
 use raft::eraftpb::{Entry, EntryType, Message as Step, MessageType};
-use wire::{BootNonce, DecodeError, FixedPart, Hash, NodeId, RaftMessage, Reader, U64, WallTime, Writer};
+use wire::{
+    BootNonce, DecodeError, FixedPart, Hash, NodeId, RaftMessage, Reader, U64, WallTime, Writer,
+};
 
 /// The message types that masters exchange. A frame identifies the type by its position in this array.
 const STEPS: [MessageType; 10] = [
@@ -19,7 +21,11 @@ const STEPS: [MessageType; 10] = [
     MessageType::MsgSnapshot,
     MessageType::MsgTimeoutNow,
 ];
-const KINDS: [EntryType; 3] = [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2];
+const KINDS: [EntryType; 3] = [
+    EntryType::EntryNormal,
+    EntryType::EntryConfChange,
+    EntryType::EntryConfChangeV2,
+];
 const LEARNER: u8 = 1;
 /// Entries per frame. An entry takes at least 5 bytes, so a higher count is invalid.
 const ENTRIES_MAX: usize = wire::limit::FRAME_SIZE_MAX / 5;
@@ -46,10 +52,18 @@ impl SnapshotFile {
     pub(in crate::core) fn of_step(step: &Step) -> Option<Self> {
         let snapshot = step.get_snapshot();
         let metadata = snapshot.get_metadata();
-        let (length, hash) = snapshot.data.split_at_checked(8).filter(|_| snapshot.data.len() == Self::SIZE)?;
+        let (length, hash) = snapshot
+            .data
+            .split_at_checked(8)
+            .filter(|_| snapshot.data.len() == Self::SIZE)?;
         let length = u64::from_le_bytes(length.try_into().ok()?);
         let hash = Hash(hash.try_into().ok()?);
-        Some(Self { index: metadata.index, term: metadata.term, length, hash })
+        Some(Self {
+            index: metadata.index,
+            term: metadata.term,
+            length,
+            hash,
+        })
     }
 }
 
@@ -80,8 +94,15 @@ pub(in crate::core) fn encode(step: &Step, from: &Sender, to: NodeId) -> Option<
         }
     }
     for entry in &step.entries {
-        let kind = KINDS.iter().position(|kind| *kind == entry.entry_type).expect("all kinds are listed");
-        body.varint(entry.term).varint(entry.index).raw(&[kind as u8]).string(&entry.context).string(&entry.data);
+        let kind = KINDS
+            .iter()
+            .position(|kind| *kind == entry.entry_type)
+            .expect("all kinds are listed");
+        body.varint(entry.term)
+            .varint(entry.index)
+            .raw(&[kind as u8])
+            .string(&entry.context)
+            .string(&entry.data);
     }
     let fixed = RaftMessage {
         to_uuid: to,
@@ -110,14 +131,20 @@ pub(in crate::core) fn encode(step: &Step, from: &Sender, to: NodeId) -> Option<
 }
 
 /// Decodes a message to the master `me`.
-pub(in crate::core) fn decode(fixed: &RaftMessage, body: &[u8], me: NodeId) -> Result<Step, DecodeError> {
+pub(in crate::core) fn decode(
+    fixed: &RaftMessage,
+    body: &[u8],
+    me: NodeId,
+) -> Result<Step, DecodeError> {
     let wrong = |what| DecodeError::Body { what };
     if fixed.to_uuid != me {
         return Err(wrong("the message is for another master"));
     }
     let from = &mut Reader::new(body);
     let mut step = Step::default();
-    step.msg_type = *STEPS.get(usize::from(fixed.step)).ok_or(wrong("unknown message type"))?;
+    step.msg_type = *STEPS
+        .get(usize::from(fixed.step))
+        .ok_or(wrong("unknown message type"))?;
     (step.from, step.to) = (raft_id(fixed.header.sender()), raft_id(me));
     (step.term, step.log_term, step.index) = (fixed.term, fixed.log_term, fixed.index);
     (step.commit, step.commit_term) = (fixed.commit, fixed.commit_term);
@@ -138,7 +165,11 @@ pub(in crate::core) fn decode(fixed: &RaftMessage, body: &[u8], me: NodeId) -> R
         for _ in 0..fixed.num_members {
             let (id, flags) = (from.plain::<U64>()?.get(), from.raw(1)?[0]);
             let conf = metadata.mut_conf_state();
-            if flags & LEARNER != 0 { conf.learners.push(id) } else { conf.voters.push(id) }
+            if flags & LEARNER != 0 {
+                conf.learners.push(id)
+            } else {
+                conf.voters.push(id)
+            }
         }
     }
     let count = fixed.num_entries as usize;
@@ -149,7 +180,9 @@ pub(in crate::core) fn decode(fixed: &RaftMessage, body: &[u8], me: NodeId) -> R
     for _ in 0..count {
         let mut entry = Entry::default();
         (entry.term, entry.index) = (from.varint()?, from.varint()?);
-        entry.entry_type = *KINDS.get(usize::from(from.raw(1)?[0])).ok_or(wrong("unknown entry type"))?;
+        entry.entry_type = *KINDS
+            .get(usize::from(from.raw(1)?[0]))
+            .ok_or(wrong("unknown entry type"))?;
         entry.context = from.string()?.to_vec().into();
         entry.data = from.string()?.to_vec().into();
         entries.push(entry);

@@ -30,7 +30,9 @@ pub struct Log {
 pub enum LogError {
     #[error("log entries are missing: entry {found} follows entry {before}")]
     Gap { before: u64, found: u64 },
-    #[error("the end of the log is missing: it ends at entry {last}, but entry {commit} was committed")]
+    #[error(
+        "the end of the log is missing: it ends at entry {last}, but entry {commit} was committed"
+    )]
     EndMissing { last: u64, commit: u64 },
 }
 
@@ -46,24 +48,43 @@ impl Log {
         // The disk may still have entries from before the snapshot, because the log is cut after the snapshot is
         // durable. If the entry at the snapshot's index has another term, the snapshot replaces the whole log: later
         // entries were never committed.
-        let is_replaced = entries.iter().any(|entry| entry.index == index && entry.term != term);
+        let is_replaced = entries
+            .iter()
+            .any(|entry| entry.index == index && entry.term != term);
         let is_disk_behind = is_replaced || entries.last().is_some_and(|last| last.index < index);
-        let newer: VecDeque<Entry> = entries.into_iter().filter(|entry| entry.index > index && !is_replaced).collect();
+        let newer: VecDeque<Entry> = entries
+            .into_iter()
+            .filter(|entry| entry.index > index && !is_replaced)
+            .collect();
         for (expected, entry) in (index + 1..).zip(&newer) {
             if entry.index != expected {
-                return Err(LogError::Gap { before: expected - 1, found: entry.index });
+                return Err(LogError::Gap {
+                    before: expected - 1,
+                    found: entry.index,
+                });
             }
         }
         let last = newer.back().map_or(index, |entry| entry.index);
         if hard_state.commit > last {
-            return Err(LogError::EndMissing { last, commit: hard_state.commit });
+            return Err(LogError::EndMissing {
+                last,
+                commit: hard_state.commit,
+            });
         }
         // The commit index on disk may be stale, because it is only written along with other data. Everything in the
         // snapshot was committed.
         hard_state.commit = hard_state.commit.max(index);
         hard_state.term = hard_state.term.max(term);
         let size = newer.iter().map(|entry| entry.data.len()).sum();
-        Ok(Self { members, hard_state, compacted: snapshot, entries: newer, size, offered: None, is_disk_behind })
+        Ok(Self {
+            members,
+            hard_state,
+            compacted: snapshot,
+            entries: newer,
+            size,
+            offered: None,
+            is_disk_behind,
+        })
     }
 
     pub fn compacted_index(&self) -> u64 {
@@ -84,7 +105,9 @@ impl Log {
     pub fn all_but_last(&self, index: u64, entries_max: u64, bytes_max: usize) -> u64 {
         let (mut first, mut bytes) = (index, 0);
         while first > self.compacted.0 && index - first < entries_max {
-            bytes += self.entries[(first - self.compacted.0 - 1) as usize].data.len();
+            bytes += self.entries[(first - self.compacted.0 - 1) as usize]
+                .data
+                .len();
             if bytes > bytes_max {
                 break;
             }
@@ -105,8 +128,14 @@ impl Log {
     /// Appends entries. They replace all entries from the first one's index on.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        assert!(first.index > self.compacted.0 && first.index <= self.last() + 1, "raft-rs appends without gaps");
-        for replaced in self.entries.drain((first.index - self.compacted.0 - 1) as usize..) {
+        assert!(
+            first.index > self.compacted.0 && first.index <= self.last() + 1,
+            "raft-rs appends without gaps"
+        );
+        for replaced in self
+            .entries
+            .drain((first.index - self.compacted.0 - 1) as usize..)
+        {
             self.size -= replaced.data.len();
         }
         self.size += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
@@ -130,7 +159,9 @@ impl Log {
         if index <= self.compacted.0 {
             return;
         }
-        let term = self.term_of(index).expect("only applied entries are deleted");
+        let term = self
+            .term_of(index)
+            .expect("only applied entries are deleted");
         for dropped in self.entries.drain(..(index - self.compacted.0) as usize) {
             self.size -= dropped.data.len();
         }
@@ -140,7 +171,10 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.members.clone() })
+        Ok(RaftState {
+            hard_state: self.hard_state.clone(),
+            conf_state: self.members.clone(),
+        })
     }
 
     fn entries(
@@ -156,7 +190,10 @@ impl Storage for Log {
         if high > self.last() + 1 {
             return Err(StorageError::Unavailable.into());
         }
-        let (start, end) = ((low - self.compacted.0 - 1) as usize, (high - self.compacted.0 - 1) as usize);
+        let (start, end) = (
+            (low - self.compacted.0 - 1) as usize,
+            (high - self.compacted.0 - 1) as usize,
+        );
         let mut entries: Vec<Entry> = self.entries.range(start..end).cloned().collect();
         limit_size(&mut entries, max_size.into());
         Ok(entries)
@@ -166,7 +203,8 @@ impl Storage for Log {
         if index < self.compacted.0 {
             return Err(StorageError::Compacted.into());
         }
-        self.term_of(index).ok_or_else(|| StorageError::Unavailable.into())
+        self.term_of(index)
+            .ok_or_else(|| StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -181,10 +219,17 @@ impl Storage for Log {
         // raft-rs panics on any other error.
         let unavailable = StorageError::SnapshotTemporarilyUnavailable;
         // A node that is not yet a member in the snapshot would reject it.
-        let is_for = |members: &ConfState| members.voters.contains(&to) || members.learners.contains(&to);
-        let offered = self.offered.as_ref().filter(|(file, members)| file.index >= request_index && is_for(members));
+        let is_for =
+            |members: &ConfState| members.voters.contains(&to) || members.learners.contains(&to);
+        let offered = self
+            .offered
+            .as_ref()
+            .filter(|(file, members)| file.index >= request_index && is_for(members));
         let (file, members) = offered.ok_or(unavailable)?;
-        let mut snapshot = Snapshot { data: file.data().into(), ..Snapshot::default() };
+        let mut snapshot = Snapshot {
+            data: file.data().into(),
+            ..Snapshot::default()
+        };
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = (file.index, file.term);
         metadata.set_conf_state(members.clone());
@@ -197,33 +242,83 @@ mod tests {
     use super::*;
 
     fn entry(index: u64, term: u64) -> Entry {
-        Entry { index, term, ..Entry::default() }
+        Entry {
+            index,
+            term,
+            ..Entry::default()
+        }
     }
 
     fn recover(snapshot: (u64, u64), entries: &[u64], commit: u64) -> Result<Log, LogError> {
         let entries = entries.iter().map(|index| entry(*index, 1)).collect();
-        let members = ConfState { voters: vec![1], ..ConfState::default() };
-        Log::recover(members, snapshot, entries, HardState { commit, term: 1, ..HardState::default() })
+        let members = ConfState {
+            voters: vec![1],
+            ..ConfState::default()
+        };
+        Log::recover(
+            members,
+            snapshot,
+            entries,
+            HardState {
+                commit,
+                term: 1,
+                ..HardState::default()
+            },
+        )
     }
 
     #[test]
     fn a_log_with_missing_entries_is_refused() {
-        assert_eq!(recover((0, 0), &[1, 3], 1).unwrap_err(), LogError::Gap { before: 1, found: 3 });
-        assert_eq!(recover((5, 1), &[7], 5).unwrap_err(), LogError::Gap { before: 5, found: 7 });
-        assert_eq!(recover((5, 1), &[4, 5, 6], 7).unwrap_err(), LogError::EndMissing { last: 6, commit: 7 });
+        assert_eq!(
+            recover((0, 0), &[1, 3], 1).unwrap_err(),
+            LogError::Gap {
+                before: 1,
+                found: 3
+            }
+        );
+        assert_eq!(
+            recover((5, 1), &[7], 5).unwrap_err(),
+            LogError::Gap {
+                before: 5,
+                found: 7
+            }
+        );
+        assert_eq!(
+            recover((5, 1), &[4, 5, 6], 7).unwrap_err(),
+            LogError::EndMissing { last: 6, commit: 7 }
+        );
     }
 
     #[test]
     fn a_snapshot_replaces_a_log_with_a_different_entry_at_its_index() {
         let log = recover((5, 2), &[4, 5, 6], 3).unwrap();
-        assert_eq!((log.compacted_index(), log.last(), log.term_of(5), log.term_of(6)), (5, 5, Some(2), None));
+        assert_eq!(
+            (
+                log.compacted_index(),
+                log.last(),
+                log.term_of(5),
+                log.term_of(6)
+            ),
+            (5, 5, Some(2), None)
+        );
     }
 
     #[test]
     fn entries_up_to_the_snapshot_are_deleted() {
         let log = recover((5, 1), &[3, 4, 5, 6, 7], 2).unwrap();
-        assert_eq!((log.compacted_index(), log.last(), log.hard_state.commit), (5, 7, 5));
-        assert_eq!((log.term_of(4), log.term_of(5), log.term_of(7), log.term_of(8)), (None, Some(1), Some(1), None));
+        assert_eq!(
+            (log.compacted_index(), log.last(), log.hard_state.commit),
+            (5, 7, 5)
+        );
+        assert_eq!(
+            (
+                log.term_of(4),
+                log.term_of(5),
+                log.term_of(7),
+                log.term_of(8)
+            ),
+            (None, Some(1), Some(1), None)
+        );
     }
 
     #[test]
@@ -232,6 +327,9 @@ mod tests {
         log.append(&[entry(7, 2), entry(8, 2)]);
         assert_eq!((log.last(), log.term_of(7)), (8, Some(2)));
         log.compact(7);
-        assert_eq!((log.compacted_index(), log.term_of(7), log.term_of(8)), (7, Some(2), Some(2)));
+        assert_eq!(
+            (log.compacted_index(), log.term_of(7), log.term_of(8)),
+            (7, Some(2), Some(2))
+        );
     }
 }

@@ -34,7 +34,13 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     if let Some(why) = refusal(by).filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
         return Err(why.into());
     }
-    let require = |is_allowed: bool, why: &str| if is_allowed { Ok(()) } else { Err(why.to_owned()) };
+    let require = |is_allowed: bool, why: &str| {
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(why.to_owned())
+        }
+    };
     let has_role = |roles: &[Role]| role.is_none_or(|role| roles.contains(&role));
     let node = message.header().sender();
     match message {
@@ -42,17 +48,31 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::Query(_, body) => {
             AnyQuestion::from_record(body).map_or(Ok(()), |question| admit_query(sender, &question))
         }
-        ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => {
-            require(by == Caller::Operator, "only load balancers may watch all jobs")
+        ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => require(
+            by == Caller::Operator,
+            "only load balancers may watch all jobs",
+        ),
+        ToMaster::Watch(..) => require(
+            !matches!(by, Caller::Worker(_)),
+            "a worker may not watch jobs",
+        ),
+        ToMaster::ReadOutput(..) => require(
+            !matches!(by, Caller::Worker(_)),
+            "a worker may not read the output of others",
+        ),
+        ToMaster::ExplainJob(..) => require(
+            !matches!(by, Caller::Worker(_)),
+            "a worker may not ask why jobs wait",
+        ),
+        ToMaster::RequeueChunk(requeue, _) => {
+            admit_to_chunk(state, sender, requeue.job_uuid, "requeue")
         }
-        ToMaster::Watch(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not watch jobs"),
-        ToMaster::ReadOutput(..) => {
-            require(!matches!(by, Caller::Worker(_)), "a worker may not read the output of others")
+        ToMaster::SignalChunk(signal, _) => {
+            admit_to_chunk(state, sender, signal.job_uuid, "signal")
         }
-        ToMaster::ExplainJob(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not ask why jobs wait"),
-        ToMaster::RequeueChunk(requeue, _) => admit_to_chunk(state, sender, requeue.job_uuid, "requeue"),
-        ToMaster::SignalChunk(signal, _) => admit_to_chunk(state, sender, signal.job_uuid, "signal"),
-        ToMaster::SessionRequest(session, _) => admit_to_chunk(state, sender, session.job_uuid, "run commands beside"),
+        ToMaster::SessionRequest(session, _) => {
+            admit_to_chunk(state, sender, session.job_uuid, "run commands beside")
+        }
         ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
             require(has_role(&[Role::Worker]), "only workers may send results")
         }
@@ -62,29 +82,44 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::ChunkSignaled(..)
         | ToMaster::SessionReply(..)
         | ToMaster::JobExplained(..)
-        | ToMaster::LoadBalancerHeartbeat(..) => {
-            require(!matches!(by, Caller::Account(_)), "only nodes send this message")
-        }
+        | ToMaster::LoadBalancerHeartbeat(..) => require(
+            !matches!(by, Caller::Account(_)),
+            "only nodes send this message",
+        ),
         ToMaster::NodeHello(hello, _) => {
             let (subject, claimed) = (hello.subject, Role::from_number(hello.role));
             match claimed.filter(|claimed| subject != node || !has_role(&[*claimed])) {
-                Some(claimed) if !subject.is_nil() => Err(format!("the sender may not register {claimed} {subject}")),
+                Some(claimed) if !subject.is_nil() => {
+                    Err(format!("the sender may not register {claimed} {subject}"))
+                }
                 Some(_) | None => Ok(()),
             }
         }
         ToMaster::ChangeMaster(change, _) if role == Some(Role::Master) => {
             require(change.subject == node, "a master may only add itself")
         }
-        ToMaster::ChangeMaster(..) => {
-            require(has_role(&[Role::Gateway, Role::Client]), "this role may not change the masters")
+        ToMaster::ChangeMaster(..) => require(
+            has_role(&[Role::Gateway, Role::Client]),
+            "this role may not change the masters",
+        ),
+        ToMaster::SwitchBuild(..) => {
+            require(has_role(&[Role::Client]), "this role may not switch builds")
         }
-        ToMaster::SwitchBuild(..) => require(has_role(&[Role::Client]), "this role may not switch builds"),
         ToMaster::ChangeNode(change, body) if role == Some(Role::Worker) => {
             let is_leave = matches!(NodeStep::from_record(body), Ok(NodeStep::Leave { .. }));
-            require(is_leave && change.subject == node, "a worker may only end its own registration")
+            require(
+                is_leave && change.subject == node,
+                "a worker may only end its own registration",
+            )
         }
-        ToMaster::ChangeNode(..) => require(has_role(&[Role::Gateway, Role::Client]), "this role may not change nodes"),
-        ToMaster::DropFiles(..) => require(has_role(&[Role::Storage]), "only storage nodes may drop files"),
+        ToMaster::ChangeNode(..) => require(
+            has_role(&[Role::Gateway, Role::Client]),
+            "this role may not change nodes",
+        ),
+        ToMaster::DropFiles(..) => require(
+            has_role(&[Role::Storage]),
+            "only storage nodes may drop files",
+        ),
         ToMaster::SubmitJob(..)
         | ToMaster::SubmitGraph(..)
         | ToMaster::CancelJob(..)
@@ -103,7 +138,12 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
 }
 
 /// Refuses a request that acts on a running chunk, unless the sender may change the job.
-fn admit_to_chunk(state: &State, sender: MessageSender, job: JobId, verb: &str) -> Result<(), String> {
+fn admit_to_chunk(
+    state: &State,
+    sender: MessageSender,
+    job: JobId,
+    verb: &str,
+) -> Result<(), String> {
     let MessageSender { by, scope, .. } = sender;
     if matches!(by, Caller::Worker(_)) {
         return Err(format!("a worker may not {verb} the chunks of others"));
@@ -112,7 +152,11 @@ fn admit_to_chunk(state: &State, sender: MessageSender, job: JobId, verb: &str) 
         return Err("this access token allows only reading".into());
     }
     // A job that the sender may not see is reported as nonexistent later.
-    match state.jobs.get(&job).filter(|job| may_see(by, job) && !owns(by, job)) {
+    match state
+        .jobs
+        .get(&job)
+        .filter(|job| may_see(by, job) && !owns(by, job))
+    {
         Some(job) => Err(format!("only {} may {verb} job {}", job.owner, job.number)),
         None => Ok(()),
     }
@@ -152,26 +196,49 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListProjects(_)
         | AnyQuestion::ReadJournal(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
-        AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => (is_worker || is_operator, "workers"),
+        AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => {
+            (is_worker || is_operator, "workers")
+        }
         AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
-        AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
+        AnyQuestion::FindTokenOwner(_) => (
+            is_operator || by == Caller::Account(gateway_account()),
+            "gateways",
+        ),
         AnyQuestion::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
-        AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => (role == Some(Role::Gateway), "gateways"),
-        AnyQuestion::ReadBackup(_) => {
-            (is_operator && scope == Scope::Admin && role.is_none_or(|role| role == Role::Client), "operators")
+        AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => {
+            (role == Some(Role::Gateway), "gateways")
         }
-        AnyQuestion::GetReceiptKey(_) => {
-            (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes")
-        }
+        AnyQuestion::ReadBackup(_) => (
+            is_operator && scope == Scope::Admin && role.is_none_or(|role| role == Role::Client),
+            "operators",
+        ),
+        AnyQuestion::GetReceiptKey(_) => (
+            matches!(role, Some(Role::Master | Role::Storage)),
+            "masters and storage nodes",
+        ),
     };
-    if is_allowed { Ok(()) } else { Err(format!("only {who} may send the query '{}'", question.word())) }
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(format!(
+            "only {who} may send the query '{}'",
+            question.word()
+        ))
+    }
 }
 
 /// Refuses a request that the caller may not make, or that exceeds a limit of its account.
-pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
+pub fn check(
+    state: &State,
+    by: Caller,
+    scope: Scope,
+    request: &LogRequest<'_>,
+) -> Result<(), RequestOutcome> {
     check_scope(scope, request)?;
     // Its key would stay in the account of a person who gets this name later.
-    if matches!(request, LogRequest::Command(command) if takes_name(command, by.account())) && scope < Scope::Admin {
+    if matches!(request, LogRequest::Command(command) if takes_name(command, by.account()))
+        && scope < Scope::Admin
+    {
         return Err(RequestOutcome::not_allowed(
             "only an operator's login or admin token may register other names in the ledger",
         ));
@@ -183,9 +250,15 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
 fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let adds_key = matches!(
         request,
-        LogRequest::ChangeAccess(AccessChange::Invite(_) | AccessChange::Join { .. } | AccessChange::AddToken(_))
+        LogRequest::ChangeAccess(
+            AccessChange::Invite(_) | AccessChange::Join { .. } | AccessChange::AddToken(_)
+        )
     );
-    if adds_key && state.admin_events.is_full(state.directory.acting_account(by), state.stamp) {
+    if adds_key
+        && state
+            .admin_events
+            .is_full(state.directory.acting_account(by), state.stamp)
+    {
         return Err(RequestOutcome::not_allowed(format!(
             "this account has changed its keys {RECENT_EVENTS_MAX} times in {EVENT_DAYS} days, which is the limit: use \
              tokens for longer, and ask an operator for the next one"
@@ -195,7 +268,11 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         Caller::Operator => return Ok(()),
         Caller::Account(account) => account,
         Caller::Worker(account) => return check_worker(state, account, request),
-        Caller::Invited(_) if matches!(request, LogRequest::ChangeAccess(AccessChange::Join { .. })) => return Ok(()),
+        Caller::Invited(_)
+            if matches!(request, LogRequest::ChangeAccess(AccessChange::Join { .. })) =>
+        {
+            return Ok(());
+        }
         Caller::Invited(_) | Caller::Revoked => {
             return Err(RequestOutcome::not_allowed(refusal(by).unwrap_or_default()));
         }
@@ -203,7 +280,10 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
     if let LogRequest::Cancel(Cancel { job, .. })
     | LogRequest::ChangeJob(JobChange { job, .. })
     | LogRequest::Forget(job) = request
-        && state.jobs.get(job).is_some_and(|job| job.settings.port.is_some())
+        && state
+            .jobs
+            .get(job)
+            .is_some_and(|job| job.settings.port.is_some())
     {
         return Err(RequestOutcome::not_allowed(
             "to stop a reserved container, delete its reservation: zg ledger reservation sign-delete",
@@ -213,30 +293,43 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         LogRequest::Submit(submit) => check_submit(state, account, submit),
         LogRequest::SubmitGraph(graph) => {
             check_id(state, account, graph.graph)?;
-            graph.submits().iter().try_for_each(|submit| check_submit(state, account, submit))
+            graph
+                .submits()
+                .iter()
+                .try_for_each(|submit| check_submit(state, account, submit))
         }
         LogRequest::RunTask(_, submit) => check_submit(state, account, submit),
         LogRequest::Cancel(cancel) => check_owner(state, account, cancel.job),
         LogRequest::Forget(job) => check_owner(state, account, *job),
         LogRequest::Share(share) => check_owner(state, account, share.job),
-        LogRequest::ChangeJob(JobChange { step: JobStep::SetUrgent(true), .. }) => {
-            Err(needs_operator(account, "make a job urgent"))
-        }
+        LogRequest::ChangeJob(JobChange {
+            step: JobStep::SetUrgent(true),
+            ..
+        }) => Err(needs_operator(account, "make a job urgent")),
         LogRequest::ChangeJob(change) => check_owner(state, account, change.job),
         LogRequest::Adopt(adoption) => {
             check_owner(state, account, adoption.job)?;
             check_owner(state, account, adoption.earlier.job)
         }
-        LogRequest::RecordFile(recorded) => match recorded.parts.iter().find(|part| !state.may_read(**part, account)) {
+        LogRequest::RecordFile(recorded) => match recorded
+            .parts
+            .iter()
+            .find(|part| !state.may_read(**part, account))
+        {
             Some(part) => Err(RequestOutcome::UnknownFile { file: *part }),
             None => Ok(()),
         },
         LogRequest::Pin(file, _) if state.files.is_held(*file, account) => Ok(()),
-        LogRequest::Pin(file, step) if *step != PinStep::Delete && state.brings_image(account, *file) => Ok(()),
-        LogRequest::Pin(file, _) => Err(RequestOutcome::UnknownFile { file: *file }),
-        LogRequest::Command(command) if takes_name(command, account) => {
-            Err(needs_operator(account, "register other names in the ledger"))
+        LogRequest::Pin(file, step)
+            if *step != PinStep::Delete && state.brings_image(account, *file) =>
+        {
+            Ok(())
         }
+        LogRequest::Pin(file, _) => Err(RequestOutcome::UnknownFile { file: *file }),
+        LogRequest::Command(command) if takes_name(command, account) => Err(needs_operator(
+            account,
+            "register other names in the ledger",
+        )),
         // The ledger checks the signature.
         LogRequest::Command(_) | LogRequest::StoreSecret(_) => Ok(()),
         LogRequest::ChangeAccess(AccessChange::AddToken(token)) if token.scope == Scope::Admin => {
@@ -246,9 +339,15 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         LogRequest::ChangeAccess(AccessChange::SetAllocator(plan)) if plan.serves_all => {
             Err(needs_operator(account, "start workers for all accounts"))
         }
-        LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => Err(needs_operator(account, "set limits or pools")),
-        LogRequest::ChangeAccess(AccessChange::ResumeDeletion) => Err(needs_operator(account, "resume deletion")),
-        LogRequest::ChangeAccess(AccessChange::SetBudget { .. }) => Err(needs_operator(account, "set budgets")),
+        LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => {
+            Err(needs_operator(account, "set limits or pools"))
+        }
+        LogRequest::ChangeAccess(AccessChange::ResumeDeletion) => {
+            Err(needs_operator(account, "resume deletion"))
+        }
+        LogRequest::ChangeAccess(AccessChange::SetBudget { .. }) => {
+            Err(needs_operator(account, "set budgets"))
+        }
         LogRequest::ChangeAccess(AccessChange::ChangeProject { name, step }) => {
             let owner = state.projects.get(*name).map(|project| project.owner);
             match (*step, owner.filter(|owner| *owner != account)) {
@@ -257,16 +356,21 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 }
                 (ProjectStep::RemoveMember(member), _) if member == account => Ok(()),
                 (ProjectStep::Create(_), _) | (_, None) => Ok(()),
-                (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!("only {owner} may change project {name}"))),
+                (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!(
+                    "only {owner} may change project {name}"
+                ))),
             }
         }
         LogRequest::ChangeAccess(change) => {
             let is_own = match change {
                 // An account may invite its own other machines, and workers that run only its jobs.
                 AccessChange::Invite(invited) => {
-                    invited.account == account && matches!(invited.role, Role::Client | Role::Worker)
+                    invited.account == account
+                        && matches!(invited.role, Role::Client | Role::Worker)
                 }
-                AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
+                AccessChange::Revoke { key, .. } => {
+                    state.directory.account_of(*key) == Some(account)
+                }
                 AccessChange::AddToken(token) => token.account == account,
                 AccessChange::SetAllocator(_)
                 | AccessChange::RemoveAllocator { .. }
@@ -283,7 +387,11 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 | AccessChange::NoteBackup
                 | AccessChange::ChangeProject { .. } => false,
             };
-            if is_own { Ok(()) } else { Err(needs_operator(account, "change the access of others")) }
+            if is_own {
+                Ok(())
+            } else {
+                Err(needs_operator(account, "change the access of others"))
+            }
         }
         LogRequest::ChangeNode(_) => Err(needs_operator(account, "change nodes")),
         LogRequest::ChangeMaster(_) => Err(needs_operator(account, "change masters")),
@@ -303,7 +411,9 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         | LogRequest::ImportKeys(_)
         | LogRequest::ShareKey(_)
         | LogRequest::FoundLedger(_)
-        | LogRequest::TickLedger { .. } => Err(RequestOutcome::not_allowed("only nodes send this message")),
+        | LogRequest::TickLedger { .. } => {
+            Err(RequestOutcome::not_allowed("only nodes send this message"))
+        }
     }
 }
 
@@ -325,15 +435,33 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
     );
     let needed = if is_own { Scope::Write } else { Scope::Admin };
     let detail = || format!("this access token allows '{scope}', but the request needs '{needed}'");
-    if scope < needed { Err(RequestOutcome::not_allowed(detail())) } else { Ok(()) }
+    if scope < needed {
+        Err(RequestOutcome::not_allowed(detail()))
+    } else {
+        Ok(())
+    }
 }
 
 /// A worker may register, leave, and report results of the jobs that it serves.
-fn check_worker(state: &State, account: AccountId, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
-    let is_own = |job: &JobId| state.jobs.get(job).is_none_or(|job| state.serves(account, job));
+fn check_worker(
+    state: &State,
+    account: AccountId,
+    request: &LogRequest<'_>,
+) -> Result<(), RequestOutcome> {
+    let is_own = |job: &JobId| {
+        state
+            .jobs
+            .get(job)
+            .is_none_or(|job| state.serves(account, job))
+    };
     // The key in the worker's record determines which account it serves.
-    let has_own_key =
-        |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or_default() == account;
+    let has_own_key = |record: &NodeRecord| {
+        state
+            .directory
+            .account_of(record.public_key)
+            .unwrap_or_default()
+            == account
+    };
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job) || state.jobs[&results.job].has_dismissed(results.worker))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave { .. }));
@@ -386,8 +514,10 @@ fn check_owner(state: &State, account: AccountId, job: JobId) -> Result<(), Requ
     match state.jobs.get(&job) {
         // If the account can see the job but not change it, the error explains why.
         Some(known) if known.owner != account && known.is_shared_with(account) => {
-            let detail =
-                format!("account {account} may read job {}, but only {} may change it", known.number, known.owner);
+            let detail = format!(
+                "account {account} may read job {}, but only {} may change it",
+                known.number, known.owner
+            );
             Err(RequestOutcome::not_allowed(detail))
         }
         Some(known) if known.owner != account => Err(RequestOutcome::UnknownJob { job }),
@@ -400,10 +530,16 @@ fn check_id(state: &State, account: AccountId, id: JobId) -> Result<(), RequestO
     if id.is_free_for(account) && state.jobs.get(&id).is_none_or(|job| job.owner == account) {
         return Ok(());
     }
-    Err(RequestOutcome::ExistsDifferent { detail: format!("the uuid {id} belongs to another job: choose another one") })
+    Err(RequestOutcome::ExistsDifferent {
+        detail: format!("the uuid {id} belongs to another job: choose another one"),
+    })
 }
 
-fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Result<(), RequestOutcome> {
+fn check_submit(
+    state: &State,
+    account: AccountId,
+    submit: &Submit<'_>,
+) -> Result<(), RequestOutcome> {
     check_id(state, account, submit.job)?;
     let spec = &submit.spec;
     let has_unix_user = state.directory.owner(account).user_name.is_some();
@@ -420,23 +556,45 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
     if let Some((option, _)) = for_operators.iter().find(|(_, is_used)| *is_used) {
         let remedy = match spec.host.no_sandbox || spec.start.is_urgent {
             true => "ask an operator".into(),
-            false => format!("an operator can set a Unix user for {account}: zg user set-unix-user"),
+            false => {
+                format!("an operator can set a Unix user for {account}: zg user set-unix-user")
+            }
         };
-        return Err(RequestOutcome::not_allowed(format!("account {account} may not use {option}: {remedy}")));
+        return Err(RequestOutcome::not_allowed(format!(
+            "account {account} may not use {option}: {remedy}"
+        )));
     }
-    if let Some(JobPayment { researcher: other, .. }) = spec.payment
+    if let Some(JobPayment {
+        researcher: other, ..
+    }) = spec.payment
         && Name::of(other) != Name::of(account)
         && state.projects.get(other).is_none()
     {
-        let detail =
-            format!("account {account} may not submit jobs that {other} pays for: leave out --researcher {other}");
+        let detail = format!(
+            "account {account} may not submit jobs that {other} pays for: leave out --researcher {other}"
+        );
         return Err(RequestOutcome::not_allowed(detail));
     }
     // Input files are not checked here but where missing files are detected, so that forbidden and missing files give
     // the same error.
-    let may_use = |job: &JobId| state.jobs.get(job).is_none_or(|known| may_see(Caller::Account(account), known));
-    let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
-    match submit.spec.needed_jobs().chain(after.copied()).find(|job| !may_use(job)) {
+    let may_use = |job: &JobId| {
+        state
+            .jobs
+            .get(job)
+            .is_none_or(|known| may_see(Caller::Account(account), known))
+    };
+    let after = submit
+        .spec
+        .start
+        .after
+        .iter()
+        .map(|dependency| &dependency.job);
+    match submit
+        .spec
+        .needed_jobs()
+        .chain(after.copied())
+        .find(|job| !may_use(job))
+    {
         Some(job) => Err(RequestOutcome::UnknownJob { job }),
         None => Ok(()),
     }

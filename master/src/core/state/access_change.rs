@@ -15,23 +15,33 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) -> Changed {
         let stamp = self.stamp;
-        if let AccessChange::Invite(NewInvitation { key, .. }) | AccessChange::Join { key, .. } = change
+        if let AccessChange::Invite(NewInvitation { key, .. }) | AccessChange::Join { key, .. } =
+            change
             && self.nodes.values().any(|node| node.public_key == key)
         {
             return Err(RequestOutcome::not_allowed("this is the key of a node"));
         }
-        if let AccessChange::Invite(NewInvitation { account, .. }) | AccessChange::AddToken(NewToken { account, .. }) =
-            change
+        if let AccessChange::Invite(NewInvitation { account, .. })
+        | AccessChange::AddToken(NewToken { account, .. }) = change
         {
             self.projects.check_free(account)?;
         }
         let maker = Some(sender).filter(|key| *key != ClientKey::default());
         let changed = match (change, self.caller(sender)) {
             (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
-            (AccessChange::SetBudget { holder, unit, budget }, _) => {
+            (
+                AccessChange::SetBudget {
+                    holder,
+                    unit,
+                    budget,
+                },
+                _,
+            ) => {
                 return self.set_budget(holder, unit, budget, applied);
             }
-            (AccessChange::ChangeProject { name, step }, _) => return self.change_project(name, step, applied),
+            (AccessChange::ChangeProject { name, step }, _) => {
+                return self.change_project(name, step, applied);
+            }
             (AccessChange::ResumeDeletion, _) => {
                 return Ok(std::mem::take(&mut self.recovery.is_deletion_paused).into());
             }
@@ -39,22 +49,42 @@ impl State {
                 self.recovery.backed_up_at = Some(stamp);
                 return Ok(1);
             }
-            (AccessChange::SetAllocator(plan), by) => return self.directory.allocators.set(by.account(), plan, stamp),
+            (AccessChange::SetAllocator(plan), by) => {
+                return self.directory.allocators.set(by.account(), plan, stamp);
+            }
             (AccessChange::RemoveAllocator { name }, by) => {
                 return Ok(self.directory.allocators.remove(by.account(), &name));
             }
-            (AccessChange::SetSecret(_), _) => return Err(RequestOutcome::refused("the secret is not encrypted")),
-            (AccessChange::RemoveSecret { name }, by) => return Ok(self.secrets.remove(by.account(), &name)),
-            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
-            (AccessChange::Join { key, node, is_guest }, Caller::Invited(invitation)) => {
-                self.directory.join(invitation, key, node, is_guest, stamp)?
+            (AccessChange::SetSecret(_), _) => {
+                return Err(RequestOutcome::refused("the secret is not encrypted"));
             }
-            (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
-            (AccessChange::SetUnixUser { account, user }, _) => self.directory.set_unix_user(account, user)?,
+            (AccessChange::RemoveSecret { name }, by) => {
+                return Ok(self.secrets.remove(by.account(), &name));
+            }
+            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
+            (
+                AccessChange::Join {
+                    key,
+                    node,
+                    is_guest,
+                },
+                Caller::Invited(invitation),
+            ) => self
+                .directory
+                .join(invitation, key, node, is_guest, stamp)?,
+            (AccessChange::Join { .. }, _) => {
+                return Err(RequestOutcome::refused("this key is not an invitation"));
+            }
+            (AccessChange::SetUnixUser { account, user }, _) => {
+                self.directory.set_unix_user(account, user)?
+            }
             (AccessChange::Revoke { key, with_joined }, _) => {
                 let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
                 if let Some(master) = masters.find(|master| master.public_key == key) {
-                    let detail = format!("this is the key of {}: use zg node remove-master", master.name);
+                    let detail = format!(
+                        "this is the key of {}: use zg node remove-master",
+                        master.name
+                    );
                     return Err(RequestOutcome::not_allowed(detail));
                 }
                 let revoked = self.directory.revoke(key, with_joined)?;
@@ -63,11 +93,20 @@ impl State {
             }
             (AccessChange::AddGateway { url }, _) => self.directory.add_gateway(url),
             (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
-            (AccessChange::Remove { heir: Some(heir), .. }, _) if !self.directory.has(heir) => {
-                return Err(RequestOutcome::refused(format!("no account {heir}: see zg user list")));
+            (
+                AccessChange::Remove {
+                    heir: Some(heir), ..
+                },
+                _,
+            ) if !self.directory.has(heir) => {
+                return Err(RequestOutcome::refused(format!(
+                    "no account {heir}: see zg user list"
+                )));
             }
             (AccessChange::Remove { account, heir }, _) if heir == Some(account) => {
-                return Err(RequestOutcome::refused(format!("{account} cannot be its own heir: name another account")));
+                return Err(RequestOutcome::refused(format!(
+                    "{account} cannot be its own heir: name another account"
+                )));
             }
             (AccessChange::Remove { account, heir }, _) => {
                 let removed = self.directory.remove(account)?;
@@ -80,10 +119,18 @@ impl State {
                 }
                 // The funds of the account have ended, so nothing would pay for their jobs.
                 let is_ended = |job: &&AcceptedJob| {
-                    job.owner == account || job.payer.is_some_and(|it| Name::of(it) == Name::of(account))
+                    job.owner == account
+                        || job
+                            .payer
+                            .is_some_and(|it| Name::of(it) == Name::of(account))
                 };
-                let ended: Vec<JobId> =
-                    self.jobs_live.iter().map(|job| &self.jobs[job]).filter(is_ended).map(|job| job.job).collect();
+                let ended: Vec<JobId> = self
+                    .jobs_live
+                    .iter()
+                    .map(|job| &self.jobs[job])
+                    .filter(is_ended)
+                    .map(|job| job.job)
+                    .collect();
                 for job in ended {
                     self.cancel_whole(job, applied);
                 }

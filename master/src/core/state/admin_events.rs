@@ -44,7 +44,10 @@ impl AdminEvents {
     pub fn push(&mut self, at: WallTime, account: AccountId, text: String) {
         let events = self.0.entry(account).or_default();
         let surplus = (events.len() + 1).saturating_sub(EVENTS_KEPT);
-        let old = events[..surplus].iter().take_while(|event| !is_recent(event, at)).count();
+        let old = events[..surplus]
+            .iter()
+            .take_while(|event| !is_recent(event, at))
+            .count();
         events.drain(..old);
         if account.is_operators() || events.len() < 2 * RECENT_EVENTS_MAX {
             events.push(EventRecord { at, account, text });
@@ -54,13 +57,18 @@ impl AdminEvents {
     /// True for an event of guest workers that was recorded a short time ago.
     pub fn is_routine(&self, account: AccountId, text: &str, now: WallTime) -> bool {
         let newest_first = self.0.get(&account).into_iter().flatten().rev();
-        let mut recent = newest_first.take_while(|event| now.0.saturating_sub(event.at.0) < ROUTINE_INTERVAL_US);
-        [GUESTS_INVITED, GUESTS_JOINED, GUESTS_UNINVITED].contains(&text) && recent.any(|event| event.text == text)
+        let mut recent =
+            newest_first.take_while(|event| now.0.saturating_sub(event.at.0) < ROUTINE_INTERVAL_US);
+        [GUESTS_INVITED, GUESTS_JOINED, GUESTS_UNINVITED].contains(&text)
+            && recent.any(|event| event.text == text)
     }
 
     /// True if the account has reached `RECENT_EVENTS_MAX`.
     pub fn is_full(&self, account: AccountId, now: WallTime) -> bool {
-        let event = self.0.get(&account).and_then(|events| events.iter().nth_back(RECENT_EVENTS_MAX - 1));
+        let event = self
+            .0
+            .get(&account)
+            .and_then(|events| events.iter().nth_back(RECENT_EVENTS_MAX - 1));
         !account.is_operators() && event.is_some_and(|event| is_recent(event, now))
     }
 
@@ -72,19 +80,38 @@ impl AdminEvents {
 fn quota_text(change: &QuotaChange) -> String {
     match change {
         QuotaChange::Nothing => String::new(),
-        QuotaChange::Limit { account, kind, setting } => {
+        QuotaChange::Limit {
+            account,
+            kind,
+            setting,
+        } => {
             let of = account.map_or("all accounts".into(), |account| account.to_string());
-            let value = |setting: LimitSetting| setting.amount.map_or("none".into(), |amount| kind.text(amount));
-            format!("set the limit '{kind}' of {of} to {}", setting.map_or("the default".into(), value))
+            let value = |setting: LimitSetting| {
+                setting
+                    .amount
+                    .map_or("none".into(), |amount| kind.text(amount))
+            };
+            format!(
+                "set the limit '{kind}' of {of} to {}",
+                setting.map_or("the default".into(), value)
+            )
         }
-        QuotaChange::Pool { name, amount: Some(amount) } => format!("set the pool {name} to {amount}"),
+        QuotaChange::Pool {
+            name,
+            amount: Some(amount),
+        } => format!("set the pool {name} to {amount}"),
         QuotaChange::Pool { name, amount: None } => format!("remove the pool {name}"),
     }
 }
 
 /// Describes a request of an operator or account, if it is an administrative one.
 pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> Option<String> {
-    let node = |id| state.nodes.get(id).map_or_else(|| id.to_string(), |known| known.name.clone());
+    let node = |id| {
+        state
+            .nodes
+            .get(id)
+            .map_or_else(|| id.to_string(), |known| known.name.clone())
+    };
     let of_other = |job: &JobId| {
         let known = state.jobs.get(job).filter(|known| known.owner != account)?;
         Some(format!("job {} of {}", known.number, known.owner))
@@ -107,17 +134,27 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             Some(format!("{verb} node {}", node(&change.node)))
         }
         LogRequest::ChangeAccess(change) => Some(match change {
-            AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } | AccessChange::SetSecret(_) => {
+            AccessChange::SetAllocator(_)
+            | AccessChange::RemoveAllocator { .. }
+            | AccessChange::SetSecret(_) => {
                 return None;
             }
-            AccessChange::SetBudget { holder, unit, budget: Some(budget) } => {
+            AccessChange::SetBudget {
+                holder,
+                unit,
+                budget: Some(budget),
+            } => {
                 format!(
                     "set the budget of {holder} to {} {unit} per {}",
                     budget.limit_us as f64 / HOUR_US as f64,
                     budget.period
                 )
             }
-            AccessChange::SetBudget { holder, unit, budget: None } => {
+            AccessChange::SetBudget {
+                holder,
+                unit,
+                budget: None,
+            } => {
                 format!("remove the budget of {holder} in {unit}")
             }
             AccessChange::ChangeProject { name, step } => match step {
@@ -131,31 +168,57 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
             AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
             AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
-            AccessChange::Revoke { key, with_joined: false } if state.directory.is_for_allocation(*key) => {
-                GUESTS_UNINVITED.into()
-            }
+            AccessChange::Revoke {
+                key,
+                with_joined: false,
+            } if state.directory.is_for_allocation(*key) => GUESTS_UNINVITED.into(),
             AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
                 format!("invite {}", invited.account)
             }
-            AccessChange::Invite(invited) => format!("invite {} nodes with role {}", invited.uses, invited.role),
+            AccessChange::Invite(invited) => {
+                format!("invite {} nodes with role {}", invited.uses, invited.role)
+            }
             AccessChange::Join { node, .. } => format!("register a key for {node}"),
-            AccessChange::Remove { account, heir: None } => format!("remove account {account}"),
-            AccessChange::Remove { account, heir: Some(heir) } => {
+            AccessChange::Remove {
+                account,
+                heir: None,
+            } => format!("remove account {account}"),
+            AccessChange::Remove {
+                account,
+                heir: Some(heir),
+            } => {
                 format!("remove account {account}, and give its files to {heir}")
             }
             AccessChange::Revoke { key, with_joined } => {
-                let others = if *with_joined { ", and those that joined through it" } else { "" };
+                let others = if *with_joined {
+                    ", and those that joined through it"
+                } else {
+                    ""
+                };
                 format!("revoke key {}{others}", wire::z85(&key.0))
             }
             AccessChange::AddToken(token) => {
-                format!("create an access token ({}) for {}", token.scope, token.account)
+                format!(
+                    "create an access token ({}) for {}",
+                    token.scope, token.account
+                )
             }
-            AccessChange::SetQuotas { changes } => changes.iter().map(quota_text).collect::<Vec<_>>().join(", "),
+            AccessChange::SetQuotas { changes } => changes
+                .iter()
+                .map(quota_text)
+                .collect::<Vec<_>>()
+                .join(", "),
             AccessChange::AddGateway { url } => format!("add the gateway {url}"),
-            AccessChange::SetUnixUser { account, user: None } => {
+            AccessChange::SetUnixUser {
+                account,
+                user: None,
+            } => {
                 format!("remove the Unix user of {account}")
             }
-            AccessChange::SetUnixUser { account, user: Some(NamedUser { id, name }) } => {
+            AccessChange::SetUnixUser {
+                account,
+                user: Some(NamedUser { id, name }),
+            } => {
                 format!("set the Unix user of {account} to {name} ({id})")
             }
         }),
@@ -202,7 +265,13 @@ mod tests {
         events.push(now, ann, "invite the thief".into());
         (0..3 * RECENT_EVENTS_MAX).for_each(|_| events.push(now, ann, "noise".into()));
         let texts: Vec<&str> = events.iter().map(|event| &*event.text).collect();
-        assert_eq!((&texts[..2], texts.len()), (&["add a master", "invite the thief"][..], 1 + 2 * RECENT_EVENTS_MAX));
+        assert_eq!(
+            (&texts[..2], texts.len()),
+            (
+                &["add a master", "invite the thief"][..],
+                1 + 2 * RECENT_EVENTS_MAX
+            )
+        );
         assert!(events.is_full(ann, now) && !events.is_full(bob, now));
 
         let later = WallTime(now.0 + EVENT_DAYS * 86_400_000_000);

@@ -19,10 +19,22 @@ impl State {
         let stamp = self.stamp;
         let changes = self.change(adoption.job, |job| {
             let (mut changes, started_at) = (JobChanges::default(), job.started_at);
-            for record in adoption.earlier.records.iter().filter(|record| record.state == ChunkState::Finished) {
-                let Some(result) = record.result.filter(|_| job.open.contains(record.chunk)) else { continue };
+            for record in adoption
+                .earlier
+                .records
+                .iter()
+                .filter(|record| record.state == ChunkState::Finished)
+            {
+                let Some(result) = record.result.filter(|_| job.open.contains(record.chunk)) else {
+                    continue;
+                };
                 let range = ChunkRange::one(record.chunk);
-                job.accept(record.node.unwrap_or_default(), record.attempt, range, &Run::new(record.chunk, [result]));
+                job.accept(
+                    record.node.unwrap_or_default(),
+                    record.attempt,
+                    range,
+                    &Run::new(record.chunk, [result]),
+                );
                 job.end(range, ChunkState::Finished, &mut changes);
             }
             job.started_at = started_at;
@@ -37,10 +49,17 @@ impl State {
 
     /// Returns the files that hold the results.
     fn check_adoption(&self, adoption: &Adoption) -> Changed<BTreeSet<FileId>> {
-        let find = |job| self.jobs.get(&job).ok_or(RequestOutcome::UnknownJob { job });
+        let find = |job| {
+            self.jobs
+                .get(&job)
+                .ok_or(RequestOutcome::UnknownJob { job })
+        };
         let (job, earlier) = (find(adoption.job)?, find(adoption.earlier.job)?);
         let refused = |why: &str| {
-            let detail = format!("job {} cannot adopt the results of job {}: {why}", job.number, earlier.number);
+            let detail = format!(
+                "job {} cannot adopt the results of job {}: {why}",
+                job.number, earlier.number
+            );
             Err(RequestOutcome::refused(detail))
         };
         if job.owner != earlier.owner {
@@ -49,13 +68,23 @@ impl State {
         if job.settings.array.parts != earlier.settings.array.parts {
             return refused("their arrays differ");
         }
-        let is_compared = job.settings.redundancy.is_some() || job.settings.copy.is_some() || !job.copies.is_empty();
+        let is_compared = job.settings.redundancy.is_some()
+            || job.settings.copy.is_some()
+            || !job.copies.is_empty();
         if is_compared || earlier.settings.copy.is_some() || job.settings.port.is_some() {
             return refused("results that are compared cannot be adopted");
         }
         let mut files = BTreeSet::new();
-        for record in adoption.earlier.records.iter().filter(|record| record.state == ChunkState::Finished) {
-            let file = record.result.and_then(|result| result.bundle).map(|bundle| bundle.file);
+        for record in adoption
+            .earlier
+            .records
+            .iter()
+            .filter(|record| record.state == ChunkState::Finished)
+        {
+            let file = record
+                .result
+                .and_then(|result| result.bundle)
+                .map(|bundle| bundle.file);
             let is_finished = earlier.ended_state(record.chunk) == Some(ChunkState::Finished);
             if !is_finished || file.is_some_and(|file| !earlier.files.contains(&file)) {
                 return refused("that job has no such result");

@@ -14,20 +14,36 @@ const ALLOCATORS_PER_ACCOUNT_MAX: usize = 32;
 pub struct Allocators(#[bilrost(1)] BTreeMap<AccountId, Vec<AllocatorRecord>>);
 
 impl Allocators {
-    pub(super) fn set(&mut self, account: AccountId, plan: AllocatorPlan, stamp: WallTime) -> Changed {
-        self.retain(|known| known.expires_at > stamp && (known.account, &known.plan.name) != (account, &plan.name));
+    pub(super) fn set(
+        &mut self,
+        account: AccountId,
+        plan: AllocatorPlan,
+        stamp: WallTime,
+    ) -> Changed {
+        self.retain(|known| {
+            known.expires_at > stamp && (known.account, &known.plan.name) != (account, &plan.name)
+        });
         let own = self.0.entry(account).or_default();
         if own.len() >= ALLOCATORS_PER_ACCOUNT_MAX {
-            let detail = format!("this account runs {ALLOCATORS_PER_ACCOUNT_MAX} allocators, which is the limit");
+            let detail = format!(
+                "this account runs {ALLOCATORS_PER_ACCOUNT_MAX} allocators, which is the limit"
+            );
             return Err(RequestOutcome::not_allowed(detail));
         }
         let expires_at = WallTime(stamp.0.saturating_add(PLAN_LIFETIME.as_micros() as u64));
-        own.push(AllocatorRecord { account, plan, expires_at });
+        own.push(AllocatorRecord {
+            account,
+            plan,
+            expires_at,
+        });
         Ok(1)
     }
 
     pub(super) fn remove(&mut self, account: AccountId, name: &str) -> u64 {
-        let existed = self.0.get(&account).is_some_and(|own| own.iter().any(|known| known.plan.name == name));
+        let existed = self
+            .0
+            .get(&account)
+            .is_some_and(|own| own.iter().any(|known| known.plan.name == name));
         self.retain(|known| known.account != account || known.plan.name != name);
         existed.into()
     }
@@ -38,9 +54,20 @@ impl Allocators {
     }
 
     /// The allocators whose workers run the jobs of `owner`.
-    pub fn serving(&self, owner: AccountId, now: WallTime) -> impl Iterator<Item = &AllocatorRecord> {
-        let accounts = [Some(owner), Some(AccountId::Operators).filter(|_| !owner.is_operators())];
-        let records = accounts.into_iter().flatten().filter_map(|account| self.0.get(&account)).flatten();
+    pub fn serving(
+        &self,
+        owner: AccountId,
+        now: WallTime,
+    ) -> impl Iterator<Item = &AllocatorRecord> {
+        let accounts = [
+            Some(owner),
+            Some(AccountId::Operators).filter(|_| !owner.is_operators()),
+        ];
+        let records = accounts
+            .into_iter()
+            .flatten()
+            .filter_map(|account| self.0.get(&account))
+            .flatten();
         records.filter(move |known| known.serves(owner) && known.expires_at > now)
     }
 }

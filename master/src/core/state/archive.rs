@@ -19,29 +19,48 @@ impl AcceptedJob {
     /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err` contains the reason.
     pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
         let number = self.number;
-        if range.count == 0 || range.count > SEGMENT_CHUNKS_MAX || !range.is_within(self.settings.chunk_count) {
+        if range.count == 0
+            || range.count > SEGMENT_CHUNKS_MAX
+            || !range.is_within(self.settings.chunk_count)
+        {
             return Err(format!("{range:?} is not a valid segment of job {number}"));
         }
         let open = self.open.count_in(range);
         if open > 0 {
-            return Err(format!("{open} chunks of {range:?} of job {number} have not ended"));
+            return Err(format!(
+                "{open} chunks of {range:?} of job {number} have not ended"
+            ));
         }
         if self.segments.gaps(range) != [range] {
             return Err(format!("{range:?} of job {number} is already archived"));
         }
         let accepted = self.results.read(range);
         let mut accepted = accepted.iter().peekable();
-        let record = |chunk| self.ended_record(chunk, accepted.next_if(|accepted| accepted.chunk == chunk));
-        Ok(Segment { job: self.job, records: range.chunks().map(record).collect() })
+        let record =
+            |chunk| self.ended_record(chunk, accepted.next_if(|accepted| accepted.chunk == chunk));
+        Ok(Segment {
+            job: self.job,
+            records: range.chunks().map(record).collect(),
+        })
     }
 
     /// The record of an ended chunk that is not archived. `accepted` is its result, if it has one.
     pub fn ended_record(&self, chunk: u32, accepted: Option<&AcceptedResult>) -> ChunkRecord {
         let state = self.ended_state(chunk).expect("the chunk has ended");
-        if let Some(AcceptedResult { attempt, worker, result, .. }) = accepted {
+        if let Some(AcceptedResult {
+            attempt,
+            worker,
+            result,
+            ..
+        }) = accepted
+        {
             // The file's number is internal to `ResultRuns`.
-            let bundle = result.bundle.map(|bundle| Bundle { file_index: 0, ..bundle });
-            let (attempt, node, result) = (*attempt, Some(*worker), ChunkResult { bundle, ..*result });
+            let bundle = result.bundle.map(|bundle| Bundle {
+                file_index: 0,
+                ..bundle
+            });
+            let (attempt, node, result) =
+                (*attempt, Some(*worker), ChunkResult { bundle, ..*result });
             let (started_at, finished_at) = (result.started_at, result.finished_at());
             return ChunkRecord {
                 chunk,
@@ -57,12 +76,26 @@ impl AcceptedJob {
         }
         let attempt = self.tries.of(chunk).attempt;
         let (node, started_at, finished_at) = match self.canceled.of(chunk) {
-            Some(CanceledRun { worker, started_at, canceled_at }) => (Some(worker), started_at, Some(canceled_at)),
+            Some(CanceledRun {
+                worker,
+                started_at,
+                canceled_at,
+            }) => (Some(worker), started_at, Some(canceled_at)),
             None => (None, None, None),
         };
         let is_lost = state == ChunkState::Failed && self.lost.contains(chunk);
         let result = is_lost.then_some(WORKER_LOST);
-        ChunkRecord { chunk, state, attempt, failures: 0, node, started_at, finished_at, result, load: None }
+        ChunkRecord {
+            chunk,
+            state,
+            attempt,
+            failures: 0,
+            node,
+            started_at,
+            finished_at,
+            result,
+            load: None,
+        }
     }
 
     /// Replaces the records of a segment with a reference to its file.
@@ -77,7 +110,12 @@ impl AcceptedJob {
     /// The first chunk from `from` on that has a result, a canceled run, or a second attempt in memory.
     pub fn next_kept(&self, from: u32) -> Option<u32> {
         let lost = self.lost.iter_from(from).next();
-        let next = [self.results.next(from), self.canceled.next(from), self.tries.next(from), lost];
+        let next = [
+            self.results.next(from),
+            self.canceled.next(from),
+            self.tries.next(from),
+            lost,
+        ];
         next.into_iter().flatten().min()
     }
 
@@ -85,13 +123,19 @@ impl AcceptedJob {
     /// block new results forever. So it excludes attempt counters, which open chunks have too, and copies that have not
     /// been compared yet.
     pub fn record_bytes(&self) -> u64 {
-        if self.is_hidden { 0 } else { self.results.bytes() + self.canceled.bytes() }
+        if self.is_hidden {
+            0
+        } else {
+            self.results.bytes() + self.canceled.bytes()
+        }
     }
 
     /// Checks that all archived chunks have ended and have no records left in memory.
     pub(super) fn has_consistent_segments(&self) -> bool {
         self.segments.iter().all(|(range, _)| {
-            let is_kept = self.next_kept(range.first).is_some_and(|chunk| range.contains(chunk));
+            let is_kept = self
+                .next_kept(range.first)
+                .is_some_and(|chunk| range.contains(chunk));
             range.is_within(self.settings.chunk_count) && self.open.count_in(range) == 0 && !is_kept
         })
     }

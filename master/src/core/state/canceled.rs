@@ -39,9 +39,20 @@ pub struct CanceledRun {
 impl CanceledRuns {
     /// Adds the canceled runs of all chunks in `range`. These chunks must not have a canceled run yet.
     pub fn keep(&mut self, range: ChunkRange, run: CanceledRun) {
-        let CanceledRun { worker, started_at, canceled_at } = run;
+        let CanceledRun {
+            worker,
+            started_at,
+            canceled_at,
+        } = run;
         let worker = position(&mut self.workers, worker);
-        self.runs.insert_apart(range, PackedCanceledRun { worker, started_at, canceled_at });
+        self.runs.insert_apart(
+            range,
+            PackedCanceledRun {
+                worker,
+                started_at,
+                canceled_at,
+            },
+        );
     }
 
     /// Removes the canceled runs in `range`.
@@ -60,8 +71,19 @@ impl CanceledRuns {
     }
 
     pub fn of(&self, chunk: u32) -> Option<CanceledRun> {
-        let (_, PackedCanceledRun { worker, started_at, canceled_at }) = self.runs.with(chunk)?;
-        Some(CanceledRun { worker: self.workers[worker as usize], started_at, canceled_at })
+        let (
+            _,
+            PackedCanceledRun {
+                worker,
+                started_at,
+                canceled_at,
+            },
+        ) = self.runs.with(chunk)?;
+        Some(CanceledRun {
+            worker: self.workers[worker as usize],
+            started_at,
+            canceled_at,
+        })
     }
 
     pub fn ranges(&self) -> impl Iterator<Item = ChunkRange> + '_ {
@@ -70,6 +92,10 @@ impl CanceledRuns {
 
     /// True if the runs are valid and their workers are listed.
     pub fn is_valid(&self) -> bool {
-        self.runs.is_valid() && self.runs.iter().all(|(_, run)| (run.worker as usize) < self.workers.len())
+        self.runs.is_valid()
+            && self
+                .runs
+                .iter()
+                .all(|(_, run)| (run.worker as usize) < self.workers.len())
     }
 }

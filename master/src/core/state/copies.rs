@@ -17,7 +17,9 @@ use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::result::ChunkResult;
 use wire::run::Run;
-use wire::{AccountId, Cause, ChunkRange, ChunkSet, ChunkState, FileId, Hash, JobId, NodeId, Role, WallTime};
+use wire::{
+    AccountId, Cause, ChunkRange, ChunkSet, ChunkState, FileId, Hash, JobId, NodeId, Role, WallTime,
+};
 
 use super::super::entry::submit_of;
 use super::job::{JobChanges, JobPlacement};
@@ -73,20 +75,38 @@ impl AcceptedJob {
             original_number: self.number,
             number: self.copies.len() as u32 + 1,
             seller: seller.map(Name::account),
-            after: self.settings.after.iter().filter(is_open).copied().collect(),
+            after: self
+                .settings
+                .after
+                .iter()
+                .filter(is_open)
+                .copied()
+                .collect(),
             is_check: false,
         };
-        self.frame_with(copy, &JobAdditions { copy: Some(added), service: None })
+        self.frame_with(
+            copy,
+            &JobAdditions {
+                copy: Some(added),
+                service: None,
+            },
+        )
     }
 
     /// True if this copy of it was added for chunks without a majority.
     fn has_added(&self, copy: &AcceptedJob) -> bool {
-        copy.settings.copy.as_ref().is_some_and(|copy| copy.number > self.requested_copies)
+        copy.settings
+            .copy
+            .as_ref()
+            .is_some_and(|copy| copy.number > self.requested_copies)
     }
 
     /// True if the chunk has finished or failed in this job.
     fn has_tried(&self, chunk: u32) -> bool {
-        matches!(self.ended_state(chunk), Some(ChunkState::Finished | ChunkState::Failed))
+        matches!(
+            self.ended_state(chunk),
+            Some(ChunkState::Finished | ChunkState::Failed)
+        )
     }
 
     /// The seller who runs this copy under an agreement.
@@ -112,13 +132,44 @@ impl AcceptedJob {
         let mut changes = JobChanges::default();
         for verdict in verdicts {
             let (chunk, state) = match *verdict {
-                Verdict::Accepted(AcceptedResult { chunk, attempt, worker, result }) => {
-                    self.accept(worker, attempt, ChunkRange::one(chunk), &Run::new(chunk, [result]));
-                    (chunk, if result.cause == Cause::None { ChunkState::Finished } else { ChunkState::Failed })
+                Verdict::Accepted(AcceptedResult {
+                    chunk,
+                    attempt,
+                    worker,
+                    result,
+                }) => {
+                    self.accept(
+                        worker,
+                        attempt,
+                        ChunkRange::one(chunk),
+                        &Run::new(chunk, [result]),
+                    );
+                    (
+                        chunk,
+                        if result.cause == Cause::None {
+                            ChunkState::Finished
+                        } else {
+                            ChunkState::Failed
+                        },
+                    )
                 }
-                Verdict::Disputed(AcceptedResult { chunk, attempt, worker, result }) => {
-                    let result = ChunkResult { cause: Cause::Policy, bundle: None, ..result };
-                    self.accept(worker, attempt, ChunkRange::one(chunk), &Run::new(chunk, [result]));
+                Verdict::Disputed(AcceptedResult {
+                    chunk,
+                    attempt,
+                    worker,
+                    result,
+                }) => {
+                    let result = ChunkResult {
+                        cause: Cause::Policy,
+                        bundle: None,
+                        ..result
+                    };
+                    self.accept(
+                        worker,
+                        attempt,
+                        ChunkRange::one(chunk),
+                        &Run::new(chunk, [result]),
+                    );
                     (chunk, ChunkState::Failed)
                 }
                 Verdict::Lost(chunk) => {
@@ -137,29 +188,51 @@ impl AcceptedJob {
 impl State {
     /// The original job of a copy, as long as their outputs are being compared.
     fn original(&self, copy: JobId) -> Option<&AcceptedJob> {
-        let original = self.jobs.get(&self.jobs[&copy].settings.copy.as_ref()?.original)?;
+        let original = self
+            .jobs
+            .get(&self.jobs[&copy].settings.copy.as_ref()?.original)?;
         original.copies.contains(&copy).then_some(original)
     }
 
     /// The copy of a job that a seller runs, as long as it is being compared.
     fn copy_for(&self, job: JobId, seller: Name) -> Option<JobId> {
-        self.jobs[&job].copies.iter().copied().find(|copy| self.jobs[copy].seller() == Some(seller))
+        self.jobs[&job]
+            .copies
+            .iter()
+            .copied()
+            .find(|copy| self.jobs[copy].seller() == Some(seller))
     }
 
     /// The job number that the job's programs see. For a copy, this is the number of the original.
     pub fn number_for_programs(&self, job: &AcceptedJob) -> u64 {
-        job.settings.copy.as_ref().map_or(job.number, |copy| copy.original_number)
+        job.settings
+            .copy
+            .as_ref()
+            .map_or(job.number, |copy| copy.original_number)
     }
 
     /// Refuses a job that has too many chunks to compare, or needs more copies than there are owners of workers.
-    pub(super) fn check_redundancy(&self, spec: &JobSpec, owner: AccountId) -> Result<(), RequestOutcome> {
-        let Some(copies) = spec.redundancy else { return Ok(()) };
+    pub(super) fn check_redundancy(
+        &self,
+        spec: &JobSpec,
+        owner: AccountId,
+    ) -> Result<(), RequestOutcome> {
+        let Some(copies) = spec.redundancy else {
+            return Ok(());
+        };
         if spec.array.count() > COMPARED_MAX {
-            let detail = format!("with --redundancy, a job is limited to {COMPARED_MAX} chunks: submit several jobs");
+            let detail = format!(
+                "with --redundancy, a job is limited to {COMPARED_MAX} chunks: submit several jobs"
+            );
             return Err(RequestOutcome::refused(detail));
         }
-        let protocol = self.payer(spec)?.zip(spec.payment.map(|payment| Name::of(payment.researcher)));
-        let most = self.worker_owners(owner, &self.admitted_for(protocol)).len().min(REDUNDANCY_MAX as usize);
+        let protocol = self
+            .payer(spec)?
+            .zip(spec.payment.map(|payment| Name::of(payment.researcher)));
+        let most = self
+            .worker_owners(owner, &self.admitted_for(protocol))
+            .len()
+            .min(REDUNDANCY_MAX as usize);
         if copies as usize > most {
             let detail = format!(
                 "--redundancy {copies} needs workers of {copies} different owners, but the maximum here is {most}"
@@ -176,23 +249,30 @@ impl State {
         admitted: &BTreeMap<NodeId, u64>,
     ) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
         let mut owners = BTreeMap::<NodeOwner, BTreeSet<NodeId>>::new();
-        let serves =
-            |node: &&NodeRecord| node.role == Role::Worker && node.serves(account) || admitted.contains_key(&node.node);
+        let serves = |node: &&NodeRecord| {
+            node.role == Role::Worker && node.serves(account) || admitted.contains_key(&node.node)
+        };
         for node in self.nodes.values().filter(serves) {
-            owners.entry(self.node_owner(node.node)).or_default().insert(node.node);
+            owners
+                .entry(self.node_owner(node.node))
+                .or_default()
+                .insert(node.node);
         }
         owners
     }
 
     fn node_owner(&self, node: NodeId) -> NodeOwner {
-        self.owner_of_node(node).map_or(NodeOwner::Itself(node), NodeOwner::Account)
+        self.owner_of_node(node)
+            .map_or(NodeOwner::Itself(node), NodeOwner::Account)
     }
 
     /// Creates the copies of a new job that requests redundancy.
     pub(super) fn add_redundant_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let known = self.jobs.get_mut(&job).expect("the job exists");
         // Its dependencies may have failed already.
-        let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else { return };
+        let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else {
+            return;
+        };
         known.requested_copies = count;
         for _ in 0..count {
             self.add_copy(job, None, JobPlacement::default(), None, applied);
@@ -206,19 +286,34 @@ impl State {
     pub(super) fn place_copies(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);
-        let mut placed: Vec<(&AcceptedJob, BTreeSet<NodeId>)> =
-            job.copies.iter().map(|copy| (&self.jobs[copy], BTreeSet::new())).collect();
+        let mut placed: Vec<(&AcceptedJob, BTreeSet<NodeId>)> = job
+            .copies
+            .iter()
+            .map(|copy| (&self.jobs[copy], BTreeSet::new()))
+            .collect();
         placed.sort_by_key(|(copy, _)| copy.number);
         let requested = placed.len().min(job.requested_copies as usize);
         let before = |copy: &AcceptedJob| copy.placement.clone().unwrap_or_default();
         let mut copy_of = BTreeMap::new();
         for (position, (copy, nodes)) in placed.iter_mut().enumerate() {
-            let JobPlacement { nodes: known, admitted: was_admitted, dismissed, .. } = before(copy);
+            let JobPlacement {
+                nodes: known,
+                admitted: was_admitted,
+                dismissed,
+                ..
+            } = before(copy);
             if position < requested {
-                copy_of.extend(known.iter().chain(&dismissed).map(|node| (self.node_owner(*node), position)));
+                copy_of.extend(
+                    known
+                        .iter()
+                        .chain(&dismissed)
+                        .map(|node| (self.node_owner(*node), position)),
+                );
             }
             nodes.extend(
-                known.into_iter().filter(|node| !was_admitted.contains_key(node) || admitted.contains_key(node)),
+                known
+                    .into_iter()
+                    .filter(|node| !was_admitted.contains_key(node) || admitted.contains_key(node)),
             );
         }
         for (owner, nodes) in self.worker_owners(job.owner, &admitted) {
@@ -228,7 +323,10 @@ impl State {
             }
         }
         let live = placed.into_iter().filter(|(copy, _)| copy.is_live());
-        for (copy, nodes) in live.map(|(copy, nodes)| (copy.job, nodes)).collect::<Vec<_>>() {
+        for (copy, nodes) in live
+            .map(|(copy, nodes)| (copy.job, nodes))
+            .collect::<Vec<_>>()
+        {
             self.place(copy, nodes, &admitted, applied);
         }
     }
@@ -237,12 +335,15 @@ impl State {
     pub(super) fn serve_agreements(&mut self, applied: &mut AppliedEntry<'_>) {
         self.serve_checks(applied);
         let Some(ledger) = &self.ledger else { return };
-        let served =
-            ledger.served_agreements().map(|(address, job, agreement)| (JobId(job), (address, agreement.clone())));
+        let served = ledger
+            .served_agreements()
+            .map(|(address, job, agreement)| (JobId(job), (address, agreement.clone())));
         let served: BTreeMap<_, _> = served.collect();
         let is_over = |job: &&JobId| {
             let known = &self.jobs[job];
-            known.settings.redundancy.is_none() && !known.copies.is_empty() && !served.contains_key(job)
+            known.settings.redundancy.is_none()
+                && !known.copies.is_empty()
+                && !served.contains_key(job)
         };
         let over: Vec<JobId> = self.jobs_live.iter().filter(is_over).copied().collect();
         for job in over {
@@ -251,14 +352,20 @@ impl State {
         for (job, (address, agreement)) in served {
             let Some(known) = self.jobs.get_mut(&job).filter(|known| known.is_live()) else {
                 let stamp = self.stamp.0;
-                let ended = self.ledger.as_mut().map(|ledger| ledger.end_agreement(address, stamp).record);
+                let ended = self
+                    .ledger
+                    .as_mut()
+                    .map(|ledger| ledger.end_agreement(address, stamp).record);
                 applied.journal.extend(ended.unwrap_or_default());
                 continue;
             };
             if known.copies.is_empty() {
                 known.requested_copies = agreement.redundancy;
                 for worker in agreement.serving() {
-                    let placement = JobPlacement { is_exclusive: true, ..JobPlacement::on(NodeId(worker.node)) };
+                    let placement = JobPlacement {
+                        is_exclusive: true,
+                        ..JobPlacement::on(NodeId(worker.node))
+                    };
                     self.add_copy(job, Some(worker.account), placement, None, applied);
                 }
                 self.report_control(job, applied);
@@ -283,7 +390,10 @@ impl State {
         let holder = seller.map_or(self.jobs[&job].copies.len() as u64 + 1, |seller| seller.0);
         // The first choice can be taken: anybody can predict it, and an earlier copy may have been kept.
         let mut copy = JobId(ledger::copy_id(job.0, holder));
-        while self.jobs.contains_key(&copy) || self.graphs.contains_key(&copy) || self.forgotten.names(copy) {
+        while self.jobs.contains_key(&copy)
+            || self.graphs.contains_key(&copy)
+            || self.forgotten.names(copy)
+        {
             copy = JobId(ledger::copy_id(copy.0, holder));
         }
         let original = &self.jobs[&job];
@@ -293,20 +403,39 @@ impl State {
         self.add_job(&submit, owner);
         let known = self.jobs.get_mut(&copy).expect("it was just added");
         (known.placement, known.is_hidden) = (Some(placement), true);
-        known.control = JobControl { is_held: false, ..control };
+        known.control = JobControl {
+            is_held: false,
+            ..control
+        };
         let owner = self.owner_of(&self.jobs[&copy]);
         let number = self.number_for_programs(&self.jobs[&copy]);
         let accepted = Cow::Owned(frame.clone());
-        applied.events.push(LogEvent::JobAccepted { number, submitted_at: self.stamp, owner, frame: accepted });
+        applied.events.push(LogEvent::JobAccepted {
+            number,
+            submitted_at: self.stamp,
+            owner,
+            frame: accepted,
+        });
         self.report_placement(copy, applied);
         self.report_control(copy, applied);
         let run = only.unwrap_or(&open);
         let stamp = self.stamp;
         let skipped = complement(ChunkRange::new(0, submit.chunk_count), run.ranges());
-        let skip = |copy: &mut AcceptedJob| skipped.iter().map(|range| copy.cancel(*range, &[], stamp)).collect();
+        let skip = |copy: &mut AcceptedJob| {
+            skipped
+                .iter()
+                .map(|range| copy.cancel(*range, &[], stamp))
+                .collect()
+        };
         let skipped: Vec<JobChanges> = self.change(copy, skip).expect("it was just added");
-        skipped.into_iter().for_each(|changes| changes.events(copy, &mut applied.events));
-        self.jobs.get_mut(&job).expect("found above").copies.insert(copy);
+        skipped
+            .into_iter()
+            .for_each(|changes| changes.events(copy, &mut applied.events));
+        self.jobs
+            .get_mut(&job)
+            .expect("found above")
+            .copies
+            .insert(copy);
         self.wait_for_others(copy, applied);
     }
 
@@ -315,7 +444,10 @@ impl State {
     }
 
     pub(super) fn report_control(&self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        applied.events.push(LogEvent::JobChanged { job, control: self.jobs[&job].dispatch_control() });
+        applied.events.push(LogEvent::JobChanged {
+            job,
+            control: self.jobs[&job].dispatch_control(),
+        });
     }
 
     /// Cancels the copies of a job that continues without them. Its open chunks return to waiting.
@@ -329,15 +461,25 @@ impl State {
     }
 
     /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for inspection.
-    pub(super) fn forget_copies(&mut self, job: JobId, copies: &BTreeSet<JobId>, applied: &mut AppliedEntry<'_>) {
+    pub(super) fn forget_copies(
+        &mut self,
+        job: JobId,
+        copies: &BTreeSet<JobId>,
+        applied: &mut AppliedEntry<'_>,
+    ) {
         for copy in copies {
-            self.change(*copy, |copy| copy.is_hidden = false).expect("the copy exists");
+            self.change(*copy, |copy| copy.is_hidden = false)
+                .expect("the copy exists");
             if !self.jobs[copy].has_differed {
                 // This fails, and the copy stays, if another job uses its results.
                 let _ = self.forget(*copy);
             }
             if let Some(number) = self.jobs.get(copy).map(|kept| kept.number) {
-                self.jobs.get_mut(&job).expect("the job exists").kept_copies.push(number);
+                self.jobs
+                    .get_mut(&job)
+                    .expect("the job exists")
+                    .kept_copies
+                    .push(number);
                 self.report_control(*copy, applied);
             }
         }
@@ -354,28 +496,48 @@ impl State {
     ) -> Vec<(JobId, JobChanges)> {
         let ended: Vec<ChunkRange> = changes.ended().iter().flatten().copied().collect();
         if let Some(original) = self.original(job).map(|original| original.job) {
-            return self.compare(original, &ended, applied).map(|changes| (original, changes)).into_iter().collect();
+            return self
+                .compare(original, &ended, applied)
+                .map(|changes| (original, changes))
+                .into_iter()
+                .collect();
         }
         let (copies, stamp) = (self.jobs[&job].copies.clone(), self.stamp);
 
         let mut others = Vec::new();
         for copy in copies {
             for range in &ended {
-                let changes = self.change(copy, |copy| copy.cancel(*range, &[], stamp)).ok();
-                others.extend(changes.filter(|changes| changes.changed > 0).map(|changes| (copy, changes)));
+                let changes = self
+                    .change(copy, |copy| copy.cancel(*range, &[], stamp))
+                    .ok();
+                others.extend(
+                    changes
+                        .filter(|changes| changes.changed > 0)
+                        .map(|changes| (copy, changes)),
+                );
             }
         }
         others
     }
 
     /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer get one.
-    fn compare(&mut self, original: JobId, ended: &[ChunkRange], applied: &mut AppliedEntry<'_>) -> Option<JobChanges> {
+    fn compare(
+        &mut self,
+        original: JobId,
+        ended: &[ChunkRange],
+        applied: &mut AppliedEntry<'_>,
+    ) -> Option<JobChanges> {
         let job = &self.jobs[&original];
         let copies: Vec<&AcceptedJob> = job.copies.iter().map(|copy| &self.jobs[copy]).collect();
         let requested = job.requested_copies as usize;
         // While an added copy runs, other chunks without a majority wait for the next one.
-        let is_adding = copies.iter().any(|copy| copy.is_live() && job.has_added(copy));
-        let mut chunks: ChunkSet = ended.iter().flat_map(|range| job.open.ranges_in(*range)).collect();
+        let is_adding = copies
+            .iter()
+            .any(|copy| copy.is_live() && job.has_added(copy));
+        let mut chunks: ChunkSet = ended
+            .iter()
+            .flat_map(|range| job.open.ranges_in(*range))
+            .collect();
         if !is_adding && copies.len() > requested {
             let mut waiting = job.open.clone();
             copies.iter().for_each(|copy| waiting.subtract(&copy.open));
@@ -385,9 +547,17 @@ impl State {
         for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(&copies, range)) {
             let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
             if let Some(right) = ledger::majority(&outputs, requested) {
-                differing.extend(votes.iter().filter(|vote| vote.output != *right).map(|vote| vote.copy));
+                differing.extend(
+                    votes
+                        .iter()
+                        .filter(|vote| vote.output != *right)
+                        .map(|vote| vote.copy),
+                );
                 verdicts.extend(
-                    votes.iter().find(|vote| vote.output == *right).map(|vote| Verdict::Accepted(vote.accepted)),
+                    votes
+                        .iter()
+                        .find(|vote| vote.output == *right)
+                        .map(|vote| Verdict::Accepted(vote.accepted)),
                 );
             } else if copies.iter().all(|copy| !copy.open.contains(chunk)) {
                 disputed.push((chunk, votes));
@@ -395,23 +565,37 @@ impl State {
         }
         let mut further: Option<(BTreeSet<NodeId>, ChunkSet)> = None;
         let admitted = self.admitted_hosts(job);
-        let may_add = job.settings.redundancy.is_some() && copies.len() < requested + REDUNDANCY_MAX as usize;
-        let owners =
-            if may_add && !disputed.is_empty() { self.worker_owners(job.owner, &admitted) } else { BTreeMap::new() };
+        let may_add =
+            job.settings.redundancy.is_some() && copies.len() < requested + REDUNDANCY_MAX as usize;
+        let owners = if may_add && !disputed.is_empty() {
+            self.worker_owners(job.owner, &admitted)
+        } else {
+            BTreeMap::new()
+        };
         for (chunk, votes) in disputed {
-            let voters: BTreeSet<NodeOwner> = votes.iter().map(|vote| self.node_owner(vote.accepted.worker)).collect();
+            let voters: BTreeSet<NodeOwner> = votes
+                .iter()
+                .map(|vote| self.node_owner(vote.accepted.worker))
+                .collect();
             let others = owners.iter().filter(|(owner, _)| !voters.contains(owner));
-            let nodes: BTreeSet<NodeId> = others.flat_map(|(_, nodes)| nodes.iter().copied()).collect();
-            let was_added = copies.iter().any(|copy| job.has_added(copy) && copy.has_tried(chunk));
+            let nodes: BTreeSet<NodeId> = others
+                .flat_map(|(_, nodes)| nodes.iter().copied())
+                .collect();
+            let was_added = copies
+                .iter()
+                .any(|copy| job.has_added(copy) && copy.has_tried(chunk));
             if nodes.is_empty() || was_added || votes.is_empty() {
                 differing.extend(votes.iter().map(|vote| vote.copy));
                 verdicts.push(match votes.first() {
                     Some(vote) => Verdict::Disputed(vote.accepted),
-                    None if copies.iter().any(|copy| copy.lost.contains(chunk)) => Verdict::Lost(chunk),
+                    None if copies.iter().any(|copy| copy.lost.contains(chunk)) => {
+                        Verdict::Lost(chunk)
+                    }
                     None => Verdict::Canceled(chunk),
                 });
             } else if !is_adding {
-                let (chosen, chunks) = further.get_or_insert_with(|| (nodes.clone(), ChunkSet::new()));
+                let (chosen, chunks) =
+                    further.get_or_insert_with(|| (nodes.clone(), ChunkSet::new()));
                 if chosen.is_subset(&nodes) {
                     chunks.insert(ChunkRange::one(chunk));
                 }
@@ -419,11 +603,18 @@ impl State {
         }
         let changes = (!verdicts.is_empty()).then(|| self.decide(original, &verdicts, differing));
         if let Some((nodes, chunks)) = further.filter(|_| self.jobs[&original].is_live()) {
-            let admitted = admitted.into_iter().filter(|(node, _)| nodes.contains(node)).collect();
+            let admitted = admitted
+                .into_iter()
+                .filter(|(node, _)| nodes.contains(node))
+                .collect();
             self.add_copy(
                 original,
                 None,
-                JobPlacement { nodes, admitted, ..JobPlacement::default() },
+                JobPlacement {
+                    nodes,
+                    admitted,
+                    ..JobPlacement::default()
+                },
                 Some(&chunks),
                 applied,
             );
@@ -432,24 +623,41 @@ impl State {
     }
 
     /// Ends chunks of a job. The `differing` copies are kept for inspection.
-    fn decide(&mut self, original: JobId, verdicts: &[Verdict], differing: BTreeSet<JobId>) -> JobChanges {
+    fn decide(
+        &mut self,
+        original: JobId,
+        verdicts: &[Verdict],
+        differing: BTreeSet<JobId>,
+    ) -> JobChanges {
         let stamp = self.stamp;
-        let changes = self.change(original, |job| job.conclude(verdicts, stamp)).expect("the job exists");
+        let changes = self
+            .change(original, |job| job.conclude(verdicts, stamp))
+            .expect("the job exists");
         let file_of = |verdict: &Verdict| match verdict {
             Verdict::Accepted(accepted) => accepted.result.bundle.map(|bundle| bundle.file),
             Verdict::Disputed(_) | Verdict::Lost(_) | Verdict::Canceled(_) => None,
         };
-        for file in verdicts.iter().filter_map(file_of).collect::<BTreeSet<FileId>>() {
+        for file in verdicts
+            .iter()
+            .filter_map(file_of)
+            .collect::<BTreeSet<FileId>>()
+        {
             self.keep_for(original, file);
         }
         let AcceptedJob { number, copies, .. } = &self.jobs[&original];
         let number = *number;
         for id in copies.clone() {
             let copy = self.jobs.get_mut(&id).expect("the copy exists");
-            changes.ended().iter().flatten().for_each(|range| drop(copy.digests.remove(*range)));
+            changes
+                .ended()
+                .iter()
+                .flatten()
+                .for_each(|range| drop(copy.digests.remove(*range)));
             if differing.contains(&id) && !std::mem::replace(&mut copy.has_differed, true) {
-                let detail =
-                    format!("outputs of job {} differ from those of other copies of job {number}", copy.number);
+                let detail = format!(
+                    "outputs of job {} differ from those of other copies of job {number}",
+                    copy.number
+                );
                 self.admin_events.push(stamp, copy.owner, detail);
             }
         }
@@ -458,28 +666,69 @@ impl State {
 
     /// Ends the agreement, if any, under which an ended job ran.
     pub(super) fn end_agreement_of(ledger: &mut Ledger, job: JobId, stamp: WallTime) -> Vec<u8> {
-        let found = ledger.served_agreements().find(|(_, served, _)| *served == job.0).map(|(address, ..)| address);
-        found.map(|address| ledger.end_agreement(address, stamp.0).record).unwrap_or_default()
+        let found = ledger
+            .served_agreements()
+            .find(|(_, served, _)| *served == job.0)
+            .map(|(address, ..)| address);
+        found
+            .map(|address| ledger.end_agreement(address, stamp.0).record)
+            .unwrap_or_default()
     }
 }
 
 /// The event that announces a job's placement. `None` if the job may run anywhere.
 pub fn placed_event(job: &AcceptedJob) -> Option<LogEvent<'static>> {
-    let JobPlacement { nodes, is_exclusive, admitted, .. } = job.placement.clone()?;
+    let JobPlacement {
+        nodes,
+        is_exclusive,
+        admitted,
+        ..
+    } = job.placement.clone()?;
     let (nodes, admitted) = (nodes.into_iter().collect(), admitted.into_iter().collect());
-    Some(LogEvent::JobPlaced { job: job.job, nodes, is_exclusive, admitted })
+    Some(LogEvent::JobPlaced {
+        job: job.job,
+        nodes,
+        is_exclusive,
+        admitted,
+    })
 }
 
 /// Each chunk of `range`, with its results in the copies that have one.
-fn votes_in<'a>(copies: &'a [&AcceptedJob], range: ChunkRange) -> impl Iterator<Item = (u32, Vec<Vote>)> + 'a {
-    let mut results: Vec<_> = copies.iter().map(|copy| copy.results.read(range).into_iter().peekable()).collect();
+fn votes_in<'a>(
+    copies: &'a [&AcceptedJob],
+    range: ChunkRange,
+) -> impl Iterator<Item = (u32, Vec<Vote>)> + 'a {
+    let mut results: Vec<_> = copies
+        .iter()
+        .map(|copy| copy.results.read(range).into_iter().peekable())
+        .collect();
     range.chunks().map(move |chunk| {
-        let votes = copies.iter().zip(&mut results).filter_map(|(copy, results)| {
-            let accepted = results.next_if(|accepted| accepted.chunk == chunk)?;
-            let ChunkResult { exit_code, signal, cause, .. } = accepted.result;
-            let digest = copy.digests.with(chunk).map_or(Hash::NIL, |(_, digest)| digest);
-            Some(Vote { copy: copy.job, output: CopyOutput { exit_code, signal, cause, digest }, accepted })
-        });
+        let votes = copies
+            .iter()
+            .zip(&mut results)
+            .filter_map(|(copy, results)| {
+                let accepted = results.next_if(|accepted| accepted.chunk == chunk)?;
+                let ChunkResult {
+                    exit_code,
+                    signal,
+                    cause,
+                    ..
+                } = accepted.result;
+                let digest = copy
+                    .digests
+                    .with(chunk)
+                    .map_or(Hash::NIL, |(_, digest)| digest);
+                Some(Vote {
+                    copy: copy.job,
+                    output: CopyOutput {
+                        exit_code,
+                        signal,
+                        cause,
+                        digest,
+                    },
+                    accepted,
+                })
+            });
         (chunk, votes.collect())
     })
 }

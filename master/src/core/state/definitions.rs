@@ -51,12 +51,19 @@ impl Definitions {
 
     /// The job whose definition should move to a file next, given a total limit of `bytes_max`.
     pub fn surplus(&self, bytes_max: usize) -> Option<JobId> {
-        let oldest = self.jobs.first().filter(|_| self.bytes > bytes_max).map(|(_, job, _)| *job);
+        let oldest = self
+            .jobs
+            .first()
+            .filter(|_| self.bytes > bytes_max)
+            .map(|(_, job, _)| *job);
         self.large.first().copied().or(oldest)
     }
 
     /// The oldest job, if the memory limit is exceeded and its definition must be dropped.
     pub fn lost(&self) -> Option<JobId> {
-        self.jobs.first().filter(|_| self.bytes > BYTES_MAX).map(|(_, job, _)| *job)
+        self.jobs
+            .first()
+            .filter(|_| self.bytes > BYTES_MAX)
+            .map(|(_, job, _)| *job)
     }
 }

@@ -25,12 +25,21 @@ const GUEST_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
 const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
 const KEYS_MAX: usize = 18_000;
-const _: () =
-    assert!(KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE <= wire::limit::FRAME_SIZE_MAX - 1024);
+const _: () = assert!(
+    KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE
+        <= wire::limit::FRAME_SIZE_MAX - 1024
+);
 
 /// The ledger's accounts of the operators, the gateways and the contracts, and the words for all accounts.
-const RESERVED: [&str; 7] =
-    [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "clusterjobs", "clusterreg", "all", "default"];
+const RESERVED: [&str; 7] = [
+    ledger::OPERATOR_ACCOUNT,
+    ledger::GATEWAY_ACCOUNT,
+    "zgtoken",
+    "clusterjobs",
+    "clusterreg",
+    "all",
+    "default",
+];
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -157,24 +166,47 @@ impl AccountDirectory {
         match self.keys.get(&key) {
             None if key == ClientKey::default() => Caller::Operator,
             None => Caller::Revoked,
-            Some(ListedKey { usage: KeyUse::Token { ends_at, .. }, .. }) if has_ended(*ends_at, now) => Caller::Revoked,
-            Some(ListedKey { usage: KeyUse::Invitation { .. }, .. }) => Caller::Invited(key),
-            Some(ListedKey { usage: KeyUse::Revoked, .. }) => Caller::Revoked,
-            Some(ListedKey { account, role: Role::Worker, .. }) => Caller::Worker(*account),
-            Some(ListedKey { account: AccountId::Operators, .. }) => Caller::Operator,
+            Some(ListedKey {
+                usage: KeyUse::Token { ends_at, .. },
+                ..
+            }) if has_ended(*ends_at, now) => Caller::Revoked,
+            Some(ListedKey {
+                usage: KeyUse::Invitation { .. },
+                ..
+            }) => Caller::Invited(key),
+            Some(ListedKey {
+                usage: KeyUse::Revoked,
+                ..
+            }) => Caller::Revoked,
+            Some(ListedKey {
+                account,
+                role: Role::Worker,
+                ..
+            }) => Caller::Worker(*account),
+            Some(ListedKey {
+                account: AccountId::Operators,
+                ..
+            }) => Caller::Operator,
             Some(ListedKey { account, .. }) => Caller::Account(*account),
         }
     }
 
     /// The account to which the events of a caller belong.
     pub fn acting_account(&self, by: Caller) -> AccountId {
-        if let Caller::Invited(key) = by { self.account_of(key).unwrap_or_default() } else { by.account() }
+        if let Caller::Invited(key) = by {
+            self.account_of(key).unwrap_or_default()
+        } else {
+            by.account()
+        }
     }
 
     /// The scope of a key. The rights of its account still apply.
     pub fn scope(&self, key: ClientKey) -> Scope {
         match self.keys.get(&key) {
-            Some(ListedKey { usage: KeyUse::Token { scope, .. }, .. }) => *scope,
+            Some(ListedKey {
+                usage: KeyUse::Token { scope, .. },
+                ..
+            }) => *scope,
             Some(_) | None => Scope::Admin,
         }
     }
@@ -188,22 +220,41 @@ impl AccountDirectory {
             let of_person = listed.role == Role::Client;
             // A nonzero account makes the receiving node ask the masters for the key's rights.
             let packed = Name::of(listed.account).0;
-            let marked = if listed.account.is_operators() { u64::MAX } else { packed };
+            let marked = if listed.account.is_operators() {
+                u64::MAX
+            } else {
+                packed
+            };
             let (node, role, account) = match listed.usage {
                 // Masters record which operator's key has made a token or an invitation.
-                KeyUse::Holder { node } if to == Role::Master && of_person => (node, listed.role as u8, marked),
+                KeyUse::Holder { node } if to == Role::Master && of_person => {
+                    (node, listed.role as u8, marked)
+                }
                 KeyUse::Holder { node } => (node, listed.role as u8, packed),
                 KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, marked),
                 // Masters admit invitations, so that their holders can join, and people's revoked keys, so that their
                 // holders get an error message.
-                KeyUse::Invitation { .. } if to == Role::Master => (NodeId::NIL, Role::Client as u8, u64::MAX),
-                KeyUse::Revoked if to == Role::Master && of_person => (NodeId::NIL, Role::Client as u8, u64::MAX),
+                KeyUse::Invitation { .. } if to == Role::Master => {
+                    (NodeId::NIL, Role::Client as u8, u64::MAX)
+                }
+                KeyUse::Revoked if to == Role::Master && of_person => {
+                    (NodeId::NIL, Role::Client as u8, u64::MAX)
+                }
                 KeyUse::Revoked => (NodeId::NIL, 0, 0),
                 KeyUse::Invitation { .. } => return None,
             };
             let is_needed = to != Role::LoadBalancer || !of_person;
-            let node = if !listed.account.is_operators() && of_person { NodeId::NIL } else { node };
-            is_needed.then_some(AdmittedKey { key: *key, node, account: account.into(), role })
+            let node = if !listed.account.is_operators() && of_person {
+                NodeId::NIL
+            } else {
+                node
+            };
+            is_needed.then_some(AdmittedKey {
+                key: *key,
+                node,
+                account: account.into(),
+                role,
+            })
         };
         self.keys.iter().filter_map(listed).collect()
     }
@@ -211,7 +262,9 @@ impl AccountDirectory {
     /// True if the name, or its id in the ledger, is reserved, or belongs to an account that exists or was removed.
     pub(super) fn is_taken(&self, name: AccountId) -> bool {
         let mut accounts = self.accounts.keys().chain(&self.removed);
-        RESERVED.iter().any(|reserved| name.name() == Some(reserved))
+        RESERVED
+            .iter()
+            .any(|reserved| name.name() == Some(reserved))
             || accounts.any(|other| Name::of(*other) == Name::of(name))
     }
 
@@ -228,9 +281,22 @@ impl AccountDirectory {
     pub(super) fn import(&mut self, seeds: &[AdmittedKey], stamp: WallTime) -> u64 {
         let before = self.keys.len();
         for seed in seeds {
-            let Some(role) = Role::from_number(seed.role).filter(|_| self.keys.len() < KEYS_MAX) else { continue };
-            let account = if role == Role::Gateway { self.open_for_gateways(stamp) } else { AccountId::Operators };
-            let key = ListedKey::new(account, role, KeyUse::Holder { node: seed.node }, None, stamp);
+            let Some(role) = Role::from_number(seed.role).filter(|_| self.keys.len() < KEYS_MAX)
+            else {
+                continue;
+            };
+            let account = if role == Role::Gateway {
+                self.open_for_gateways(stamp)
+            } else {
+                AccountId::Operators
+            };
+            let key = ListedKey::new(
+                account,
+                role,
+                KeyUse::Holder { node: seed.node },
+                None,
+                stamp,
+            );
             self.keys.entry(seed.key).or_insert(key);
         }
         self.changed((self.keys.len() - before) as u64)
@@ -239,7 +305,11 @@ impl AccountDirectory {
     /// Returns the account of the gateways, and creates it if there is none.
     fn open_for_gateways(&mut self, stamp: WallTime) -> AccountId {
         let (account, number) = (gateway_account(), self.next_number());
-        self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
+        self.accounts.entry(account).or_insert(DirectoryAccount {
+            number,
+            created_at: stamp,
+            unix_user: None,
+        });
         account
     }
 
@@ -249,34 +319,83 @@ impl AccountDirectory {
     }
 
     /// Creates an invitation, and the account if it is new.
-    pub(super) fn invite(&mut self, invited: &NewInvitation, made_by: Option<ClientKey>, stamp: WallTime) -> Changed {
-        let NewInvitation { account, key, role, uses, seconds, ref allocation } = *invited;
+    pub(super) fn invite(
+        &mut self,
+        invited: &NewInvitation,
+        made_by: Option<ClientKey>,
+        stamp: WallTime,
+    ) -> Changed {
+        let NewInvitation {
+            account,
+            key,
+            role,
+            uses,
+            seconds,
+            ref allocation,
+        } = *invited;
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
             let is_invitation = matches!(known.usage, KeyUse::Invitation { .. });
-            return if is_same && is_invitation { Ok(0) } else { refuse("this key is in use") };
+            return if is_same && is_invitation {
+                Ok(0)
+            } else {
+                refuse("this key is in use")
+            };
         }
         let is_guest = allocation.is_some();
         self.make_room(account, is_guest, stamp)?;
         self.open(account, stamp)?;
-        let usage = KeyUse::Invitation { ends_at: after(stamp, seconds), uses_left: uses };
+        let usage = KeyUse::Invitation {
+            ends_at: after(stamp, seconds),
+            uses_left: uses,
+        };
         let listed = ListedKey::new(account, role, usage, made_by, stamp);
-        self.keys.insert(key, ListedKey { is_guest, allocation: allocation.clone(), ..listed });
+        self.keys.insert(
+            key,
+            ListedKey {
+                is_guest,
+                allocation: allocation.clone(),
+                ..listed
+            },
+        );
         Ok(self.changed(1))
     }
 
     /// Creates an access token, and the account if it is new.
-    pub(super) fn add_token(&mut self, token: NewToken, made_by: Option<ClientKey>, stamp: WallTime) -> Changed {
-        let NewToken { account, key, scope, seconds, note } = token;
+    pub(super) fn add_token(
+        &mut self,
+        token: NewToken,
+        made_by: Option<ClientKey>,
+        stamp: WallTime,
+    ) -> Changed {
+        let NewToken {
+            account,
+            key,
+            scope,
+            seconds,
+            note,
+        } = token;
         if let Some(known) = self.keys.get(&key) {
-            let is_repeated = known.account == account && matches!(known.usage, KeyUse::Token { .. });
-            return if is_repeated { Ok(0) } else { refuse("this key is in use") };
+            let is_repeated =
+                known.account == account && matches!(known.usage, KeyUse::Token { .. });
+            return if is_repeated {
+                Ok(0)
+            } else {
+                refuse("this key is in use")
+            };
         }
         self.make_room(account, false, stamp)?;
         self.open(account, stamp)?;
         let ends_at = seconds.map(|seconds| after(stamp, seconds));
-        let usage = KeyUse::Token { scope, ends_at, note };
-        self.keys.insert(key, ListedKey::new(account, Role::Client, usage, made_by, stamp));
+        let usage = KeyUse::Token {
+            scope,
+            ends_at,
+            note,
+        };
+        self.keys.insert(
+            key,
+            ListedKey::new(account, Role::Client, usage, made_by, stamp),
+        );
         Ok(self.changed(1))
     }
 
@@ -287,21 +406,39 @@ impl AccountDirectory {
     /// Creates an account if none has this name.
     fn open(&mut self, account: AccountId, stamp: WallTime) -> Changed<()> {
         if RESERVED.iter().any(|name| account.name() == Some(name)) {
-            return refuse(format!("'{account}' is reserved for the cluster: choose another name"));
+            return refuse(format!(
+                "'{account}' is reserved for the cluster: choose another name"
+            ));
         }
         if self.removed.contains(&account) {
             return refuse("this name belonged to a removed account: choose another name");
         }
         if !account.is_operators() && !self.has(account) {
             let id = Name::of(account);
-            if let Some(other) = self.accounts.keys().chain(&self.removed).find(|other| Name::of(**other) == id) {
-                return refuse(format!("'{account}' has the same id in the ledger as '{other}': choose another name"));
+            if let Some(other) = self
+                .accounts
+                .keys()
+                .chain(&self.removed)
+                .find(|other| Name::of(**other) == id)
+            {
+                return refuse(format!(
+                    "'{account}' has the same id in the ledger as '{other}': choose another name"
+                ));
             }
             let number = self.next_number();
             if number > ACCOUNTS_MAX {
-                return refuse(format!("the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"));
+                return refuse(format!(
+                    "the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"
+                ));
             }
-            self.accounts.insert(account, DirectoryAccount { number, created_at: stamp, unix_user: None });
+            self.accounts.insert(
+                account,
+                DirectoryAccount {
+                    number,
+                    created_at: stamp,
+                    unix_user: None,
+                },
+            );
         }
         Ok(())
     }
@@ -315,21 +452,32 @@ impl AccountDirectory {
         });
         if self.keys.len() >= KEYS_MAX {
             // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
-            let is_seed = |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation.is_none();
+            let is_seed =
+                |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation.is_none();
             self.drop_keys(|_, key| !is_seed(key) && !key.is_usable());
         }
         if self.keys.len() >= KEYS_MAX {
-            return refuse(format!("the cluster has {KEYS_MAX} keys, which is the limit: revoke some"));
+            return refuse(format!(
+                "the cluster has {KEYS_MAX} keys, which is the limit: revoke some"
+            ));
         }
-        let is_counted = |key: &&ListedKey| key.account == account && key.is_usable() && key.is_guest == is_guest;
+        let is_counted = |key: &&ListedKey| {
+            key.account == account && key.is_usable() && key.is_guest == is_guest
+        };
         let (max, what, remedy) = match is_guest {
-            true => (GUEST_KEYS_PER_ACCOUNT_MAX, "guest workers and queued allocations", "wait until some have ended"),
+            true => (
+                GUEST_KEYS_PER_ACCOUNT_MAX,
+                "guest workers and queued allocations",
+                "wait until some have ended",
+            ),
             false => (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some"),
         };
         if account.is_operators() || self.keys.values().filter(is_counted).count() < max {
             return Ok(());
         }
-        refuse(format!("this account has {max} {what}, which is the limit: {remedy}"))
+        refuse(format!(
+            "this account has {max} {what}, which is the limit: {remedy}"
+        ))
     }
 
     /// Registers the key of an invited person, or of an invited node. A repeated request changes nothing.
@@ -341,13 +489,20 @@ impl AccountDirectory {
         is_guest: bool,
         stamp: WallTime,
     ) -> Changed {
-        let Some(known) = self.keys.get(&invitation).cloned() else { return refuse("this key is not an invitation") };
+        let Some(known) = self.keys.get(&invitation).cloned() else {
+            return refuse("this key is not an invitation");
+        };
         let KeyUse::Invitation { ends_at, uses_left } = known.usage else {
             return refuse("this key is not an invitation");
         };
         if let Some(other) = self.keys.get(&key) {
-            let is_repeated = other.invitation == Some(invitation) && matches!(other.usage, KeyUse::Holder { .. });
-            return if is_repeated { Ok(0) } else { refuse("this key is in use") };
+            let is_repeated = other.invitation == Some(invitation)
+                && matches!(other.usage, KeyUse::Holder { .. });
+            return if is_repeated {
+                Ok(0)
+            } else {
+                refuse("this key is in use")
+            };
         }
         if ends_at <= stamp {
             return refuse("this invitation has expired: ask for another one");
@@ -364,39 +519,70 @@ impl AccountDirectory {
         if known.is_guest && !is_guest {
             return refuse("this invitation is for a guest worker: add --guest");
         }
-        let account = if known.role == Role::Gateway { self.open_for_gateways(stamp) } else { known.account };
+        let account = if known.role == Role::Gateway {
+            self.open_for_gateways(stamp)
+        } else {
+            known.account
+        };
         self.make_room(account, is_guest, stamp)?;
-        let holder = ListedKey::new(account, known.role, KeyUse::Holder { node }, Some(invitation), stamp);
-        self.keys.insert(key, ListedKey { invitation: Some(invitation), is_guest, ..holder });
+        let holder = ListedKey::new(
+            account,
+            known.role,
+            KeyUse::Holder { node },
+            Some(invitation),
+            stamp,
+        );
+        self.keys.insert(
+            key,
+            ListedKey {
+                invitation: Some(invitation),
+                is_guest,
+                ..holder
+            },
+        );
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
     }
 
     fn holds(&self, node: NodeId) -> bool {
-        self.keys.values().any(|key| key.usage == KeyUse::Holder { node })
+        self.keys
+            .values()
+            .any(|key| key.usage == KeyUse::Holder { node })
     }
 
     /// The guest workers that have keys. Some may not have registered yet.
     pub fn guests(&self) -> impl Iterator<Item = NodeId> {
-        self.keys.values().filter(|key| key.is_guest).filter_map(|key| match key.usage {
-            KeyUse::Holder { node } => Some(node),
-            KeyUse::Invitation { .. } | KeyUse::Token { .. } | KeyUse::Revoked => None,
-        })
+        self.keys
+            .values()
+            .filter(|key| key.is_guest)
+            .filter_map(|key| match key.usage {
+                KeyUse::Holder { node } => Some(node),
+                KeyUse::Invitation { .. } | KeyUse::Token { .. } | KeyUse::Revoked => None,
+            })
     }
 
     /// True for the invitation of an allocation.
     pub(super) fn is_for_allocation(&self, key: ClientKey) -> bool {
-        self.keys.get(&key).is_some_and(|key| key.allocation.is_some())
+        self.keys
+            .get(&key)
+            .is_some_and(|key| key.allocation.is_some())
     }
 
     /// Drops the key of a guest, and the invitation of its allocation. Returns false if the node is not a guest.
     pub(super) fn drop_guest(&mut self, node: NodeId) -> bool {
         let is_own = |key: &ListedKey| key.is_guest && key.usage == KeyUse::Holder { node };
-        let Some(invitation) = self.keys.values().find(|key| is_own(key)).map(|key| key.invitation) else {
+        let Some(invitation) = self
+            .keys
+            .values()
+            .find(|key| is_own(key))
+            .map(|key| key.invitation)
+        else {
             return false;
         };
-        self.drop_keys(|id, key| is_own(key) || Some(*id) == invitation && key.is_guest && !key.is_usable());
+        self.drop_keys(|id, key| {
+            is_own(key) || Some(*id) == invitation && key.is_guest && !key.is_usable()
+        });
         self.changed(1);
         true
     }
@@ -404,7 +590,11 @@ impl AccountDirectory {
     /// Removes an account and revokes its keys, and those of its workers.
     pub(super) fn remove(&mut self, account: AccountId) -> Changed {
         if self.accounts.remove(&account).is_none() {
-            return if self.removed.contains(&account) { Ok(0) } else { refuse("no such account") };
+            return if self.removed.contains(&account) {
+                Ok(0)
+            } else {
+                refuse("no such account")
+            };
         }
         self.removed.insert(account);
         self.withdraw(|_, key| key.account == account);
@@ -413,10 +603,15 @@ impl AccountDirectory {
 
     /// Removes the matching keys from the list. The keys that they made then count as made by their makers.
     fn drop_keys(&mut self, is_dropped: impl Fn(&ClientKey, &ListedKey) -> bool) {
-        let dropped: BTreeMap<ClientKey, ListedKey> = self.keys.extract_if(.., |id, key| is_dropped(id, key)).collect();
+        let dropped: BTreeMap<ClientKey, ListedKey> = self
+            .keys
+            .extract_if(.., |id, key| is_dropped(id, key))
+            .collect();
         for key in self.keys.values_mut() {
             for _ in 0..dropped.len() {
-                let Some(maker) = key.made_by.and_then(|maker| dropped.get(&maker)) else { break };
+                let Some(maker) = key.made_by.and_then(|maker| dropped.get(&maker)) else {
+                    break;
+                };
                 key.made_by = maker.made_by;
             }
         }
@@ -425,7 +620,11 @@ impl AccountDirectory {
     /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a clear error.
     fn withdraw(&mut self, is_withdrawn: impl Fn(&ClientKey, &ListedKey) -> bool) {
         self.drop_keys(|id, key| is_withdrawn(id, key) && !key.has_holder());
-        for (_, key) in self.keys.iter_mut().filter(|(id, key)| is_withdrawn(id, key)) {
+        for (_, key) in self
+            .keys
+            .iter_mut()
+            .filter(|(id, key)| is_withdrawn(id, key))
+        {
             key.usage = KeyUse::Revoked;
         }
     }
@@ -437,7 +636,8 @@ impl AccountDirectory {
             return refuse("unknown key: see zg key list and zg token list");
         }
         let mut made = BTreeMap::<Option<ClientKey>, Vec<ClientKey>>::new();
-        let follows = |listed: &ListedKey| !listed.has_holder() || with_joined && listed.role != Role::Master;
+        let follows =
+            |listed: &ListedKey| !listed.has_holder() || with_joined && listed.role != Role::Master;
         for (id, listed) in self.keys.iter().filter(|(_, listed)| follows(listed)) {
             made.entry(listed.made_by).or_default().push(*id);
         }
@@ -453,7 +653,10 @@ impl AccountDirectory {
                 false => "all operators joined through this key: revoke the keys one by one",
             });
         }
-        let count = revoked.iter().filter(|id| self.keys[id].usage != KeyUse::Revoked).count();
+        let count = revoked
+            .iter()
+            .filter(|id| self.keys[id].usage != KeyUse::Revoked)
+            .count();
         self.withdraw(|id, _| revoked.contains(id));
         Ok(self.changed(count as u64))
     }
@@ -461,15 +664,23 @@ impl AccountDirectory {
     /// The keys with which operators have logged in.
     pub fn operator_keys(&self) -> impl Iterator<Item = &ClientKey> {
         let is_operator = |key: &ListedKey| {
-            key.account.is_operators() && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
+            key.account.is_operators()
+                && key.role == Role::Client
+                && matches!(key.usage, KeyUse::Holder { .. })
         };
-        self.keys.iter().filter(move |(_, key)| is_operator(key)).map(|(id, _)| id)
+        self.keys
+            .iter()
+            .filter(move |(_, key)| is_operator(key))
+            .map(|(id, _)| id)
     }
 
     /// The numbers of usable keys and of accounts, each with its limit.
     pub fn fill(&self) -> [(u64, u64); 2] {
         let keys = self.keys.values().filter(|key| key.is_usable()).count();
-        [(keys as u64, KEYS_MAX as u64), (u64::from(self.next_number() - 1), ACCOUNTS_MAX.into())]
+        [
+            (keys as u64, KEYS_MAX as u64),
+            (u64::from(self.next_number() - 1), ACCOUNTS_MAX.into()),
+        ]
     }
 
     /// The keys through which a key was made, nearest first.
@@ -481,15 +692,23 @@ impl AccountDirectory {
 
     /// Revokes the key of a node.
     pub(super) fn revoke_node(&mut self, node: NodeId) {
-        let keys =
-            self.keys.values_mut().filter(|key| key.usage == KeyUse::Holder { node } && key.role != Role::Client);
+        let keys = self
+            .keys
+            .values_mut()
+            .filter(|key| key.usage == KeyUse::Holder { node } && key.role != Role::Client);
         let revoked = keys.map(|key| key.usage = KeyUse::Revoked).count();
         self.changed(revoked as u64);
     }
 
     /// Sets the Unix user that runs the programs of an account. `None` restores the account's default user id.
-    pub(super) fn set_unix_user(&mut self, account: AccountId, unix_user: Option<NamedUser>) -> Changed {
-        let Some(known) = self.accounts.get_mut(&account) else { return refuse("no such account") };
+    pub(super) fn set_unix_user(
+        &mut self,
+        account: AccountId,
+        unix_user: Option<NamedUser>,
+    ) -> Changed {
+        let Some(known) = self.accounts.get_mut(&account) else {
+            return refuse("no such account");
+        };
         let has_changed = known.unix_user != unix_user;
         known.unix_user = unix_user;
         Ok(u64::from(has_changed))
@@ -515,7 +734,11 @@ impl AccountDirectory {
         let own_id = USER_ID_FIRST + known.map_or(0, |known| known.number);
         let user = known.and_then(|known| known.unix_user.as_ref());
         let user_id = user.map_or(own_id, |user| user.id);
-        JobOwner { account, user_id: Some(user_id), user_name: user.map(|user| user.name.clone()) }
+        JobOwner {
+            account,
+            user_id: Some(user_id),
+            user_name: user.map(|user| user.name.clone()),
+        }
     }
 
     /// The record of an account, or of the operators.
@@ -526,32 +749,67 @@ impl AccountDirectory {
             None => return None,
         };
         let keys = self.keys.iter().filter(|(_, key)| key.account == account);
-        let keys = keys.filter_map(|(key, known)| known.record(*key, self.origins(known))).collect();
-        let JobOwner { user_id, user_name, .. } = self.owner(account);
-        Some(AccountRecord { account, created_at, user_id: user_id?, user_name, keys, uses: Vec::new() })
+        let keys = keys
+            .filter_map(|(key, known)| known.record(*key, self.origins(known)))
+            .collect();
+        let JobOwner {
+            user_id, user_name, ..
+        } = self.owner(account);
+        Some(AccountRecord {
+            account,
+            created_at,
+            user_id: user_id?,
+            user_name,
+            keys,
+            uses: Vec::new(),
+        })
     }
 
     /// The record of the account that owns a valid access token. It lists no key other than the token's.
     pub fn token_owner(&self, key: ClientKey, now: WallTime) -> Option<AccountRecord> {
         let known = self.keys.get(&key)?;
-        let is_valid = matches!(known.usage, KeyUse::Token { ends_at, .. } if !has_ended(ends_at, now));
+        let is_valid =
+            matches!(known.usage, KeyUse::Token { ends_at, .. } if !has_ended(ends_at, now));
         let record = self.record(known.account).filter(|_| is_valid)?;
-        Some(AccountRecord { keys: known.record(key, Vec::new()).into_iter().collect(), ..record })
+        Some(AccountRecord {
+            keys: known.record(key, Vec::new()).into_iter().collect(),
+            ..record
+        })
     }
 
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
-        self.accounts.keys().filter_map(|account| self.record(*account))
+        self.accounts
+            .keys()
+            .filter_map(|account| self.record(*account))
     }
 
     /// The account that has this id in the ledger.
     pub fn of_ledger(&self, id: Name) -> Option<AccountId> {
-        self.accounts.keys().copied().find(|account| Name::of(*account) == id)
+        self.accounts
+            .keys()
+            .copied()
+            .find(|account| Name::of(*account) == id)
     }
 }
 
 impl ListedKey {
-    fn new(account: AccountId, role: Role, usage: KeyUse, made_by: Option<ClientKey>, added_at: WallTime) -> Self {
-        Self { account, role, usage, invitation: None, made_by, added_at, is_guest: false, allocation: None }
+    fn new(
+        account: AccountId,
+        role: Role,
+        usage: KeyUse,
+        made_by: Option<ClientKey>,
+        added_at: WallTime,
+    ) -> Self {
+        Self {
+            account,
+            role,
+            usage,
+            invitation: None,
+            made_by,
+            added_at,
+            is_guest: false,
+            allocation: None,
+        }
     }
 
     /// True if the key is, or was, that of a person or a node.
@@ -560,7 +818,10 @@ impl ListedKey {
     }
 
     fn is_usable(&self) -> bool {
-        !matches!(self.usage, KeyUse::Revoked | KeyUse::Invitation { uses_left: 0, .. })
+        !matches!(
+            self.usage,
+            KeyUse::Revoked | KeyUse::Invitation { uses_left: 0, .. }
+        )
     }
 
     /// `None` if the key is no longer usable.
@@ -578,12 +839,28 @@ impl ListedKey {
         };
         match &self.usage {
             KeyUse::Holder { .. } => Some(common),
-            KeyUse::Invitation { ends_at, uses_left: uses_left @ 1.. } => {
-                Some(KeyRecord { kind: KeyKind::Invitation, ends_at: Some(*ends_at), uses_left: *uses_left, ..common })
-            }
-            KeyUse::Token { scope, ends_at, note } => {
+            KeyUse::Invitation {
+                ends_at,
+                uses_left: uses_left @ 1..,
+            } => Some(KeyRecord {
+                kind: KeyKind::Invitation,
+                ends_at: Some(*ends_at),
+                uses_left: *uses_left,
+                ..common
+            }),
+            KeyUse::Token {
+                scope,
+                ends_at,
+                note,
+            } => {
                 let (scope, ends_at, note) = (*scope, *ends_at, note.clone());
-                Some(KeyRecord { kind: KeyKind::Token, scope, ends_at, note, ..common })
+                Some(KeyRecord {
+                    kind: KeyKind::Token,
+                    scope,
+                    ends_at,
+                    note,
+                    ..common
+                })
             }
             KeyUse::Invitation { .. } | KeyUse::Revoked => None,
         }

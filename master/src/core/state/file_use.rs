@@ -33,16 +33,27 @@ impl State {
     pub fn may_read(&self, file: FileId, account: AccountId) -> bool {
         let jobs = self.shared_files.get(&file);
         self.files.is_usable(file, account)
-            || jobs.is_some_and(|jobs| jobs.iter().any(|job| self.jobs[job].is_shared_with(account)))
+            || jobs.is_some_and(|jobs| {
+                jobs.iter()
+                    .any(|job| self.jobs[job].is_shared_with(account))
+            })
             || self.brings_image(account, file)
             || self.is_in_datadir(account, file)
             || self.is_in_journal(file)
     }
 
-    pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: AccountId) -> Changed<bool> {
+    pub(super) fn record_file(
+        &mut self,
+        recorded: &RecordedFile<'_>,
+        account: AccountId,
+    ) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
         // Storage nodes only report copies. Only clients and workers renew a file's time of last use.
-        if self.nodes.get(by).is_some_and(|node| node.role == Role::Storage) {
+        if self
+            .nodes
+            .get(by)
+            .is_some_and(|node| node.role == Role::Storage)
+        {
             return Ok(self.files.add_copies(file));
         }
         let is_new = self.files.store(file, parts, self.stamp)?;
@@ -51,17 +62,31 @@ impl State {
 
     pub(super) fn drop_copies(&mut self, drop: &DropFiles, files: &[FileId]) -> Changed {
         let node = drop.header.sender();
-        if self.nodes.get(&node).is_none_or(|known| known.boot != drop.boot) {
-            let detail = format!("this boot of storage node {node} is not the one that is registered");
+        if self
+            .nodes
+            .get(&node)
+            .is_none_or(|known| known.boot != drop.boot)
+        {
+            let detail =
+                format!("this boot of storage node {node} is not the one that is registered");
             return Err(RequestOutcome::refused(detail));
         }
         self.files.drop_copies(node, files, drop.are_lost)
     }
 
-    pub(super) fn pin(&mut self, file: FileId, step: &PinStep, account: AccountId) -> Changed<bool> {
+    pub(super) fn pin(
+        &mut self,
+        file: FileId,
+        step: &PinStep,
+        account: AccountId,
+    ) -> Changed<bool> {
         match step {
             PinStep::Pin { seconds, name } => {
-                let until = WallTime(self.stamp.0.saturating_add(seconds.saturating_mul(1_000_000)));
+                let until = WallTime(
+                    self.stamp
+                        .0
+                        .saturating_add(seconds.saturating_mul(1_000_000)),
+                );
                 self.files.pin(file, account, name.as_deref(), until)?;
             }
             PinStep::Unpin => self.files.unpin(file, account, self.stamp)?,
@@ -76,7 +101,11 @@ impl State {
 
     /// Keeps the file until the job is deleted.
     pub(super) fn keep_for(&mut self, job: JobId, file: FileId) {
-        if self.jobs.get_mut(&job).is_some_and(|job| job.files.insert(file)) {
+        if self
+            .jobs
+            .get_mut(&job)
+            .is_some_and(|job| job.files.insert(file))
+        {
             self.files.need(file);
             self.show_files(job, [file]);
         }
@@ -84,7 +113,9 @@ impl State {
 
     /// Releases the job's references to these files.
     pub(super) fn release_files(&mut self, id: JobId, files: &[FileId]) {
-        files.iter().for_each(|file| self.files.release(*file, self.stamp));
+        files
+            .iter()
+            .for_each(|file| self.files.release(*file, self.stamp));
         let job = &self.jobs[&id];
         if !job.shared_with.is_empty() && !files.is_empty() {
             let references = job.references();

@@ -92,14 +92,23 @@ impl TrackedFile {
     fn hold_for(&mut self, account: AccountId) -> &mut FileHold {
         let position = self.holders.partition_point(|hold| hold.account < account);
         if self.hold_of(account).is_none() {
-            self.holders.insert(position, FileHold { account, ..FileHold::default() });
+            self.holders.insert(
+                position,
+                FileHold {
+                    account,
+                    ..FileHold::default()
+                },
+            );
         }
         &mut self.holders[position]
     }
 
     /// The end of the last pin.
     fn pinned_until(&self) -> Option<WallTime> {
-        self.holders.iter().filter_map(|hold| hold.pinned_until).max()
+        self.holders
+            .iter()
+            .filter_map(|hold| hold.pinned_until)
+            .max()
     }
 
     /// True if the stored file has the same content.
@@ -118,13 +127,18 @@ impl TrackedFile {
 
     /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
-        (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until().unwrap_or_default()))
+        (self.needed_by == 0 && !self.is_condemned)
+            .then(|| self.wanted_at.max(self.pinned_until().unwrap_or_default()))
     }
 
     /// True if the file has too few copies, not counting those on drained nodes. False if it is condemned, or has no
     /// copy left to copy from.
     fn is_short(&self, leaving: &BTreeSet<NodeId>, copies_wanted: usize) -> bool {
-        let staying = self.copies.iter().filter(|node| !leaving.contains(node)).count();
+        let staying = self
+            .copies
+            .iter()
+            .filter(|node| !leaving.contains(node))
+            .count();
         !self.is_condemned && !self.copies.is_empty() && staying < copies_wanted
     }
 }
@@ -174,12 +188,16 @@ impl FileTable {
 
     /// True if a storage node has the file, even if it is being deleted.
     pub fn is_at(&self, id: FileId, node: NodeId) -> bool {
-        self.by_id.get(&id).is_some_and(|file| file.copies.contains(&node))
+        self.by_id
+            .get(&id)
+            .is_some_and(|file| file.copies.contains(&node))
     }
 
     /// All files after `after`, including those that are being deleted.
     pub fn all_after(&self, after: FileId) -> impl Iterator<Item = (FileId, &TrackedFile)> {
-        self.by_id.range((Bound::Excluded(after), Bound::Unbounded)).map(|(id, file)| (*id, file))
+        self.by_id
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .map(|(id, file)| (*id, file))
     }
 
     /// Sets the required copies of each file.
@@ -192,12 +210,21 @@ impl FileTable {
 
     fn find_short(&mut self) {
         let is_short = |file: &TrackedFile| file.is_short(&self.leaving, self.copies_wanted);
-        self.short = self.by_id.iter().filter(|(_, file)| is_short(file)).map(|(id, _)| *id).collect();
+        self.short = self
+            .by_id
+            .iter()
+            .filter(|(_, file)| is_short(file))
+            .map(|(id, _)| *id)
+            .collect();
     }
 
     /// Sets whether a storage node is drained.
     pub fn set_leaving(&mut self, node: NodeId, is_leaving: bool) {
-        let is_new = if is_leaving { self.leaving.insert(node) } else { self.leaving.remove(&node) };
+        let is_new = if is_leaving {
+            self.leaving.insert(node)
+        } else {
+            self.leaving.remove(&node)
+        };
         if is_new {
             self.find_short();
         }
@@ -205,14 +232,21 @@ impl FileTable {
 
     /// Number of files that only this node has.
     pub fn count_only_at(&self, node: NodeId) -> usize {
-        self.by_id.values().filter(|file| !file.is_condemned && file.copies[..] == [node]).count()
+        self.by_id
+            .values()
+            .filter(|file| !file.is_condemned && file.copies[..] == [node])
+            .count()
     }
 
     /// Removes a storage node with all its copies.
     pub fn forget_node(&mut self, node: NodeId) {
-        let held = self.by_id.iter().filter(|(_, file)| file.copies.contains(&node));
+        let held = self
+            .by_id
+            .iter()
+            .filter(|(_, file)| file.copies.contains(&node));
         let held: Vec<FileId> = held.map(|(id, _)| *id).collect();
-        self.drop_copies(node, &held, true).expect("lost copies can always be removed");
+        self.drop_copies(node, &held, true)
+            .expect("lost copies can always be removed");
         self.set_leaving(node, false);
         self.gone.insert(node);
     }
@@ -220,19 +254,33 @@ impl FileTable {
     /// The file, and the trees that list it.
     pub fn with_trees(&self, id: FileId) -> BTreeSet<FileId> {
         let lists_it = |(_, tree): &(&FileId, &TrackedFile)| tree.parts.binary_search(&id).is_ok();
-        self.by_id.iter().filter(lists_it).map(|(tree, _)| *tree).chain([id]).collect()
+        self.by_id
+            .iter()
+            .filter(lists_it)
+            .map(|(tree, _)| *tree)
+            .chain([id])
+            .collect()
     }
 
     /// True if the tree lists the file.
     pub fn has_part(&self, tree: FileId, part: FileId) -> bool {
-        self.get(tree).is_some_and(|tree| tree.parts.binary_search(&part).is_ok())
+        self.get(tree)
+            .is_some_and(|tree| tree.parts.binary_search(&part).is_ok())
     }
 
     /// The record that an account sees, with its own name and pin. Operators see those of others if they have none.
     pub fn record(&self, id: FileId, account: AccountId) -> Option<FileRecord> {
         let file = self.get(id)?;
-        let seen = || file.holders.iter().filter(|hold| account.is_operators() || hold.account == account);
-        let parts = file.parts.iter().filter_map(|part| self.get(*part)).map(|part| part.length);
+        let seen = || {
+            file.holders
+                .iter()
+                .filter(|hold| account.is_operators() || hold.account == account)
+        };
+        let parts = file
+            .parts
+            .iter()
+            .filter_map(|part| self.get(*part))
+            .map(|part| part.length);
         Some(FileRecord {
             file: id,
             hash: file.hash,
@@ -242,24 +290,40 @@ impl FileTable {
             stored_at: file.stored_at,
             needed_by: file.needed_by,
             pinned_until: seen().filter_map(|hold| hold.pinned_until).max(),
-            name: seen().map(|hold| &hold.name).find(|name| !name.is_empty()).cloned().unwrap_or_default(),
-            parts_length: (file.class == FileClass::Tree).then(|| parts.fold(0, u64::saturating_add)),
+            name: seen()
+                .map(|hold| &hold.name)
+                .find(|name| !name.is_empty())
+                .cloned()
+                .unwrap_or_default(),
+            parts_length: (file.class == FileClass::Tree)
+                .then(|| parts.fold(0, u64::saturating_add)),
         })
     }
 
     /// Records an uploaded file, and restores it if it was being deleted. `parts` are the files that a tree contains.
     /// Returns false if nothing new was recorded. If the uuid belongs to other content, the first content stays.
     pub fn store(&mut self, file: &StoredFile, parts: &[FileId], stamp: WallTime) -> Changed<bool> {
-        let StoredFile { file: id, hash, length, class, .. } = *file;
+        let StoredFile {
+            file: id,
+            hash,
+            length,
+            class,
+            ..
+        } = *file;
         let known = self.by_id.get(&id);
         if let Some(TrackedFile { hash, length, .. }) = known.filter(|known| !known.is_same(file)) {
             let detail = format!("file {id} is known with hash {hash} and {length} bytes");
             return Err(RequestOutcome::ExistsDifferent { detail });
         }
         let listed = known.map_or(&[][..], |known| &known.parts);
-        let new_parts = parts.iter().filter(|part| listed.binary_search(part).is_err());
+        let new_parts = parts
+            .iter()
+            .filter(|part| listed.binary_search(part).is_err());
         let new_parts: BTreeSet<FileId> = new_parts.copied().collect();
-        if let Some(missing) = new_parts.iter().find(|part| **part == id || self.get(**part).is_none()) {
+        if let Some(missing) = new_parts
+            .iter()
+            .find(|part| **part == id || self.get(**part).is_none())
+        {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
         let is_new = known.is_none();
@@ -267,7 +331,17 @@ impl FileTable {
             self.last_number += 1;
             let number = self.last_number;
             self.by_number.insert(number, id);
-            self.insert(id, TrackedFile { number, hash, length, class, stored_at: stamp, ..TrackedFile::default() });
+            self.insert(
+                id,
+                TrackedFile {
+                    number,
+                    hash,
+                    length,
+                    class,
+                    stored_at: stamp,
+                    ..TrackedFile::default()
+                },
+            );
         }
         new_parts.iter().for_each(|part| self.need(*part));
         let copies = self.add_copies(file);
@@ -288,15 +362,24 @@ impl FileTable {
     pub fn is_stored(&self, file: &StoredFile, parts: &[FileId], since: WallTime) -> bool {
         self.get(file.file).is_some_and(|known| {
             known.is_same(file)
-                && file.receipts.iter().all(|receipt| known.copies.contains(&receipt.node))
-                && parts.iter().all(|part| known.parts.binary_search(part).is_ok())
+                && file
+                    .receipts
+                    .iter()
+                    .all(|receipt| known.copies.contains(&receipt.node))
+                && parts
+                    .iter()
+                    .all(|part| known.parts.binary_search(part).is_ok())
                 && known.idle_since().is_none_or(|idle| idle >= since)
         })
     }
 
     /// Records additional copies of an existing file. Returns false if there are none.
     pub fn add_copies(&mut self, file: &StoredFile) -> bool {
-        if !self.by_id.get(&file.file).is_some_and(|known| known.is_same(file)) {
+        if !self
+            .by_id
+            .get(&file.file)
+            .is_some_and(|known| known.is_same(file))
+        {
             return false;
         }
         let nodes = file.receipts.iter().map(|receipt| receipt.node);
@@ -312,7 +395,10 @@ impl FileTable {
     /// Removes a reference to the file, at the given time.
     pub fn release(&mut self, id: FileId, since: WallTime) {
         self.change(id, |file| {
-            file.needed_by = file.needed_by.checked_sub(1).expect("every release follows a need");
+            file.needed_by = file
+                .needed_by
+                .checked_sub(1)
+                .expect("every release follows a need");
             file.wanted_at = file.wanted_at.max(since);
         });
     }
@@ -320,7 +406,11 @@ impl FileTable {
     /// Condemns files that have been unused since `before`, up to a limit. Returns their number.
     pub fn condemn_idle(&mut self, before: WallTime, stamp: WallTime) -> u64 {
         let mut condemned = 0;
-        while let Some((_, id)) = self.idle.first().copied().filter(|(since, _)| *since <= before)
+        while let Some((_, id)) = self
+            .idle
+            .first()
+            .copied()
+            .filter(|(since, _)| *since <= before)
             && condemned < CONDEMNED_AT_ONCE_MAX
         {
             self.condemn(id, stamp);
@@ -344,7 +434,10 @@ impl FileTable {
     /// files. If any file is still in use, nothing is removed. Instead, the node is recorded as having a copy of each
     /// file in use, because the log may have lacked these copies.
     pub fn drop_copies(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
-        let kept = files.iter().copied().filter(|id| !are_lost && self.get(*id).is_some());
+        let kept = files
+            .iter()
+            .copied()
+            .filter(|id| !are_lost && self.get(*id).is_some());
         let kept: Vec<FileId> = kept.collect();
         if let Some(first) = kept.first() {
             for id in &kept {
@@ -360,7 +453,11 @@ impl FileTable {
     }
 
     fn forget_if_gone(&mut self, id: FileId) {
-        if self.by_id.get(&id).is_some_and(|file| file.is_condemned && file.copies.is_empty()) {
+        if self
+            .by_id
+            .get(&id)
+            .is_some_and(|file| file.is_condemned && file.copies.is_empty())
+        {
             let file = self.by_id.remove(&id).expect("the file exists");
             self.note(id, &file, false);
             self.by_number.remove(&file.number);
@@ -368,8 +465,15 @@ impl FileTable {
     }
 
     /// Keeps a file for an account at least until `until`, even if unused, and gives it a name.
-    pub fn pin(&mut self, id: FileId, account: AccountId, name: Option<&[u8]>, until: WallTime) -> Changed<()> {
-        self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
+    pub fn pin(
+        &mut self,
+        id: FileId,
+        account: AccountId,
+        name: Option<&[u8]>,
+        until: WallTime,
+    ) -> Changed<()> {
+        self.get(id)
+            .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
             let hold = file.hold_for(account);
             hold.pinned_until = hold.pinned_until.max(Some(until));
@@ -382,10 +486,16 @@ impl FileTable {
 
     /// Makes the pins that last beyond `from` longer by the time from then until `to`.
     pub fn extend_pins(&mut self, from: WallTime, to: WallTime) {
-        let pinned = self.by_id.iter().filter(|(_, file)| file.pinned_until() > Some(from));
+        let pinned = self
+            .by_id
+            .iter()
+            .filter(|(_, file)| file.pinned_until() > Some(from));
         for id in pinned.map(|(id, _)| *id).collect::<Vec<FileId>>() {
             self.change(id, |file| {
-                let ends = file.holders.iter_mut().filter_map(|hold| hold.pinned_until.as_mut());
+                let ends = file
+                    .holders
+                    .iter_mut()
+                    .filter_map(|hold| hold.pinned_until.as_mut());
                 for end in ends.filter(|end| **end > from) {
                     end.0 = end.0.saturating_add(to.0 - from.0);
                 }
@@ -395,10 +505,15 @@ impl FileTable {
 
     /// Removes an account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
     pub fn unpin(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> Changed<()> {
-        self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
+        self.get(id)
+            .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
             let is_for_all = account.is_operators() && file.hold_of(account).is_none();
-            for hold in file.holders.iter_mut().filter(|hold| is_for_all || hold.account == account) {
+            for hold in file
+                .holders
+                .iter_mut()
+                .filter(|hold| is_for_all || hold.account == account)
+            {
                 hold.pinned_until = None;
             }
             file.wanted_at = file.wanted_at.max(stamp);
@@ -408,14 +523,18 @@ impl FileTable {
 
     /// Adds an account to the holders of the file. Returns false if it was a holder already.
     pub fn hold(&mut self, id: FileId, account: AccountId) -> bool {
-        let is_new = self.by_id.get(&id).is_some_and(|file| file.hold_of(account).is_none());
+        let is_new = self
+            .by_id
+            .get(&id)
+            .is_some_and(|file| file.hold_of(account).is_none());
         self.change(id, |file| file.hold_for(account).account);
         is_new
     }
 
     /// True if the account is among the holders of a file that is not being deleted.
     pub fn has_hold(&self, id: FileId, account: AccountId) -> bool {
-        self.get(id).is_some_and(|file| file.hold_of(account).is_some())
+        self.get(id)
+            .is_some_and(|file| file.hold_of(account).is_some())
     }
 
     pub fn tally(&self, account: AccountId) -> FileTally {
@@ -434,11 +553,17 @@ impl FileTable {
 
     /// Gives all files of an account to another one.
     pub fn give(&mut self, from: AccountId, to: AccountId) {
-        let held = self.by_id.iter().filter(|(_, file)| file.hold_of(from).is_some());
+        let held = self
+            .by_id
+            .iter()
+            .filter(|(_, file)| file.hold_of(from).is_some());
         for id in held.map(|(id, _)| *id).collect::<Vec<FileId>>() {
             self.change(id, |file| {
-                let given =
-                    file.holders.extract_if(.., |hold| hold.account == from).next().expect("it was found above");
+                let given = file
+                    .holders
+                    .extract_if(.., |hold| hold.account == from)
+                    .next()
+                    .expect("it was found above");
                 let hold = file.hold_for(to);
                 hold.pinned_until = hold.pinned_until.max(given.pinned_until);
                 if hold.name.is_empty() {
@@ -463,9 +588,12 @@ impl FileTable {
 
     /// Removes all pins, and condemns the file if it is not referenced. Returns whether it was condemned.
     pub fn remove(&mut self, id: FileId, stamp: WallTime) -> Changed<bool> {
-        self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
+        self.get(id)
+            .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            file.holders.iter_mut().for_each(|hold| hold.pinned_until = None);
+            file.holders
+                .iter_mut()
+                .for_each(|hold| hold.pinned_until = None);
             file.wanted_at = file.wanted_at.max(stamp);
         });
         let is_idle = self.by_id[&id].idle_since().is_some();
@@ -499,18 +627,34 @@ impl FileTable {
     /// Adds the file to, or removes it from, the sets and tallies that apply to it.
     fn note(&mut self, id: FileId, file: &TrackedFile, is_added: bool) {
         if file.is_short(&self.leaving, self.copies_wanted) {
-            let _ = if is_added { self.short.insert(id) } else { self.short.remove(&id) };
+            let _ = if is_added {
+                self.short.insert(id)
+            } else {
+                self.short.remove(&id)
+            };
         }
         if file.copies.is_empty() && !file.is_condemned {
-            let _ = if is_added { self.lost.insert(id) } else { self.lost.remove(&id) };
+            let _ = if is_added {
+                self.lost.insert(id)
+            } else {
+                self.lost.remove(&id)
+            };
         }
         if file.is_condemned && file.is_removed {
-            let _ = if is_added { self.removed.insert(id) } else { self.removed.remove(&id) };
+            let _ = if is_added {
+                self.removed.insert(id)
+            } else {
+                self.removed.remove(&id)
+            };
         }
         for FileHold { account, .. } in file.holders.iter().filter(|_| !file.is_condemned) {
             let tally = self.tallies.entry(*account).or_default();
             // Lengths come from receipts, so no sum of real files wraps around.
-            let step = if is_added { u64::wrapping_add } else { u64::wrapping_sub };
+            let step = if is_added {
+                u64::wrapping_add
+            } else {
+                u64::wrapping_sub
+            };
             tally.stored = step(tally.stored, file.length);
             tally.state = step(tally.state, state_bytes_of_file(file.parts.len()));
             if tally.state == 0 {
@@ -518,7 +662,11 @@ impl FileTable {
             }
         }
         if let Some(since) = file.idle_since() {
-            let _ = if is_added { self.idle.insert((since, id)) } else { self.idle.remove(&(since, id)) };
+            let _ = if is_added {
+                self.idle.insert((since, id))
+            } else {
+                self.idle.remove(&(since, id))
+            };
         }
     }
 
@@ -529,13 +677,24 @@ impl FileTable {
             let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
                 && file.copies.is_sorted()
                 && file.parts.is_sorted_by(|a, b| a < b);
-            let is_half_deleted = file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty());
-            require(is_in_order && !is_half_deleted, "the copies or parts of a file are inconsistent")?;
+            let is_half_deleted =
+                file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty());
+            require(
+                is_in_order && !is_half_deleted,
+                "the copies or parts of a file are inconsistent",
+            )?;
             let is_new = self.by_number.insert(file.number, id).is_none();
-            require(is_new && file.number <= self.last_number, "two files have the same number")?;
+            require(
+                is_new && file.number <= self.last_number,
+                "two files have the same number",
+            )?;
             self.insert(id, file);
         }
-        let parts: Vec<FileId> = self.by_id.values().flat_map(|file| file.parts.iter().copied()).collect();
+        let parts: Vec<FileId> = self
+            .by_id
+            .values()
+            .flat_map(|file| file.parts.iter().copied())
+            .collect();
         for part in parts {
             require(self.get(part).is_some(), "a tree contains an unknown file")?;
             self.need(part);
@@ -546,22 +705,56 @@ impl FileTable {
     /// Panics if the table is inconsistent. `needs` contains every reference from jobs and the ledger.
     pub fn check_invariants(&self, needs: impl Iterator<Item = FileId>) {
         let mut needed: BTreeMap<FileId, u64> = BTreeMap::new();
-        let parts = self.by_id.values().flat_map(|file| file.parts.iter().copied());
-        needs.chain(parts).for_each(|file| *needed.entry(file).or_default() += 1);
-        assert!(needed.keys().all(|file| self.get(*file).is_some()), "referenced files exist and are not condemned");
+        let parts = self
+            .by_id
+            .values()
+            .flat_map(|file| file.parts.iter().copied());
+        needs
+            .chain(parts)
+            .for_each(|file| *needed.entry(file).or_default() += 1);
+        assert!(
+            needed.keys().all(|file| self.get(*file).is_some()),
+            "referenced files exist and are not condemned"
+        );
         let (leaving, copies_wanted) = (self.leaving.clone(), self.copies_wanted);
-        let mut again = Self { leaving, copies_wanted, ..Self::default() };
+        let mut again = Self {
+            leaving,
+            copies_wanted,
+            ..Self::default()
+        };
         for (id, file) in &self.by_id {
-            assert_eq!(needed.get(id).copied().unwrap_or(0), file.needed_by, "references to {id} are counted");
-            assert_eq!(self.by_number.get(&file.number), Some(id), "{id} is listed under its number");
+            assert_eq!(
+                needed.get(id).copied().unwrap_or(0),
+                file.needed_by,
+                "references to {id} are counted"
+            );
+            assert_eq!(
+                self.by_number.get(&file.number),
+                Some(id),
+                "{id} is listed under its number"
+            );
             assert!(
                 !file.is_condemned || (file.parts.is_empty() && !file.copies.is_empty()),
                 "condemned file {id} has copies and no parts"
             );
             again.note(*id, file, true);
         }
-        assert_eq!(self.by_number.len(), self.by_id.len(), "every file has its own number");
-        let sets = |files: &Self| (files.short.clone(), files.lost.clone(), files.removed.clone(), files.idle.clone());
-        assert!(sets(&again) == sets(self) && again.tallies == self.tallies, "the sets and tallies match the files");
+        assert_eq!(
+            self.by_number.len(),
+            self.by_id.len(),
+            "every file has its own number"
+        );
+        let sets = |files: &Self| {
+            (
+                files.short.clone(),
+                files.lost.clone(),
+                files.removed.clone(),
+                files.idle.clone(),
+            )
+        };
+        assert!(
+            sets(&again) == sets(self) && again.tallies == self.tallies,
+            "the sets and tallies match the files"
+        );
     }
 }

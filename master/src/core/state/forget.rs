@@ -51,7 +51,11 @@ fn is_timed(job: JobId) -> bool {
 impl DeletedJobs {
     /// True if the account's horizon covers the uuid. Only valid for jobs that are not in the state.
     pub fn is_too_old(&self, job: JobId, account: AccountId) -> bool {
-        is_timed(job) && self.by_account.get(&account).is_some_and(|own| job <= own.horizon)
+        is_timed(job)
+            && self
+                .by_account
+                .get(&account)
+                .is_some_and(|own| job <= own.horizon)
     }
 
     /// True if the uuid of the deleted job is still remembered.
@@ -62,12 +66,23 @@ impl DeletedJobs {
     pub(super) fn insert(&mut self, job: JobId, account: AccountId) {
         let own = self.by_account.entry(account).or_default();
         if self.all.insert(job) {
-            let _ = if is_timed(job) { own.timed.insert(job) } else { own.others.insert(job) };
+            let _ = if is_timed(job) {
+                own.timed.insert(job)
+            } else {
+                own.others.insert(job)
+            };
         }
         if self.all.len() > FORGOTTEN_MAX {
-            let most = self.by_account.values_mut().max_by_key(|own| own.timed.len() + own.others.len());
+            let most = self
+                .by_account
+                .values_mut()
+                .max_by_key(|own| own.timed.len() + own.others.len());
             let most = most.expect("an account has them");
-            let set = if most.timed.len() >= most.others.len() { &mut most.timed } else { &mut most.others };
+            let set = if most.timed.len() >= most.others.len() {
+                &mut most.timed
+            } else {
+                &mut most.others
+            };
             let oldest = set.pop_first().expect("the set is not empty");
             if is_timed(oldest) {
                 most.horizon = most.horizon.max(oldest);
@@ -93,20 +108,31 @@ impl State {
         if self.is_forgotten(id) {
             return Ok(0);
         }
-        let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let job = self
+            .jobs
+            .get(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
         if job.is_live() {
             let detail = format!("job {} has not ended: cancel it first", job.number);
             return Err(RequestOutcome::refused(detail));
         }
         if job.is_hidden {
-            let detail = format!("job {} is a copy that is still being compared: wait for its original", job.number);
+            let detail = format!(
+                "job {} is a copy that is still being compared: wait for its original",
+                job.number
+            );
             return Err(RequestOutcome::refused(detail));
         }
-        if let Some(user) =
-            self.jobs_live.iter().map(|live| &self.jobs[live]).find(|live| live.settings.uses.contains(&id))
+        if let Some(user) = self
+            .jobs_live
+            .iter()
+            .map(|live| &self.jobs[live])
+            .find(|live| live.settings.uses.contains(&id))
         {
-            let detail =
-                format!("job {} uses the results of job {}: wait for it, or cancel it", user.number, job.number);
+            let detail = format!(
+                "job {} uses the results of job {}: wait for it, or cancel it",
+                user.number, job.number
+            );
             return Err(RequestOutcome::refused(detail));
         }
         let job = self.jobs.remove(&id).expect("the job exists");
@@ -117,7 +143,9 @@ impl State {
         self.with_remains.remove(&(job.ended_at(), id));
         self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
-        job.references().iter().for_each(|file| self.files.release(*file, self.stamp));
+        job.references()
+            .iter()
+            .for_each(|file| self.files.release(*file, self.stamp));
         // No client submits a copy, so its uuid need not be remembered.
         if job.settings.copy.is_none() {
             self.forgotten.insert(id, job.owner);
@@ -128,7 +156,10 @@ impl State {
 
     /// Deletes an ended job at a user's request, together with the results that nothing else uses.
     pub(super) fn forget_now(&mut self, id: JobId) -> Changed {
-        let made = self.jobs.get(&id).map_or(Vec::new(), AcceptedJob::references);
+        let made = self
+            .jobs
+            .get(&id)
+            .map_or(Vec::new(), AcceptedJob::references);
         let changed = self.forget(id)?;
         self.delete_unused(made);
         Ok(changed)
@@ -138,19 +169,28 @@ impl State {
     fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
         for file in files {
             let is_unused = |known: &TrackedFile| {
-                known.class != FileClass::Input && known.idle_since().is_some_and(|since| since <= self.stamp)
+                known.class != FileClass::Input
+                    && known.idle_since().is_some_and(|since| since <= self.stamp)
             };
             if self.files.get(file).is_some_and(is_unused) {
-                self.files.remove(file, self.stamp).expect("the file exists");
+                self.files
+                    .remove(file, self.stamp)
+                    .expect("the file exists");
             }
         }
     }
 
     /// Deletes old jobs and condemns unused files.
     pub(super) fn expire(&mut self, expiry: Expiry) -> Changed {
-        let used: BTreeSet<JobId> =
-            self.jobs_live.iter().flat_map(|job| self.jobs[job].settings.uses.clone()).collect();
-        let old = self.jobs_ended.iter().take_while(|(ended_at, _)| *ended_at <= expiry.jobs_before);
+        let used: BTreeSet<JobId> = self
+            .jobs_live
+            .iter()
+            .flat_map(|job| self.jobs[job].settings.uses.clone())
+            .collect();
+        let old = self
+            .jobs_ended
+            .iter()
+            .take_while(|(ended_at, _)| *ended_at <= expiry.jobs_before);
         let old = old.filter(|(_, job)| !used.contains(job) && !self.jobs[job].is_hidden);
         let mut files = 0;
         let is_little = |job: &JobId| {
@@ -158,7 +198,11 @@ impl State {
             files += self.jobs[job].files.len();
             is_little
         };
-        let old: Vec<JobId> = old.take(EXPIRED_AT_ONCE_MAX).map(|(_, job)| *job).take_while(is_little).collect();
+        let old: Vec<JobId> = old
+            .take(EXPIRED_AT_ONCE_MAX)
+            .map(|(_, job)| *job)
+            .take_while(is_little)
+            .collect();
         for job in &old {
             self.forget(*job)?;
         }
@@ -168,19 +212,31 @@ impl State {
 
     /// Jobs that ended before this time and still have remains.
     pub fn jobs_with_remains(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
-        self.with_remains.iter().take_while(move |(ended_at, _)| *ended_at <= before).map(|(_, job)| *job)
+        self.with_remains
+            .iter()
+            .take_while(move |(ended_at, _)| *ended_at <= before)
+            .map(|(_, job)| *job)
     }
 
     /// Updates `with_remains` after a job has ended, or its remains have changed.
     pub(super) fn note_remains(&mut self, id: JobId) {
         let job = &self.jobs[&id];
-        let Some(key) = job.finished_at.map(|ended_at| (ended_at, id)) else { return };
-        let _ = if job.remains.is_empty() { self.with_remains.remove(&key) } else { self.with_remains.insert(key) };
+        let Some(key) = job.finished_at.map(|ended_at| (ended_at, id)) else {
+            return;
+        };
+        let _ = if job.remains.is_empty() {
+            self.with_remains.remove(&key)
+        } else {
+            self.with_remains.insert(key)
+        };
     }
 
     /// Deletes the remains of jobs that ended before this time.
     fn drop_remains(&mut self, before: WallTime) -> u64 {
-        let jobs: Vec<JobId> = self.jobs_with_remains(before).take(EXPIRED_AT_ONCE_MAX).collect();
+        let jobs: Vec<JobId> = self
+            .jobs_with_remains(before)
+            .take(EXPIRED_AT_ONCE_MAX)
+            .collect();
         for job in &jobs {
             let remains = std::mem::take(&mut self.jobs.get_mut(job).expect("found above").remains);
             let files: Vec<FileId> = remains.files.into_iter().collect();
@@ -198,9 +254,16 @@ impl State {
 
     /// Refuses a new job or graph that may be a delayed repetition of a deleted one.
     pub(super) fn check_age(&self, job: JobId, owner: AccountId) -> Changed<()> {
-        let detail =
-            || format!("job {job} has ended and was forgotten, or its uuid is too old; submit it as a new job");
-        if self.forgotten.is_too_old(job, owner) { Err(RequestOutcome::refused(detail())) } else { Ok(()) }
+        let detail = || {
+            format!(
+                "job {job} has ended and was forgotten, or its uuid is too old; submit it as a new job"
+            )
+        };
+        if self.forgotten.is_too_old(job, owner) {
+            Err(RequestOutcome::refused(detail()))
+        } else {
+            Ok(())
+        }
     }
 }
 

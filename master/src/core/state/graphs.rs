@@ -49,17 +49,25 @@ impl State {
         owner: AccountId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
-        if let Some(outcome) = self.known_graph(graph).or_else(|| self.check_age(graph.graph, owner).err()) {
+        if let Some(outcome) = self
+            .known_graph(graph)
+            .or_else(|| self.check_age(graph.graph, owner).err())
+        {
             return outcome;
         }
         let submits = graph.submits();
         let mut earlier: BTreeMap<JobId, &Submit<'_>> = BTreeMap::new();
         for submit in &submits {
             if submit.job == graph.graph {
-                let detail = format!("the graph and one of its jobs have the same uuid {}", submit.job);
+                let detail = format!(
+                    "the graph and one of its jobs have the same uuid {}",
+                    submit.job
+                );
                 return RequestOutcome::ExistsDifferent { detail };
             }
-            if self.known_job(submit.job, submit.frame).is_some() || earlier.contains_key(&submit.job) {
+            if self.known_job(submit.job, submit.frame).is_some()
+                || earlier.contains_key(&submit.job)
+            {
                 let detail = format!("job {} of the graph was submitted before", submit.job);
                 return RequestOutcome::ExistsDifferent { detail };
             }
@@ -97,15 +105,26 @@ impl State {
         for submit in &submits {
             self.add_redundant_copies(submit.job, applied);
         }
-        RequestOutcome::Accepted { job: id, number, index: self.index }
+        RequestOutcome::Accepted {
+            job: id,
+            number,
+            index: self.index,
+        }
     }
 
     /// The outcome of a request whose uuid is in use, or belonged to a deleted graph. `None` if the uuid is new.
     pub fn known_graph(&self, graph: &SubmittedGraph<'_>) -> Option<RequestOutcome> {
         let id = graph.graph;
-        let known = self.graphs.get(&id).filter(|known| known.hash == graph.hash());
+        let known = self
+            .graphs
+            .get(&id)
+            .filter(|known| known.hash == graph.hash());
         if let Some(JobGraph { number, index, .. }) = known {
-            return Some(RequestOutcome::Accepted { job: id, number: *number, index: *index });
+            return Some(RequestOutcome::Accepted {
+                job: id,
+                number: *number,
+                index: *index,
+            });
         }
         if self.is_forgotten(id) {
             let detail = format!("graph {id} has ended and was forgotten; submit it as a new one");
@@ -120,18 +139,27 @@ impl State {
     pub fn graph_of(&self, job: &AcceptedJob) -> Option<&JobGraph> {
         // A graph's jobs directly follow its number, so the last graph before the job is the only candidate.
         let before = self.graph_numbers.range(..job.number).next_back()?;
-        self.graphs.get(before.1).filter(|graph| job.number <= graph.last_number())
+        self.graphs
+            .get(before.1)
+            .filter(|graph| job.number <= graph.last_number())
     }
 
     /// The jobs of a graph that were not deleted, in order.
     pub fn jobs_of(&self, graph: &JobGraph) -> impl Iterator<Item = &AcceptedJob> {
         let numbers = graph.number.saturating_add(1)..=graph.last_number();
-        self.jobs_by_number.range(numbers).filter_map(|(_, job)| self.jobs.get(job))
+        self.jobs_by_number
+            .range(numbers)
+            .filter_map(|(_, job)| self.jobs.get(job))
     }
 
     /// Deletes the graph of a deleted job, if the graph has no other jobs left.
     pub(super) fn forget_graph(&mut self, job: &AcceptedJob) {
-        let Some(graph) = self.graph_of(job).filter(|graph| self.jobs_of(graph).next().is_none()) else { return };
+        let Some(graph) = self
+            .graph_of(job)
+            .filter(|graph| self.jobs_of(graph).next().is_none())
+        else {
+            return;
+        };
         let (id, number) = (graph.graph, graph.number);
         self.graphs.remove(&id);
         self.graph_numbers.remove(&number);
@@ -152,11 +180,21 @@ impl State {
             let counts = counts(job);
             all = all.plus(&counts);
             let is_for_failure = || {
-                let mut after = job.settings.after.iter().filter(|after| after.kind == DependencyKind::Fail);
-                after.any(|after| self.jobs.get(&after.job).is_some_and(|parent| Some(parent.number) == job.unmet))
+                let mut after = job
+                    .settings
+                    .after
+                    .iter()
+                    .filter(|after| after.kind == DependencyKind::Fail);
+                after.any(|after| {
+                    self.jobs
+                        .get(&after.job)
+                        .is_some_and(|parent| Some(parent.number) == job.unmet)
+                })
             };
             let is_unneeded = counts.aborted == counts.total()
-                && job.unmet.is_some_and(|unmet| unneeded.binary_search(&unmet).is_ok() || is_for_failure());
+                && job.unmet.is_some_and(|unmet| {
+                    unneeded.binary_search(&unmet).is_ok() || is_for_failure()
+                });
             if is_unneeded {
                 unneeded.push(job.number);
             } else {

@@ -14,46 +14,80 @@ impl State {
         let (name, key) = ledger.offered_key(command)?;
         let (own, is_first_key) = match self.caller(sender) {
             Caller::Operator => (ledger::OPERATOR_ACCOUNT.parse().ok()?, false),
-            Caller::Account(account) if account != gateway_account() => {
-                (Name::of(account), ledger.account(name).is_none_or(|account| !account.has_had_key))
+            Caller::Account(account) if account != gateway_account() => (
+                Name::of(account),
+                ledger
+                    .account(name)
+                    .is_none_or(|account| !account.has_had_key),
+            ),
+            Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => {
+                return None;
             }
-            Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => return None,
         };
         // A token that may submit jobs must not get the money of a person who has had a key.
-        (name == own && (self.directory.scope(sender) == Scope::Admin || is_first_key)).then_some((name, key))
+        (name == own && (self.directory.scope(sender) == Scope::Admin || is_first_key))
+            .then_some((name, key))
     }
 
     /// Revokes the signing keys of logins that were revoked or have expired.
     pub(super) fn end_logins(&mut self, journal: &mut Vec<u8>) {
-        let Some(ledger) = &mut self.ledger else { return };
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
         let has_ended = |(_, login): &(Name, Login)| {
-            !matches!(self.directory.caller(ClientKey(*login), self.stamp), Caller::Operator | Caller::Account(_))
+            !matches!(
+                self.directory.caller(ClientKey(*login), self.stamp),
+                Caller::Operator | Caller::Account(_)
+            )
         };
         let ended: Vec<(Name, Login)> = ledger.logins().filter(has_ended).collect();
         journal.extend(ledger.end_logins(&ended, self.stamp.0).record);
     }
 
     /// Closes the ledger's account of a person who was removed.
-    pub(super) fn close_account(&mut self, account: AccountId, heir: Option<AccountId>, journal: &mut Vec<u8>) {
+    pub(super) fn close_account(
+        &mut self,
+        account: AccountId,
+        heir: Option<AccountId>,
+        journal: &mut Vec<u8>,
+    ) {
         if let Some(ledger) = &mut self.ledger {
-            journal.extend(ledger.close_account(Name::of(account), heir.map(Name::of), self.stamp.0).record);
+            journal.extend(
+                ledger
+                    .close_account(Name::of(account), heir.map(Name::of), self.stamp.0)
+                    .record,
+            );
         }
     }
 
     /// The account whose secrets a name in the ledger may use.
     pub fn owner_of_secrets(&self, name: Name) -> Option<AccountId> {
-        let user = self.directory.of_ledger(name).filter(|account| *account != gateway_account());
-        user.or(self.ledger.as_ref()?.is_of_operators(name).then_some(AccountId::Operators))
+        let user = self
+            .directory
+            .of_ledger(name)
+            .filter(|account| *account != gateway_account());
+        user.or(self
+            .ledger
+            .as_ref()?
+            .is_of_operators(name)
+            .then_some(AccountId::Operators))
     }
 
     /// Refuses an order with anything but the name of a secret where a password could be. The leader checks this, so
     /// that a password never enters the log. The error does not repeat the value.
     pub fn check_secrets_of_order(&self, command: &[u8]) -> Result<(), RequestOutcome> {
-        let Some((customer, fields)) = self.ledger.as_ref().map(|ledger| ledger.secrets_in(command)) else {
+        let Some((customer, fields)) = self
+            .ledger
+            .as_ref()
+            .map(|ledger| ledger.secrets_in(command))
+        else {
             return Ok(());
         };
         let owner = customer.and_then(|name| self.owner_of_secrets(name));
-        match fields.iter().find(|(_, name)| owner.is_none_or(|owner| self.secrets.find(owner, name).is_none())) {
+        match fields
+            .iter()
+            .find(|(_, name)| owner.is_none_or(|owner| self.secrets.find(owner, name).is_none()))
+        {
             Some((field, _)) => Err(RequestOutcome::refused(format!(
                 "orders are public, so {field} must name a secret of the customer. See: zg secret set"
             ))),

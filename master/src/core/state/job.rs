@@ -17,8 +17,8 @@ use wire::result::{ChunkResult, earliest_start};
 use wire::run::{Alike, Run};
 use wire::usage::MeteredUse;
 use wire::{
-    AccountId, Audience, BootNonce, Cause, ChunkRange, ChunkSet, ChunkState, DecodeError, FileId, Hash, JobId,
-    JobState, NodeId, WallTime, event::LogEvent,
+    AccountId, Audience, BootNonce, Cause, ChunkRange, ChunkSet, ChunkState, DecodeError, FileId,
+    Hash, JobId, JobState, NodeId, WallTime, event::LogEvent,
 };
 
 use super::super::entry::{RequestError, RunningRange, Submit};
@@ -36,8 +36,12 @@ const EVENT_RANGES_MAX: usize = 65_536;
 /// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes no busy loop.
 const INTERRUPTED_WAIT_MS: u64 = 1_000;
 /// The terminal states of chunks, in the order of `AcceptedJob::ended`.
-pub const TERMINAL: [ChunkState; 4] =
-    [ChunkState::Finished, ChunkState::Failed, ChunkState::Canceled, ChunkState::Aborted];
+pub const TERMINAL: [ChunkState; 4] = [
+    ChunkState::Finished,
+    ChunkState::Failed,
+    ChunkState::Canceled,
+    ChunkState::Aborted,
+];
 
 /// A job that the log has accepted.
 #[derive(Clone, PartialEq, Debug, bilrost::Message)]
@@ -185,7 +189,10 @@ pub struct JobPlacement {
 
 impl JobPlacement {
     pub fn on(node: NodeId) -> Self {
-        Self { nodes: BTreeSet::from([node]), ..Self::default() }
+        Self {
+            nodes: BTreeSet::from([node]),
+            ..Self::default()
+        }
     }
 }
 
@@ -221,19 +228,38 @@ impl JobChanges {
 
     /// Appends the changes as events for watchers.
     pub fn events(self, job: JobId, events: &mut Vec<LogEvent<'_>>) {
-        if let Some(ChunkHolder { worker, boot, attempt_max }) = self.holder {
+        if let Some(ChunkHolder {
+            worker,
+            boot,
+            attempt_max,
+        }) = self.holder
+        {
             for ranges in event_ranges(self.freed) {
-                events.push(LogEvent::HolderFreed { job, worker, boot, attempt_max, ranges });
+                events.push(LogEvent::HolderFreed {
+                    job,
+                    worker,
+                    boot,
+                    attempt_max,
+                    ranges,
+                });
             }
         }
         // The new settings must precede the chunks that are retried with them.
-        events.extend(self.control.map(|control| LogEvent::JobChanged { job, control }));
+        events.extend(
+            self.control
+                .map(|control| LogEvent::JobChanged { job, control }),
+        );
         let mut waiting = self.waiting;
         waiting.sort_by_key(|(next, range)| (*next, range.first));
         for same in waiting.chunk_by(|a, b| a.0 == b.0) {
             let (attempt, wait_ms) = same[0].0;
             for ranges in event_ranges(same.iter().map(|(_, range)| *range)) {
-                events.push(LogEvent::ChunksWaiting { job, attempt, wait_ms, ranges });
+                events.push(LogEvent::ChunksWaiting {
+                    job,
+                    attempt,
+                    wait_ms,
+                    ranges,
+                });
             }
         }
         for (state, ended) in TERMINAL.into_iter().zip(self.ended) {
@@ -256,7 +282,10 @@ pub fn event_ranges(ranges: impl IntoIterator<Item = ChunkRange>) -> Vec<Vec<Chu
             _ => joined.push(range),
         }
     }
-    joined.chunks(EVENT_RANGES_MAX).map(<[ChunkRange]>::to_vec).collect()
+    joined
+        .chunks(EVENT_RANGES_MAX)
+        .map(<[ChunkRange]>::to_vec)
+        .collect()
 }
 
 /// The log's time, as the limit of the run time that a worker may claim.
@@ -278,13 +307,22 @@ impl BillingClock {
             return u64::MAX;
         }
         // A shorter stall is not recorded. It happens when the clock of a new leader is a little behind.
-        self.stamp.0.saturating_sub(stamp.0).saturating_add(Self::STALL_MIN_US)
+        self.stamp
+            .0
+            .saturating_sub(stamp.0)
+            .saturating_add(Self::STALL_MIN_US)
     }
 }
 
 impl AcceptedJob {
     /// A job whose chunks are all waiting.
-    pub fn new(submit: &Submit<'_>, number: u64, owner: AccountId, index: u64, submitted_at: WallTime) -> Self {
+    pub fn new(
+        submit: &Submit<'_>,
+        number: u64,
+        owner: AccountId,
+        index: u64,
+        submitted_at: WallTime,
+    ) -> Self {
         let settings = JobSettings::new(&submit.spec, &submit.additions, submit.chunk_count);
         Self {
             job: submit.job,
@@ -332,12 +370,16 @@ impl AcceptedJob {
     }
 
     pub fn is_shared_with(&self, account: AccountId) -> bool {
-        self.shared_with.contains(&Audience::Account(account)) || self.shared_with.contains(&Audience::Everybody)
+        self.shared_with.contains(&Audience::Account(account))
+            || self.shared_with.contains(&Audience::Everybody)
     }
 
     /// The owner and the researcher of the protocol that pays for the job.
     pub fn protocol(&self) -> Option<(Name, Name)> {
-        Some((Name::of(self.payer?), Name::of(self.settings.payment?.researcher)))
+        Some((
+            Name::of(self.payer?),
+            Name::of(self.settings.payment?.researcher),
+        ))
     }
 
     /// The end of a job that has ended.
@@ -347,19 +389,41 @@ impl AcceptedJob {
 
     /// The files that the job references: its inputs until it ends, and its outputs, remains and segments.
     pub fn references(&self) -> Vec<FileId> {
-        let inputs = if self.is_live() { self.input_files() } else { &[] };
-        inputs.iter().chain(&self.files).chain(&self.remains.files).copied().collect()
+        let inputs = if self.is_live() {
+            self.input_files()
+        } else {
+            &[]
+        };
+        inputs
+            .iter()
+            .chain(&self.files)
+            .chain(&self.remains.files)
+            .copied()
+            .collect()
     }
 
     /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays for it. A job with copies starts
     /// no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
         if !self.copies.is_empty() || self.is_over_budget {
-            return JobControl { is_held: true, ..self.control };
+            return JobControl {
+                is_held: true,
+                ..self.control
+            };
         }
-        let Some(covered) = self.covered else { return self.control };
-        let running_max = Some(self.control.running_max.map_or(covered, |max| max.min(covered)));
-        JobControl { is_held: self.control.is_held || covered == 0, running_max, ..self.control }
+        let Some(covered) = self.covered else {
+            return self.control;
+        };
+        let running_max = Some(
+            self.control
+                .running_max
+                .map_or(covered, |max| max.min(covered)),
+        );
+        JobControl {
+            is_held: self.control.is_held || covered == 0,
+            running_max,
+            ..self.control
+        }
     }
 
     /// Number of chunks that the fund covers.
@@ -379,24 +443,45 @@ impl AcceptedJob {
 
     /// True if chunks could start as soon as they are funded.
     pub fn is_ready(&self) -> bool {
-        !self.control.is_held && !self.is_over_budget && self.control.begin_at.is_none() && self.dependencies.is_empty()
+        !self.control.is_held
+            && !self.is_over_budget
+            && self.control.begin_at.is_none()
+            && self.dependencies.is_empty()
     }
 
     /// What each chunk needs from a worker now.
     pub fn shape(&self) -> JobShape {
-        let placement = self.placement.as_ref().map(|placement| placement.nodes.clone());
-        let admitted = self.placement.as_ref().map(|placement| placement.admitted.clone()).unwrap_or_default();
-        JobShape { memory: self.control.memory, placement, admitted, ..self.settings.shape.clone() }
+        let placement = self
+            .placement
+            .as_ref()
+            .map(|placement| placement.nodes.clone());
+        let admitted = self
+            .placement
+            .as_ref()
+            .map(|placement| placement.admitted.clone())
+            .unwrap_or_default();
+        JobShape {
+            memory: self.control.memory,
+            placement,
+            admitted,
+            ..self.settings.shape.clone()
+        }
     }
 
     /// True if the job may be assigned to this worker.
     pub fn is_served_by(&self, worker: &NodeRecord) -> bool {
-        worker.serves(self.owner) || self.placement.as_ref().is_some_and(|it| it.nodes.contains(&worker.node))
+        worker.serves(self.owner)
+            || self
+                .placement
+                .as_ref()
+                .is_some_and(|it| it.nodes.contains(&worker.node))
     }
 
     /// True if this worker was admitted for the job, and no longer is.
     pub fn has_dismissed(&self, worker: NodeId) -> bool {
-        self.placement.as_ref().is_some_and(|placement| placement.dismissed.contains(&worker))
+        self.placement
+            .as_ref()
+            .is_some_and(|placement| placement.dismissed.contains(&worker))
     }
 
     /// The range of all chunks.
@@ -412,12 +497,24 @@ impl AcceptedJob {
     pub fn counts(&self) -> ChunkCounts {
         let [finished, failed, canceled, aborted] = self.ended_counts;
         let waiting = u64::from(self.settings.chunk_count) - finished - failed - canceled - aborted;
-        ChunkCounts { waiting, running: 0, finished, failed, canceled, aborted, killed: self.killed }
+        ChunkCounts {
+            waiting,
+            running: 0,
+            finished,
+            failed,
+            canceled,
+            aborted,
+            killed: self.killed,
+        }
     }
 
     /// Number of open chunks that wait for other jobs.
     pub fn blocked_count(&self) -> u64 {
-        self.dependencies.blocked().ranges().map(|range| self.open.count_in(range)).sum()
+        self.dependencies
+            .blocked()
+            .ranges()
+            .map(|range| self.open.count_in(range))
+            .sum()
     }
 
     /// The terminal state of a chunk. `None` if it has not ended.
@@ -428,7 +525,10 @@ impl AcceptedJob {
 
     /// The non-empty sets of ended chunks.
     pub fn ended_sets(&self) -> impl Iterator<Item = (ChunkState, &ChunkSet)> {
-        TERMINAL.into_iter().zip(&self.ended).filter(|(_, set)| !set.is_empty())
+        TERMINAL
+            .into_iter()
+            .zip(&self.ended)
+            .filter(|(_, set)| !set.is_empty())
     }
 
     /// Checks that these results refer only to chunks that exist.
@@ -437,11 +537,20 @@ impl AcceptedJob {
         if runs.iter().all(|run| run.range().is_within(count)) {
             return Ok(());
         }
-        Err(RequestError::Rule(format!("a result is beyond the {count} chunks of job {}", self.number)))
+        Err(RequestError::Rule(format!(
+            "a result is beyond the {count} chunks of job {}",
+            self.number
+        )))
     }
 
     /// Applies successful results. The attempt does not matter: the first accepted result wins.
-    pub fn succeed(&mut self, worker: NodeId, attempt: u32, runs: &[Run], stamp: WallTime) -> JobChanges {
+    pub fn succeed(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        runs: &[Run],
+        stamp: WallTime,
+    ) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
             for range in self.open_in(run.range()) {
@@ -455,12 +564,25 @@ impl AcceptedJob {
 
     /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or marked as failed;
     /// others are unaffected. `memory_max` is the memory of the largest worker, in bytes; retries never request more.
-    pub fn fail(&mut self, worker: NodeId, attempt: u32, runs: &[Run], memory_max: u64, stamp: WallTime) -> JobChanges {
+    pub fn fail(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        runs: &[Run],
+        memory_max: u64,
+        stamp: WallTime,
+    ) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
             changes.freed.extend(self.open_in(run.range()));
             if self.settings.port.is_some() {
-                let last = run.within(run.range()).last().map(|(_, result)| ChunkResult { bundle: None, ..result });
+                let last = run
+                    .within(run.range())
+                    .last()
+                    .map(|(_, result)| ChunkResult {
+                        bundle: None,
+                        ..result
+                    });
                 self.last_failure = last.map(|result| (stamp, result));
             }
             for (piece, tries) in self.open_at(run.range(), attempt) {
@@ -474,10 +596,20 @@ impl AcceptedJob {
 
     /// Raises the job's memory limit if one of these chunks ran out of memory and is retried: to twice the requested
     /// amount after the first failure, four times after the second, and so on.
-    fn grow(&mut self, piece: ChunkRange, tries: Tries, run: &Run, memory_max: u64, changes: &mut JobChanges) {
-        let needs_more =
-            |result: &ChunkResult| result.cause == Cause::Oom && self.settings.next_tries(result, tries).is_some();
-        let Some(memory) = self.settings.limits.memory else { return };
+    fn grow(
+        &mut self,
+        piece: ChunkRange,
+        tries: Tries,
+        run: &Run,
+        memory_max: u64,
+        changes: &mut JobChanges,
+    ) {
+        let needs_more = |result: &ChunkResult| {
+            result.cause == Cause::Oom && self.settings.next_tries(result, tries).is_some()
+        };
+        let Some(memory) = self.settings.limits.memory else {
+            return;
+        };
         if !run.within(piece).any(|(_, result)| needs_more(&result)) {
             return;
         }
@@ -489,13 +621,28 @@ impl AcceptedJob {
         }
     }
 
-    fn fail_piece(&mut self, worker: NodeId, piece: ChunkRange, tries: Tries, run: &Run, changes: &mut JobChanges) {
-        let parts = run.within(piece).map(|(part, result)| (part, self.settings.next_tries(&result, tries)));
+    fn fail_piece(
+        &mut self,
+        worker: NodeId,
+        piece: ChunkRange,
+        tries: Tries,
+        run: &Run,
+        changes: &mut JobChanges,
+    ) {
+        let parts = run
+            .within(piece)
+            .map(|(part, result)| (part, self.settings.next_tries(&result, tries)));
         let parts: Vec<(ChunkRange, Option<Tries>)> = parts.collect();
         for same in parts.chunk_by(|a, b| a.1 == b.1) {
-            let range = ChunkRange::new(same[0].0.first, same.iter().map(|(part, _)| part.count).sum());
+            let range = ChunkRange::new(
+                same[0].0.first,
+                same.iter().map(|(part, _)| part.count).sum(),
+            );
             if let Some(again) = same[0].1 {
-                let is_interrupted = || run.within(range).any(|(_, result)| result.cause == Cause::Interrupted);
+                let is_interrupted = || {
+                    run.within(range)
+                        .any(|(_, result)| result.cause == Cause::Interrupted)
+                };
                 let wait_ms = match again.failures() > tries.failures() {
                     true => self.settings.wait_ms(again),
                     false if is_interrupted() => INTERRUPTED_WAIT_MS,
@@ -511,20 +658,46 @@ impl AcceptedJob {
 
     /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached the crash limit. An
     /// orderly stop does not count as a crash.
-    pub fn lose(&mut self, range: ChunkRange, attempt: u32, is_crash: bool, stamp: WallTime) -> JobChanges {
+    pub fn lose(
+        &mut self,
+        range: ChunkRange,
+        attempt: u32,
+        is_crash: bool,
+        stamp: WallTime,
+    ) -> JobChanges {
         let mut changes = JobChanges::default();
         changes.freed.extend(self.open_in(range));
         for (piece, tries) in self.open_at(range, attempt) {
-            let (crashes, stops) = (tries.crashes + u32::from(is_crash), tries.stops + u32::from(!is_crash));
+            let (crashes, stops) = (
+                tries.crashes + u32::from(is_crash),
+                tries.stops + u32::from(!is_crash),
+            );
             if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
-                self.tries.set(piece, Tries { crashes, stops, ..tries });
+                self.tries.set(
+                    piece,
+                    Tries {
+                        crashes,
+                        stops,
+                        ..tries
+                    },
+                );
                 self.lost.insert(piece);
                 self.end(piece, ChunkState::Failed, &mut changes);
             } else {
-                let last_crash = if is_crash { Some(attempt) } else { tries.last_crash };
+                let last_crash = if is_crash {
+                    Some(attempt)
+                } else {
+                    tries.last_crash
+                };
                 self.wait_again(
                     piece,
-                    Tries { attempt: attempt + 1, crashes, stops, last_crash, ..tries },
+                    Tries {
+                        attempt: attempt + 1,
+                        crashes,
+                        stops,
+                        last_crash,
+                        ..tries
+                    },
                     0,
                     &mut changes,
                 );
@@ -536,29 +709,61 @@ impl AcceptedJob {
 
     /// True if the chunk's last crash was counted although this attempt ran then and still runs.
     pub fn has_survived(&self, chunk: u32, attempt: u32) -> bool {
-        self.open.contains(chunk) && self.tries.of(chunk).last_crash.is_some_and(|last| (1..=last).contains(&attempt))
+        self.open.contains(chunk)
+            && self
+                .tries
+                .of(chunk)
+                .last_crash
+                .is_some_and(|last| (1..=last).contains(&attempt))
     }
 
     /// Stops counting the chunk's last crash towards the limit, if this attempt has survived it.
     pub fn forgive(&mut self, chunk: u32, attempt: u32) -> bool {
         let (tries, has_survived) = (self.tries.of(chunk), self.has_survived(chunk, attempt));
         if has_survived {
-            let (crashes, stops) = (tries.crashes.saturating_sub(1), tries.stops.saturating_add(1));
-            self.tries.set(ChunkRange::one(chunk), Tries { crashes, stops, last_crash: None, ..tries });
+            let (crashes, stops) = (
+                tries.crashes.saturating_sub(1),
+                tries.stops.saturating_add(1),
+            );
+            self.tries.set(
+                ChunkRange::one(chunk),
+                Tries {
+                    crashes,
+                    stops,
+                    last_crash: None,
+                    ..tries
+                },
+            );
         }
         has_survived
     }
 
     /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and their workers,
     /// sorted and without overlaps. Entries for outdated attempts are ignored.
-    pub fn cancel(&mut self, range: ChunkRange, running: &[RunningRange], stamp: WallTime) -> JobChanges {
+    pub fn cancel(
+        &mut self,
+        range: ChunkRange,
+        running: &[RunningRange],
+        stamp: WallTime,
+    ) -> JobChanges {
         let mut changes = JobChanges::default();
         for item in running {
-            let RunningRange { worker, started_at, .. } = *item;
-            let Some(within) = item.range.within(range) else { continue };
+            let RunningRange {
+                worker, started_at, ..
+            } = *item;
+            let Some(within) = item.range.within(range) else {
+                continue;
+            };
             for (piece, _) in self.open_at(within, item.attempt) {
                 self.killed += u64::from(piece.count);
-                self.canceled.keep(piece, CanceledRun { worker, started_at, canceled_at: stamp });
+                self.canceled.keep(
+                    piece,
+                    CanceledRun {
+                        worker,
+                        started_at,
+                        canceled_at: stamp,
+                    },
+                );
                 self.start_at(started_at);
             }
         }
@@ -580,13 +785,22 @@ impl AcceptedJob {
     ) -> (Vec<ChunkRange>, JobChanges) {
         let Settled { released, unmet } = self.dependencies.settle(parent, ended);
         let mut changes = JobChanges::default();
-        let unmet: Vec<ChunkRange> = unmet.into_iter().flat_map(|range| self.open_in(range)).collect();
+        let unmet: Vec<ChunkRange> = unmet
+            .into_iter()
+            .flat_map(|range| self.open_in(range))
+            .collect();
         for range in unmet {
             self.end(range, ChunkState::Aborted, &mut changes);
             self.unmet = Some(number);
         }
         self.finish(stamp, &mut changes);
-        (released.into_iter().flat_map(|range| self.open_in(range)).collect(), changes)
+        (
+            released
+                .into_iter()
+                .flat_map(|range| self.open_in(range))
+                .collect(),
+            changes,
+        )
     }
 
     pub(super) fn open_in(&self, range: ChunkRange) -> Vec<ChunkRange> {
@@ -595,12 +809,20 @@ impl AcceptedJob {
 
     /// The open chunks in `range` that are at this attempt, split into ranges with equal `Tries`.
     fn open_at(&self, range: ChunkRange, attempt: u32) -> Vec<(ChunkRange, Tries)> {
-        let pieces = self.open.ranges_in(range).flat_map(|open| self.tries.pieces(open));
-        pieces.filter(|(_, tries)| tries.attempt == attempt).collect()
+        let pieces = self
+            .open
+            .ranges_in(range)
+            .flat_map(|open| self.tries.pieces(open));
+        pieces
+            .filter(|(_, tries)| tries.attempt == attempt)
+            .collect()
     }
 
     pub(super) fn accept(&mut self, worker: NodeId, attempt: u32, range: ChunkRange, run: &Run) {
-        let parts = run.within(range).map(|(part, result)| Alike { count: part.count, result });
+        let parts = run.within(range).map(|(part, result)| Alike {
+            count: part.count,
+            result,
+        });
         let results: Vec<Alike> = parts.collect();
         self.start_at(earliest_start(results.iter().map(|alike| &alike.result)));
         let reused = results.iter().filter(|alike| alike.result.is_reused());
@@ -613,14 +835,23 @@ impl AcceptedJob {
         self.started_at = at.into_iter().chain(self.started_at).min();
     }
 
-    fn wait_again(&mut self, range: ChunkRange, tries: Tries, wait_ms: u64, changes: &mut JobChanges) {
+    fn wait_again(
+        &mut self,
+        range: ChunkRange,
+        tries: Tries,
+        wait_ms: u64,
+        changes: &mut JobChanges,
+    ) {
         self.tries.set(range, tries);
         changes.waiting.push(((tries.attempt, wait_ms), range));
         changes.changed += u64::from(range.count);
     }
 
     pub(super) fn end(&mut self, range: ChunkRange, state: ChunkState, changes: &mut JobChanges) {
-        let position = TERMINAL.iter().position(|terminal| *terminal == state).expect("the state is terminal");
+        let position = TERMINAL
+            .iter()
+            .position(|terminal| *terminal == state)
+            .expect("the state is terminal");
         self.open.remove(range);
         self.ended[position].insert(range);
         self.ended_counts[position] += u64::from(range.count);
@@ -631,7 +862,13 @@ impl AcceptedJob {
     /// Aborts the job if too many chunks have failed, and ends it if no chunk is open.
     pub(super) fn finish(&mut self, stamp: WallTime, changes: &mut JobChanges) {
         let failed = self.ended_counts[1];
-        if changes.changed > 0 && self.settings.retry.max_fails.is_some_and(|max| failed > u64::from(max)) {
+        if changes.changed > 0
+            && self
+                .settings
+                .retry
+                .max_fails
+                .is_some_and(|max| failed > u64::from(max))
+        {
             for range in self.open_in(ChunkRange::new(0, self.settings.chunk_count)) {
                 self.end(range, ChunkState::Aborted, changes);
             }
@@ -652,10 +889,15 @@ impl AcceptedJob {
         }
         self.results.restore()?;
         self.remains.restore()?;
-        let are_ranges_valid =
-            self.tries.is_valid() && self.canceled.is_valid() && self.segments.is_valid() && self.digests.is_valid();
+        let are_ranges_valid = self.tries.is_valid()
+            && self.canceled.is_valid()
+            && self.segments.is_valid()
+            && self.digests.is_valid();
         require(are_ranges_valid, "ranges of chunks overlap or are invalid")?;
-        require(self.is_consistent(), "the chunk states of a job are inconsistent")
+        require(
+            self.is_consistent(),
+            "the chunk states of a job are inconsistent",
+        )
     }
 
     /// Checks that each chunk is in exactly one state, and that results, canceled runs and segments match these
@@ -666,14 +908,27 @@ impl AcceptedJob {
         self.ended.iter().for_each(|set| union.union_with(set));
         let counts_hold = self.ended.iter().map(ChunkSet::len).eq(self.ended_counts);
         let [_, _, canceled, _] = &self.ended;
-        let are_canceled = self.canceled.ranges().all(|range| canceled.count_in(range) == u64::from(range.count));
-        let in_segments: u64 = self.segments.iter().map(|(range, _)| self.count_of_result(range)).sum();
+        let are_canceled = self
+            .canceled
+            .ranges()
+            .all(|range| canceled.count_in(range) == u64::from(range.count));
+        let in_segments: u64 = self
+            .segments
+            .iter()
+            .map(|(range, _)| self.count_of_result(range))
+            .sum();
         let [_, failed, ..] = &self.ended;
-        let are_failed = self.lost.ranges().all(|range| failed.count_in(range) == u64::from(range.count));
+        let are_failed = self
+            .lost
+            .ranges()
+            .all(|range| failed.count_in(range) == u64::from(range.count));
         let are_kept = self.results.ranges().all(|range| {
-            self.count_of_result(range).saturating_sub(self.lost.count_in(range)) == u64::from(range.count)
+            self.count_of_result(range)
+                .saturating_sub(self.lost.count_in(range))
+                == u64::from(range.count)
         });
-        let with_result = (self.ended_counts[0] + self.ended_counts[1]).checked_sub(self.lost.len());
+        let with_result =
+            (self.ended_counts[0] + self.ended_counts[1]).checked_sub(self.lost.len());
         total == u64::from(self.settings.chunk_count)
             && union.len() == total
             && counts_hold

@@ -1,8 +1,8 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
 use wire::job::{
-    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy,
-    TRANSFER_NAME, Tags,
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec,
+    RetryPolicy, TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, JobId};
@@ -56,8 +56,15 @@ impl JobSettings {
     /// The delay in milliseconds before a failed chunk starts its `next` attempt.
     pub(super) fn wait_ms(&self, next: Tries) -> u64 {
         let doublings = next.failures().saturating_sub(1);
-        let wait_max = if self.port.is_none() { RETRY_WAIT_MS_MAX } else { SERVICE_WAIT_MS_MAX };
-        self.retry.wait_ms.saturating_mul(1 << doublings.min(20)).min(wait_max)
+        let wait_max = if self.port.is_none() {
+            RETRY_WAIT_MS_MAX
+        } else {
+            SERVICE_WAIT_MS_MAX
+        };
+        self.retry
+            .wait_ms
+            .saturating_mul(1 << doublings.min(20))
+            .min(wait_max)
     }
 
     /// The value of `command` for these arguments.
@@ -86,7 +93,12 @@ impl JobSettings {
             cache: spec.cache.clone().map(Box::new),
             secrets: match &additions.service {
                 Some(service) => service.secrets.clone().into_iter().collect(),
-                None => spec.command.secrets.iter().map(|name| (name.clone(), name.clone())).collect(),
+                None => spec
+                    .command
+                    .secrets
+                    .iter()
+                    .map(|name| (name.clone(), name.clone()))
+                    .collect(),
             },
             uses_machine: spec.uses_machine(),
             needs_own_workers: spec.needs_own_workers(),
@@ -99,12 +111,22 @@ impl JobSettings {
 
     /// The attempt counters for the retry after this failure. `None` if the chunk is not retried.
     pub(super) fn next_tries(&self, result: &ChunkResult, tries: Tries) -> Option<Tries> {
-        let next = Tries { attempt: tries.attempt.checked_add(1)?, ..tries };
+        let next = Tries {
+            attempt: tries.attempt.checked_add(1)?,
+            ..tries
+        };
         if matches!(result.cause, Cause::Requeued | Cause::Interrupted) {
-            return Some(Tries { stops: tries.stops + 1, ..next });
+            return Some(Tries {
+                stops: tries.stops + 1,
+                ..next
+            });
         }
         if result.cause == Cause::WorkerEnded {
-            let next = Tries { stops: tries.stops + 1, worker_ends: tries.worker_ends.saturating_add(1), ..next };
+            let next = Tries {
+                stops: tries.stops + 1,
+                worker_ends: tries.worker_ends.saturating_add(1),
+                ..next
+            };
             return (next.worker_ends < WORKER_ENDS_MAX || self.port.is_some()).then_some(next);
         }
         let is_listed = self.retry.on.lists(result.cause, result.exit_code);

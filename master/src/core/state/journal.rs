@@ -24,7 +24,9 @@ impl StoredJournal {
 
     /// The position of the file with this index, or of the tail.
     fn start_of(&self, index: usize) -> u64 {
-        index.checked_sub(1).map_or(0, |before| self.files[before].1)
+        index
+            .checked_sub(1)
+            .map_or(0, |before| self.files[before].1)
     }
 
     /// The part of the journal that begins at this byte.
@@ -32,32 +34,52 @@ impl StoredJournal {
         let index = self.files.partition_point(|(_, end)| *end <= position);
         let start = self.start_of(index);
         if let Some((file, _)) = self.files.get(index) {
-            return JournalPart { bytes: Vec::new(), file: Some((*file, start)) };
+            return JournalPart {
+                bytes: Vec::new(),
+                file: Some((*file, start)),
+            };
         }
-        let rest = self.tail.get(position.saturating_sub(start) as usize..).unwrap_or_default();
-        JournalPart { bytes: rest[..rest.len().min(BLOCK_SIZE)].to_vec(), file: None }
+        let rest = self
+            .tail
+            .get(position.saturating_sub(start) as usize..)
+            .unwrap_or_default();
+        JournalPart {
+            bytes: rest[..rest.len().min(BLOCK_SIZE)].to_vec(),
+            file: None,
+        }
     }
 }
 
 impl State {
     /// Replaces the beginning of the journal's tail with a reference to a stored file of the same content.
     pub(super) fn archive_journal(&mut self, file: &StoredFile) -> Changed {
-        let bytes = self.journal.tail.get(..file.length as usize).filter(|bytes| !bytes.is_empty());
+        let bytes = self
+            .journal
+            .tail
+            .get(..file.length as usize)
+            .filter(|bytes| !bytes.is_empty());
         if bytes.map(content::hash_bytes) != Some(file.hash) {
-            return Err(RequestOutcome::refused(format!("file {} is not the next part of the journal", file.file)));
+            return Err(RequestOutcome::refused(format!(
+                "file {} is not the next part of the journal",
+                file.file
+            )));
         }
         self.files.store(file, &[], self.stamp)?;
         self.files.set_class(file.file, FileClass::Segment);
         self.files.need(file.file);
         let start = self.journal.start_of(self.journal.files.len());
-        self.journal.files.push((file.file, start.saturating_add(file.length)));
+        self.journal
+            .files
+            .push((file.file, start.saturating_add(file.length)));
         self.journal.tail.drain(..file.length as usize);
         Ok(1)
     }
 
     /// True for a file of the journal, which all accounts may read.
     pub(super) fn is_in_journal(&self, file: FileId) -> bool {
-        self.files.get(file).is_some_and(|known| known.class == FileClass::Segment)
+        self.files
+            .get(file)
+            .is_some_and(|known| known.class == FileClass::Segment)
             && self.journal.files().any(|part| part == file)
     }
 }

@@ -15,7 +15,11 @@ pub struct Leaps(#[bilrost(1)] Vec<(WallTime, WallTime)>);
 
 impl Leaps {
     /// Records the stamps of two neighbouring entries. Returns the leap between them, if there is one.
-    pub(super) fn note(&mut self, before: WallTime, after: WallTime) -> Option<(WallTime, WallTime)> {
+    pub(super) fn note(
+        &mut self,
+        before: WallTime,
+        after: WallTime,
+    ) -> Option<(WallTime, WallTime)> {
         let leap = (WallTime(before.0.saturating_add(GAP_MAX_US)), after);
         if before == WallTime(0) || leap.0 >= leap.1 {
             return None;
@@ -30,7 +34,9 @@ impl Leaps {
 
     /// The time on this clock, in microseconds, of a stamp in the log.
     pub fn counted(&self, stamp: WallTime) -> u64 {
-        self.0.iter().fold(stamp.0, |time, (from, to)| time.saturating_sub(to.0.min(stamp.0).saturating_sub(from.0)))
+        self.0.iter().fold(stamp.0, |time, (from, to)| {
+            time.saturating_sub(to.0.min(stamp.0).saturating_sub(from.0))
+        })
     }
 
     /// The time on this clock of an entry with the stamp `next`, if it follows one with the stamp `last`.
@@ -41,7 +47,11 @@ impl Leaps {
     /// The earliest stamp with this time on the clock.
     pub fn stamp(&self, counted: u64) -> WallTime {
         let skip = |time: u64, (from, to): &(WallTime, WallTime)| {
-            if time > from.0 { time.saturating_add(to.0.saturating_sub(from.0)) } else { time }
+            if time > from.0 {
+                time.saturating_add(to.0.saturating_sub(from.0))
+            } else {
+                time
+            }
         };
         WallTime(self.0.iter().fold(counted, skip))
     }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Applied, Genesis, Kind, Ledger, Name, OwnedWorker, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
+use ledger::{
+    Applied, Genesis, Kind, Ledger, Name, OwnedWorker, PublicKey, SignedCommand, StoredShard,
+    TaskRunEnd,
+};
 
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
@@ -17,17 +20,28 @@ use super::{AppliedEntry, RequestOutcome, State};
 const EXPIRY_CHECK_S: u64 = 60;
 
 impl State {
-    pub(super) fn command(&mut self, command: &[u8], sender: ClientKey, journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn command(
+        &mut self,
+        command: &[u8],
+        sender: ClientKey,
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
         if let Some((name, key)) = self.authorized_key(command, sender) {
             return self.authorize(command, (name, key), sender, journal);
         }
         let account = self.caller(sender).account();
         let jobs = Ledger::deleted_protocol(command).and_then(|protocol| self.paid.get(&protocol));
         if let Some((number, _)) = jobs.and_then(|jobs| jobs.first()) {
-            return RequestOutcome::refused(format!("this protocol pays for job {number}: wait for it, or cancel it"));
+            return RequestOutcome::refused(format!(
+                "this protocol pays for job {number}: wait for it, or cancel it"
+            ));
         }
-        if let Some(number) = Ledger::deleted_protocol(command).and_then(|it| self.meter.stopping_job(it, self.stamp)) {
-            let detail = format!("the stopped runs of job {number} may not all be paid yet: try again in a minute");
+        if let Some(number) =
+            Ledger::deleted_protocol(command).and_then(|it| self.meter.stopping_job(it, self.stamp))
+        {
+            let detail = format!(
+                "the stopped runs of job {number} may not all be paid yet: try again in a minute"
+            );
             return RequestOutcome::refused(detail);
         }
         if let Some(job) = Ledger::attached_job(command).map(JobId)
@@ -35,10 +49,14 @@ impl State {
         {
             return refused;
         }
-        if let Some((seller, word)) = Ledger::offered_node(command).filter(|_| self.ledger.is_some()) {
+        if let Some((seller, word)) =
+            Ledger::offered_node(command).filter(|_| self.ledger.is_some())
+        {
             let stamp = self.stamp.0;
             return match self.machine_of(seller, &word) {
-                Ok(machine) => self.change_ledger(journal, |ledger| ledger.apply_on(command, Some(&machine), stamp)),
+                Ok(machine) => self.change_ledger(journal, |ledger| {
+                    ledger.apply_on(command, Some(&machine), stamp)
+                }),
                 Err(why) => RequestOutcome::refused(why),
             };
         }
@@ -46,19 +64,24 @@ impl State {
             return self.push_shard(command, &stored, journal);
         }
         // A command that runs a task must come with a job, which only the leader can add. See `run_task`.
-        if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16) {
+        if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16)
+        {
             return RequestOutcome::refused("a command that runs a task must include its job");
         }
         // Tasks and containers are visible to other accounts, so the sender must hold their image files.
         let images = Ledger::images_in(command);
-        if let Some(file) =
-            images.iter().filter_map(|image| stored_image(image)).find(|file| !self.may_read(*file, account))
+        if let Some(file) = images
+            .iter()
+            .filter_map(|image| stored_image(image))
+            .find(|file| !self.may_read(*file, account))
         {
             return RequestOutcome::UnknownFile { file };
         }
         let outcome = self.apply_command(command, journal);
         let changes_images = [Kind::SetTaskStatus, Kind::RemoveTask].map(|kind| kind as u16);
-        if SignedCommand::decode(command).is_ok_and(|command| changes_images.contains(&command.kind)) {
+        if SignedCommand::decode(command)
+            .is_ok_and(|command| changes_images.contains(&command.kind))
+        {
             self.keep_images();
         }
         outcome
@@ -72,7 +95,12 @@ impl State {
         login: ClientKey,
         journal: &mut Vec<u8>,
     ) -> RequestOutcome {
-        let is_unknown = |state: &Self| state.ledger.as_ref().is_none_or(|ledger| ledger.account(name).is_none());
+        let is_unknown = |state: &Self| {
+            state
+                .ledger
+                .as_ref()
+                .is_none_or(|ledger| ledger.account(name).is_none())
+        };
         if is_unknown(self) {
             let outcome = self.apply_command(command, journal);
             if is_unknown(self) {
@@ -85,16 +113,29 @@ impl State {
 
     /// Keeps references to the current images of tasks, and releases all other images.
     fn keep_images(&mut self) {
-        let files = self.ledger.iter().flat_map(Ledger::task_images).map(|digest| FileId::of(Hash(digest)));
-        let files: BTreeSet<FileId> = files.filter(|file| self.files.get(*file).is_some()).collect();
-        files.difference(&self.image_files).for_each(|file| self.files.need(*file));
-        self.image_files.difference(&files).for_each(|file| self.files.release(*file, self.stamp));
+        let files = self
+            .ledger
+            .iter()
+            .flat_map(Ledger::task_images)
+            .map(|digest| FileId::of(Hash(digest)));
+        let files: BTreeSet<FileId> = files
+            .filter(|file| self.files.get(*file).is_some())
+            .collect();
+        files
+            .difference(&self.image_files)
+            .for_each(|file| self.files.need(*file));
+        self.image_files
+            .difference(&files)
+            .for_each(|file| self.files.release(*file, self.stamp));
         self.image_files = files;
     }
 
     /// Refuses a job that cannot run on other accounts' nodes under an agreement.
     fn check_attached(&self, id: JobId, account: AccountId) -> Result<(), RequestOutcome> {
-        let job = self.jobs.get(&id).filter(|job| account.is_operators() || job.owner == account);
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|job| account.is_operators() || job.owner == account);
         let job = job.ok_or(RequestOutcome::UnknownJob { job: id })?;
         let number = job.number;
         let why = match job {
@@ -102,10 +143,16 @@ impl State {
             _ if job.settings.copy.is_some() => "is a copy of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
             _ if !job.copies.is_empty() => "has copies already",
-            _ if job.open.len() > COMPARED_MAX => "has too many chunks to be compared: submit several jobs",
-            _ if job.payer.is_some() => "is paid for by a protocol, and an agreement would pay again",
+            _ if job.open.len() > COMPARED_MAX => {
+                "has too many chunks to be compared: submit several jobs"
+            }
+            _ if job.payer.is_some() => {
+                "is paid for by a protocol, and an agreement would pay again"
+            }
             _ => match job.settings.needs_own_workers {
-                Some(option) => &format!("uses {option}, which does not work on the workers of other accounts"),
+                Some(option) => {
+                    &format!("uses {option}, which does not work on the workers of other accounts")
+                }
                 None => return Ok(()),
             },
         };
@@ -116,17 +163,41 @@ impl State {
     fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, String> {
         let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
         let is_own = |node: &&NodeRecord| {
-            node.role == Role::Worker && self.owner_of_node(node.node).map(Name::of).or(cluster) == Some(seller)
+            node.role == Role::Worker
+                && self.owner_of_node(node.node).map(Name::of).or(cluster) == Some(seller)
         };
-        let is_named =
-            |node: &&NodeRecord| word.is_empty() || node.name == word || word.parse().ok() == Some(node.node);
-        let found: Vec<&NodeRecord> = self.nodes.values().filter(is_own).filter(is_named).take(2).collect();
+        let is_named = |node: &&NodeRecord| {
+            word.is_empty() || node.name == word || word.parse().ok() == Some(node.node)
+        };
+        let found: Vec<&NodeRecord> = self
+            .nodes
+            .values()
+            .filter(is_own)
+            .filter(is_named)
+            .take(2)
+            .collect();
         let node = match found[..] {
             [node] => node,
-            [] if word.is_empty() => return Err(format!("'{seller}' has no worker to offer: run zg invite worker")),
-            [] => return Err(format!("'{seller}' owns no worker '{word}': see zg node list")),
-            _ if word.is_empty() => return Err(format!("'{seller}' has several workers: name one with --node")),
-            _ => return Err(format!("'{seller}' has several workers '{word}': use the uuid of one")),
+            [] if word.is_empty() => {
+                return Err(format!(
+                    "'{seller}' has no worker to offer: run zg invite worker"
+                ));
+            }
+            [] => {
+                return Err(format!(
+                    "'{seller}' owns no worker '{word}': see zg node list"
+                ));
+            }
+            _ if word.is_empty() => {
+                return Err(format!(
+                    "'{seller}' has several workers: name one with --node"
+                ));
+            }
+            _ => {
+                return Err(format!(
+                    "'{seller}' has several workers '{word}': use the uuid of one"
+                ));
+            }
         };
         if self.owner_of_node(node.node).is_some() && !node.offer.isolates {
             return Err(format!(
@@ -146,18 +217,28 @@ impl State {
 
     /// True if this is the gateway account and it needs to store this file as the image of a new task.
     pub fn brings_image(&self, account: AccountId, file: FileId) -> bool {
-        let is_image = |ledger: &Ledger| ledger.new_images().any(|image| stored_image(image) == Some(file));
-        account == gateway_account() && self.files.get(file).is_some() && self.ledger.as_ref().is_some_and(is_image)
+        let is_image = |ledger: &Ledger| {
+            ledger
+                .new_images()
+                .any(|image| stored_image(image) == Some(file))
+        };
+        account == gateway_account()
+            && self.files.get(file).is_some()
+            && self.ledger.as_ref().is_some_and(is_image)
     }
 
     /// True if the file is the `datadir` of a protocol that pays for this researcher, or a part of it. The owner of the
     /// protocol must have stored it.
     pub(super) fn is_in_datadir(&self, researcher: AccountId, file: FileId) -> bool {
-        let mut datadirs = self.ledger.iter().flat_map(|ledger| ledger.datadirs_for(Name::of(researcher)));
+        let mut datadirs = self
+            .ledger
+            .iter()
+            .flat_map(|ledger| ledger.datadirs_for(Name::of(researcher)));
         datadirs.any(|(owner, datadir)| {
             let has_it = |tree: FileId| tree == file || self.files.has_part(tree, file);
             let is_held = |owner| self.files.has_hold(file, owner);
-            datadir.parse().is_ok_and(has_it) && self.directory.of_ledger(owner).is_some_and(is_held)
+            datadir.parse().is_ok_and(has_it)
+                && self.directory.of_ledger(owner).is_some_and(is_held)
         })
     }
 
@@ -174,21 +255,38 @@ impl State {
         owner: AccountId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
-        if let Some(missing) = submit.body.inputs.iter().find(|file| self.files.get(**file).is_none()) {
+        if let Some(missing) = submit
+            .body
+            .inputs
+            .iter()
+            .find(|file| self.files.get(**file).is_none())
+        {
             return RequestOutcome::UnknownFile { file: *missing };
         }
         // The signer of the command can predict the job's uuid, and may have used it for another job.
-        let is_run = self.ledger.as_ref().is_some_and(|ledger| ledger.has_run(submit.job.0));
+        let is_run = self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| ledger.has_run(submit.job.0));
         if !is_run && self.known_job(submit.job, submit.frame).is_some() {
-            return RequestOutcome::refused(format!("job {} already exists and is not a task run", submit.job));
+            return RequestOutcome::refused(format!(
+                "job {} already exists and is not a task run",
+                submit.job
+            ));
         }
-        if !is_run && let Err(refused) = self.check_project(&submit.spec, owner).and_then(|()| self.payer(&submit.spec))
+        if !is_run
+            && let Err(refused) = self
+                .check_project(&submit.spec, owner)
+                .and_then(|()| self.payer(&submit.spec))
         {
             return refused;
         }
         let is_hidden = |file: &FileId| {
             let digest = self.files.get(*file).map(|known| known.hash.0);
-            self.ledger.as_ref().zip(digest).is_some_and(|(ledger, digest)| ledger.is_image_private(digest, owner))
+            self.ledger
+                .as_ref()
+                .zip(digest)
+                .is_some_and(|(ledger, digest)| ledger.is_image_private(digest, owner))
         };
         if submit.body.inputs.iter().any(is_hidden) {
             return RequestOutcome::not_allowed(
@@ -197,7 +295,11 @@ impl State {
         }
         let outcome = self.apply_command(command, &mut applied.journal);
         // The run exists unless the ledger refused the command.
-        if self.ledger.as_ref().is_some_and(|ledger| ledger.has_run(submit.job.0)) {
+        if self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| ledger.has_run(submit.job.0))
+        {
             // The account that may run a task may use its image.
             for file in submit.body.inputs {
                 self.files.hold(*file, owner);
@@ -207,13 +309,15 @@ impl State {
         outcome
     }
 
-    pub(super) fn tick_ledger(&mut self, alive: &[NodeId], journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn tick_ledger(
+        &mut self,
+        alive: &[NodeId],
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
         let stamp = self.stamp.0;
-        if self
-            .ledger
-            .as_ref()
-            .is_some_and(|ledger| ledger.block_epoch() / EXPIRY_CHECK_S != stamp / 1_000_000 / EXPIRY_CHECK_S)
-        {
+        if self.ledger.as_ref().is_some_and(|ledger| {
+            ledger.block_epoch() / EXPIRY_CHECK_S != stamp / 1_000_000 / EXPIRY_CHECK_S
+        }) {
             self.end_logins(journal);
         }
         if !alive.is_empty() {
@@ -224,7 +328,11 @@ impl State {
     }
 
     /// Creates the ledger. Two leaders may both have proposed this; the first proposal wins.
-    pub(super) fn found_ledger(&mut self, genesis: &Genesis, journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn found_ledger(
+        &mut self,
+        genesis: &Genesis,
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
         if self.ledger.is_some() {
             return RequestOutcome::Changed { changed: 0 };
         }
@@ -232,16 +340,25 @@ impl State {
         journal.extend(record);
         let hash = ledger.hash();
         self.ledger = Some(ledger);
-        RequestOutcome::Replied { reply: Vec::new(), hash }
+        RequestOutcome::Replied {
+            reply: Vec::new(),
+            hash,
+        }
     }
 
     /// Reports ended jobs to the ledger: the results of task runs, and the work to pay for.
     pub(super) fn settle_work(&mut self, events: &[LogEvent<'_>], journal: &mut Vec<u8>) {
-        let Some(ledger) = &mut self.ledger else { return };
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
         for event in events {
-            let LogEvent::JobEnded { job, .. } = event else { continue };
+            let LogEvent::JobEnded { job, .. } = event else {
+                continue;
+            };
             // A copy may have been deleted as soon as it ended.
-            let Some(job) = self.jobs.get(job) else { continue };
+            let Some(job) = self.jobs.get(job) else {
+                continue;
+            };
             journal.extend(Self::end_agreement_of(ledger, job.job, self.stamp));
             let counts = job.counts();
             let end = TaskRunEnd {
@@ -260,9 +377,17 @@ impl State {
     }
 
     /// Replaces the rows of a shard with a reference to the stored file, if its content matches this state.
-    pub(super) fn archive_shard(&mut self, archived: &ArchivedShard, journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn archive_shard(
+        &mut self,
+        archived: &ArchivedShard,
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
         let ArchivedShard { shard, ref file } = *archived;
-        let bytes = self.ledger.as_ref().map(|ledger| ledger.shard_content(shard)).unwrap_or_default();
+        let bytes = self
+            .ledger
+            .as_ref()
+            .map(|ledger| ledger.shard_content(shard))
+            .unwrap_or_default();
         if let Err(refused) = expect_content(&bytes, shard, (file.file, file.hash, file.length)) {
             return refused;
         }
@@ -283,15 +408,31 @@ impl State {
     }
 
     /// Archives a shard in a file that a user has uploaded.
-    fn push_shard(&mut self, command: &[u8], stored: &StoredShard, journal: &mut Vec<u8>) -> RequestOutcome {
+    fn push_shard(
+        &mut self,
+        command: &[u8],
+        stored: &StoredShard,
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
         let file = FileId(stored.file);
-        let Some(known) = self.files.get(file) else { return RequestOutcome::UnknownFile { file } };
-        let bytes = self.ledger.as_ref().map(|ledger| ledger.shard_content(stored.shard)).unwrap_or_default();
-        if let Err(refused) = expect_content(&bytes, stored.shard, (file, known.hash, known.length)) {
+        let Some(known) = self.files.get(file) else {
+            return RequestOutcome::UnknownFile { file };
+        };
+        let bytes = self
+            .ledger
+            .as_ref()
+            .map(|ledger| ledger.shard_content(stored.shard))
+            .unwrap_or_default();
+        if let Err(refused) = expect_content(&bytes, stored.shard, (file, known.hash, known.length))
+        {
             return refused;
         }
         let outcome = self.apply_command(command, journal);
-        if self.ledger.as_ref().is_some_and(|ledger| ledger.has_segment(stored.file)) {
+        if self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| ledger.has_segment(stored.file))
+        {
             self.keep_shard(file);
         }
         outcome
@@ -305,22 +446,35 @@ impl State {
         }
     }
 
-    fn change_ledger(&mut self, journal: &mut Vec<u8>, change: impl FnOnce(&mut Ledger) -> Applied) -> RequestOutcome {
+    fn change_ledger(
+        &mut self,
+        journal: &mut Vec<u8>,
+        change: impl FnOnce(&mut Ledger) -> Applied,
+    ) -> RequestOutcome {
         let Some(ledger) = &mut self.ledger else {
             return RequestOutcome::refused("this cluster has no ledger");
         };
         let Applied { reply, record, .. } = change(ledger);
         journal.extend(record);
-        RequestOutcome::Replied { reply: reply.encode(), hash: ledger.hash() }
+        RequestOutcome::Replied {
+            reply: reply.encode(),
+            hash: ledger.hash(),
+        }
     }
 }
 
 /// Refuses a file whose content differs from the rows of the shard.
-fn expect_content(bytes: &[u8], shard: u16, (file, hash, length): (FileId, Hash, u64)) -> Result<(), RequestOutcome> {
+fn expect_content(
+    bytes: &[u8],
+    shard: u16,
+    (file, hash, length): (FileId, Hash, u64),
+) -> Result<(), RequestOutcome> {
     if (content::hash_bytes(bytes), bytes.len() as u64) == (hash, length) {
         return Ok(());
     }
-    Err(RequestOutcome::refused(format!("file {file} does not match shard {shard}: see zg ledger contract shards")))
+    Err(RequestOutcome::refused(format!(
+        "file {file} does not match shard {shard}: see zg ledger contract shards"
+    )))
 }
 
 /// Parses a task's repository of the form `file:UUID`.

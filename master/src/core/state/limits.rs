@@ -44,7 +44,8 @@ impl JobTallies {
 
     /// Notes the end of a job that was added while it was live.
     pub(super) fn end(&mut self, job: &AcceptedJob) {
-        self.0.get_mut(&job.owner).expect("the job was added").live -= u64::from(job.settings.copy.is_none());
+        self.0.get_mut(&job.owner).expect("the job was added").live -=
+            u64::from(job.settings.copy.is_none());
     }
 
     /// Removes a job that has ended.
@@ -60,7 +61,10 @@ impl JobTallies {
 impl State {
     /// What an account uses of a limit. `None` if the log does not say.
     pub(crate) fn used(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
-        let (jobs, files) = (self.tallies.0.get(&account).copied().unwrap_or_default(), self.files.tally(account));
+        let (jobs, files) = (
+            self.tallies.0.get(&account).copied().unwrap_or_default(),
+            self.files.tally(account),
+        );
         match kind {
             LimitKind::Jobs => Some(jobs.live),
             LimitKind::Stored => Some(files.stored),
@@ -71,7 +75,10 @@ impl State {
 
     /// The time limit that a new job of this account gets, in milliseconds.
     pub(crate) fn time_limit_for(&self, submit: &Submit<'_>, owner: AccountId) -> Option<u64> {
-        let of_account = self.quotas.limit(owner, LimitKind::Time).filter(|_| submit.additions.service.is_none());
+        let of_account = self
+            .quotas
+            .limit(owner, LimitKind::Time)
+            .filter(|_| submit.additions.service.is_none());
         submit.spec.limits.time_limit_ms.or(of_account)
     }
 
@@ -88,7 +95,10 @@ impl State {
             self.check_new_jobs(account, &graph.submits())?;
         } else if let LogRequest::RecordFile(RecordedFile { file, parts, by }) = request
             && !self.files.has_hold(file.file, account)
-            && self.nodes.get(by).is_none_or(|node| node.role != Role::Storage)
+            && self
+                .nodes
+                .get(by)
+                .is_none_or(|node| node.role != Role::Storage)
         {
             self.check_room(account, LimitKind::Stored, file.length)?;
             self.check_room(account, LimitKind::State, state_bytes_of_file(parts.len()))?;
@@ -105,33 +115,52 @@ impl State {
     }
 
     fn check_new_jobs(&self, account: AccountId, submits: &[Submit<'_>]) -> Changed<()> {
-        let mut limits_ms = submits.iter().filter_map(|submit| submit.spec.limits.time_limit_ms);
+        let mut limits_ms = submits
+            .iter()
+            .filter_map(|submit| submit.spec.limits.time_limit_ms);
         limits_ms.try_for_each(|limit_ms| self.check_time(account, limit_ms))?;
         self.check_room(account, LimitKind::Jobs, submits.len() as u64)?;
         self.check_room(account, LimitKind::Stored, 0)?;
-        let bytes = submits.iter().map(|submit| JOB_COST + submit.frame.len() as u64).sum();
+        let bytes = submits
+            .iter()
+            .map(|submit| JOB_COST + submit.frame.len() as u64)
+            .sum();
         self.check_room(account, LimitKind::State, bytes)
     }
 
     fn check_time(&self, account: AccountId, limit_ms: u64) -> Changed<()> {
-        let Some(max) = self.quotas.limit(account, LimitKind::Time).filter(|max| limit_ms > *max) else {
+        let Some(max) = self
+            .quotas
+            .limit(account, LimitKind::Time)
+            .filter(|max| limit_ms > *max)
+        else {
             return Ok(());
         };
         let max = LimitKind::Time.text(max);
         let remedy = "use a shorter time limit, or ask an operator (zg user limit)";
-        Err(RequestOutcome::not_allowed(format!("the limit 'time' of {account} is {max}: {remedy}")))
+        Err(RequestOutcome::not_allowed(format!(
+            "the limit 'time' of {account} is {max}: {remedy}"
+        )))
     }
 
     fn check_room(&self, account: AccountId, kind: LimitKind, more: u64) -> Changed<()> {
         let used = self.used(account, kind).unwrap_or(0);
-        let Some(max) = self.quotas.limit(account, kind).filter(|max| used.saturating_add(more) > *max) else {
+        let Some(max) = self
+            .quotas
+            .limit(account, kind)
+            .filter(|max| used.saturating_add(more) > *max)
+        else {
             return Ok(());
         };
         let remedy = match kind == LimitKind::Jobs {
             true => "wait for jobs to end, cancel some",
             false => "delete jobs or files (zg job forget, zg file rm)",
         };
-        let needs = if more > 0 { format!(" and needs {} more", kind.text(more)) } else { String::new() };
+        let needs = if more > 0 {
+            format!(" and needs {} more", kind.text(more))
+        } else {
+            String::new()
+        };
         let (max, used) = (kind.text(max), kind.text(used));
         Err(RequestOutcome::not_allowed(format!(
             "the limit '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg \
@@ -140,20 +169,32 @@ impl State {
     }
 
     /// Changes limits and pools, all or none.
-    pub(super) fn set_quotas(&mut self, changes: Vec<QuotaChange>, applied: &mut AppliedEntry<'_>) -> Changed {
+    pub(super) fn set_quotas(
+        &mut self,
+        changes: Vec<QuotaChange>,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         let mut quotas = self.quotas.clone();
         for change in changes {
-            if let QuotaChange::Limit { account: Some(account), setting: Some(_), .. } = change
+            if let QuotaChange::Limit {
+                account: Some(account),
+                setting: Some(_),
+                ..
+            } = change
                 && !account.is_operators()
                 && !self.directory.has(account)
             {
-                return Err(RequestOutcome::refused(format!("no account {account}: see zg user list")));
+                return Err(RequestOutcome::refused(format!(
+                    "no account {account}: see zg user list"
+                )));
             }
             quotas.apply(change);
         }
         if quotas.pools.len() > wire::limit::POOLS_MAX {
             let max = wire::limit::POOLS_MAX;
-            return Err(RequestOutcome::refused(format!("a cluster can have {max} pools: remove one first")));
+            return Err(RequestOutcome::refused(format!(
+                "a cluster can have {max} pools: remove one first"
+            )));
         }
         if quotas == self.quotas {
             return Ok(0);

@@ -18,19 +18,48 @@ impl State {
     /// The members, by the ids that raft uses.
     pub(in crate::core) fn conf_state(&self) -> ConfState {
         let with = |standing| {
-            self.members.iter().filter(move |(_, of)| **of == standing).map(|(node, _)| raft_id(*node)).collect()
+            self.members
+                .iter()
+                .filter(move |(_, of)| **of == standing)
+                .map(|(node, _)| raft_id(*node))
+                .collect()
         };
-        ConfState { voters: with(Membership::Voter), learners: with(Membership::Learner), ..ConfState::default() }
+        ConfState {
+            voters: with(Membership::Voter),
+            learners: with(Membership::Learner),
+            ..ConfState::default()
+        }
     }
 
-    pub(super) fn change_master(&mut self, change: MasterChange, applied: &mut AppliedEntry<'_>) -> Changed {
+    pub(super) fn change_master(
+        &mut self,
+        change: MasterChange,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         let MasterChange { node, step } = change;
         self.check_change(node, &step)?;
         match (step, self.members.get(&node)) {
-            (MasterStep::Add(NewMaster { public_key, name, endpoint, raft_endpoint }), None) => {
+            (
+                MasterStep::Add(NewMaster {
+                    public_key,
+                    name,
+                    endpoint,
+                    raft_endpoint,
+                }),
+                None,
+            ) => {
                 self.members.insert(node, Membership::Learner);
                 let new = NodeRecord::new(node, Role::Master);
-                self.register(NodeRecord { public_key, name, endpoint, bulk_endpoint: raft_endpoint, ..new }, applied);
+                self.register(
+                    NodeRecord {
+                        public_key,
+                        name,
+                        endpoint,
+                        bulk_endpoint: raft_endpoint,
+                        ..new
+                    },
+                    applied,
+                );
             }
             (MasterStep::Promote, Some(Membership::Learner)) => {
                 self.members.insert(node, Membership::Voter);
@@ -41,31 +70,56 @@ impl State {
                 self.take_node(node);
                 self.nodes_version += 1;
             }
-            (MasterStep::Add(_), Some(_)) | (MasterStep::Promote, _) | (MasterStep::Remove, None) => return Ok(0),
+            (MasterStep::Add(_), Some(_))
+            | (MasterStep::Promote, _)
+            | (MasterStep::Remove, None) => return Ok(0),
         }
         Ok(1)
     }
 
     /// Checks whether this change of the group is allowed. The leader also calls this before it proposes the entry.
-    pub(in crate::core) fn check_change(&self, node: NodeId, step: &MasterStep) -> Result<(), RequestError> {
+    pub(in crate::core) fn check_change(
+        &self,
+        node: NodeId,
+        step: &MasterStep,
+    ) -> Result<(), RequestError> {
         let rule = |detail: String| Err(RequestError::Rule(detail));
-        let voters = || self.members.iter().filter(|(_, standing)| **standing == Membership::Voter);
+        let voters = || {
+            self.members
+                .iter()
+                .filter(|(_, standing)| **standing == Membership::Voter)
+        };
         match step {
             MasterStep::Add(_) => {
                 if let Some(index) = self.removed.get(&node) {
-                    return rule(format!("master {node} was removed at entry {index} and cannot be added again"));
+                    return rule(format!(
+                        "master {node} was removed at entry {index} and cannot be added again"
+                    ));
                 }
                 if self.members.contains_key(&node) {
                     return Ok(());
                 }
-                if self.nodes.get(&node).is_some_and(|known| known.role != Role::Master) {
+                if self
+                    .nodes
+                    .get(&node)
+                    .is_some_and(|known| known.role != Role::Master)
+                {
                     return rule(format!("{node} is the uuid of a node that is not a master"));
                 }
-                if let Some(same) = self.members.keys().find(|member| raft_id(**member) == raft_id(node)) {
-                    return rule(format!("the uuid {node} has the same raft id as {same}: use another uuid"));
+                if let Some(same) = self
+                    .members
+                    .keys()
+                    .find(|member| raft_id(**member) == raft_id(node))
+                {
+                    return rule(format!(
+                        "the uuid {node} has the same raft id as {same}: use another uuid"
+                    ));
                 }
                 if self.members.len() >= MEMBERS_MAX {
-                    return rule(format!("the group already has {} masters, which is the maximum", self.members.len()));
+                    return rule(format!(
+                        "the group already has {} masters, which is the maximum",
+                        self.members.len()
+                    ));
                 }
             }
             MasterStep::Promote => {}

@@ -95,13 +95,16 @@ impl RunSums {
         let wall_us = wall_us.saturating_mul(count);
         self.wall_us = self.wall_us.saturating_add(wall_us);
         self.cpu_us = self.cpu_us.saturating_add(cpu_us.saturating_mul(count));
-        self.memory = self.memory.saturating_add(u128::from(memory) * u128::from(wall_us));
+        self.memory = self
+            .memory
+            .saturating_add(u128::from(memory) * u128::from(wall_us));
     }
 }
 
 /// `amount` multiplied by the fraction `part / whole`.
 fn scaled(amount: u64, part: u64, whole: u64) -> u64 {
-    u64::try_from(u128::from(amount) * u128::from(part) / u128::from(whole.max(1))).unwrap_or(u64::MAX)
+    u64::try_from(u128::from(amount) * u128::from(part) / u128::from(whole.max(1)))
+        .unwrap_or(u64::MAX)
 }
 
 /// Converts bytes multiplied by microseconds to MiB multiplied by milliseconds.
@@ -113,26 +116,55 @@ impl JobMeter {
     /// The chunks of `range` whose run on this worker has no counted result.
     fn uncounted(&self, worker: NodeId, attempt: u32, range: ChunkRange) -> ChunkSet {
         let mut chunks: ChunkSet = [range].into_iter().collect();
-        for counted in [self.recent.get(&(worker, attempt)), self.earlier.get(&attempt)].into_iter().flatten() {
-            counted.ranges_in(range).for_each(|part| chunks.remove(part));
+        for counted in [
+            self.recent.get(&(worker, attempt)),
+            self.earlier.get(&attempt),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            counted
+                .ranges_in(range)
+                .for_each(|part| chunks.remove(part));
         }
         chunks
     }
 
     /// Counts the results that are new. No run has taken longer than `wall_max_us`.
-    fn count_results(&mut self, worker: NodeId, attempt: u32, run: &Run, wall_max_us: u64, sums: &mut RunSums) {
+    fn count_results(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        run: &Run,
+        wall_max_us: u64,
+        sums: &mut RunSums,
+    ) {
         for range in self.uncounted(worker, attempt, run.range()).ranges() {
             for (part, result) in run.within(range) {
-                let (wall_us, memory) = (result.duration_us.min(wall_max_us), result.max_rss_kib.saturating_mul(1024));
-                let marks = (worker, attempt, part.first)..=(worker, attempt, (part.end() - 1) as u32);
+                let (wall_us, memory) = (
+                    result.duration_us.min(wall_max_us),
+                    result.max_rss_kib.saturating_mul(1024),
+                );
+                let marks =
+                    (worker, attempt, part.first)..=(worker, attempt, (part.end() - 1) as u32);
                 let mut unmarked = u64::from(part.count);
                 for (_, (counted_us, cpu_us)) in self.marks.extract_if(marks, |_, _| true) {
-                    sums.add(1, (wall_us.saturating_sub(counted_us), result.cpu_us.saturating_sub(cpu_us)), memory);
+                    sums.add(
+                        1,
+                        (
+                            wall_us.saturating_sub(counted_us),
+                            result.cpu_us.saturating_sub(cpu_us),
+                        ),
+                        memory,
+                    );
                     unmarked -= 1;
                 }
                 sums.add(unmarked, (wall_us, result.cpu_us), memory);
             }
-            self.recent.entry((worker, attempt)).or_default().insert(range);
+            self.recent
+                .entry((worker, attempt))
+                .or_default()
+                .insert(range);
             self.recent_count += 1;
         }
         if self.recent_count >= RECENT_MAX {
@@ -147,9 +179,16 @@ impl JobMeter {
     fn count_progress(&mut self, run: &RunProgress, wall_max_us: u64) -> RunSums {
         let (key, mut sums) = ((run.worker, run.attempt, run.chunk), RunSums::default());
         let has_room = self.marks.len() < MARKS_MAX || self.marks.contains_key(&key);
-        if has_room && !self.uncounted(run.worker, run.attempt, ChunkRange::one(run.chunk)).is_empty() {
+        if has_room
+            && !self
+                .uncounted(run.worker, run.attempt, ChunkRange::one(run.chunk))
+                .is_empty()
+        {
             let mark = self.marks.entry(key).or_default();
-            let (wall_us, cpu_us) = (run.age_us.min(wall_max_us).max(mark.0), run.cpu_us.max(mark.1));
+            let (wall_us, cpu_us) = (
+                run.age_us.min(wall_max_us).max(mark.0),
+                run.cpu_us.max(mark.1),
+            );
             sums.add(1, (wall_us - mark.0, cpu_us - mark.1), run.memory);
             *mark = (wall_us, cpu_us);
         }
@@ -157,7 +196,11 @@ impl JobMeter {
     }
 
     fn shape(&self) -> JobShape {
-        let mut shape = JobShape { cpus_milli: self.cpus_milli, memory: self.memory, ..JobShape::default() };
+        let mut shape = JobShape {
+            cpus_milli: self.cpus_milli,
+            memory: self.memory,
+            ..JobShape::default()
+        };
         shape.requirements.gpus_milli = self.gpus_milli;
         shape.requirements.is_exclusive = self.is_exclusive;
         shape
@@ -173,7 +216,9 @@ impl Meter {
             number: copy.map_or(job.number, |copy| copy.original_number),
             owner: job.owner,
             project: job.project,
-            protocol: job.protocol().map(|(owner, researcher)| (owner.0, researcher.0)),
+            protocol: job
+                .protocol()
+                .map(|(owner, researcher)| (owner.0, researcher.0)),
             submitted_at: job.submitted_at,
             cpus_milli: shape.cpus_milli,
             gpus_milli: shape.requirements.gpus_milli,
@@ -190,7 +235,9 @@ impl Meter {
 
     /// Notes the end of a job.
     pub(super) fn close(&mut self, job: &AcceptedJob) {
-        let Some(meter) = self.jobs.get_mut(&job.job) else { return };
+        let Some(meter) = self.jobs.get_mut(&job.job) else {
+            return;
+        };
         let counts = job.counts();
         meter.was_stopped = counts.canceled + counts.aborted > 0;
         self.ended.insert((job.ended_at(), job.job));
@@ -198,8 +245,11 @@ impl Meter {
 
     /// Forgets the jobs that ended long before `now`.
     pub(super) fn expire(&mut self, now: WallTime) {
-        while let Some((_, job)) =
-            self.ended.first().copied().filter(|(at, _)| at.0.saturating_add(LATE_MAX_US) < now.0)
+        while let Some((_, job)) = self
+            .ended
+            .first()
+            .copied()
+            .filter(|(at, _)| at.0.saturating_add(LATE_MAX_US) < now.0)
         {
             self.ended.pop_first();
             self.jobs.remove(&job);
@@ -208,18 +258,33 @@ impl Meter {
 
     /// True if a batch has the result of a run that was not counted.
     pub fn has_news(&self, results: &ResultBatch) -> bool {
-        let Some(meter) = self.jobs.get(&results.job).filter(|_| results.has_ended()) else { return false };
-        results.runs.iter().any(|run| !meter.uncounted(results.worker, results.attempt, run.range()).is_empty())
+        let Some(meter) = self.jobs.get(&results.job).filter(|_| results.has_ended()) else {
+            return false;
+        };
+        results.runs.iter().any(|run| {
+            !meter
+                .uncounted(results.worker, results.attempt, run.range())
+                .is_empty()
+        })
     }
 
     /// The wall time of a run that was counted while it ran, in microseconds.
     pub fn counted_us(&self, job: JobId, worker: NodeId, attempt: u32, chunk: u32) -> u64 {
-        self.jobs.get(&job).and_then(|meter| meter.marks.get(&(worker, attempt, chunk))).map_or(0, |mark| mark.0)
+        self.jobs
+            .get(&job)
+            .and_then(|meter| meter.marks.get(&(worker, attempt, chunk)))
+            .map_or(0, |mark| mark.0)
     }
 
     /// The number of a job of this protocol whose runs may still be stopping.
-    pub(super) fn stopping_job(&self, (owner, researcher): (Name, Name), now: WallTime) -> Option<u64> {
-        let lately = self.ended.range((WallTime(now.0.saturating_sub(STOPPING_US)), JobId::NIL)..);
+    pub(super) fn stopping_job(
+        &self,
+        (owner, researcher): (Name, Name),
+        now: WallTime,
+    ) -> Option<u64> {
+        let lately = self
+            .ended
+            .range((WallTime(now.0.saturating_sub(STOPPING_US)), JobId::NIL)..);
         let mut meters = lately.filter_map(|(_, job)| self.jobs.get(job));
         meters
             .find(|meter| meter.was_stopped && meter.protocol == Some((owner.0, researcher.0)))
@@ -229,22 +294,53 @@ impl Meter {
 
 impl State {
     /// Counts the runs of a batch. `finished` of its chunks have finished by it.
-    pub(super) fn meter_results(&mut self, results: &ResultBatch, finished: u64, applied: &mut AppliedEntry<'_>) {
+    pub(super) fn meter_results(
+        &mut self,
+        results: &ResultBatch,
+        finished: u64,
+        applied: &mut AppliedEntry<'_>,
+    ) {
         let clock = self.billing_clock();
-        let Some(meter) = self.meter.jobs.get_mut(&results.job).filter(|_| results.has_ended()) else { return };
+        let Some(meter) = self
+            .meter
+            .jobs
+            .get_mut(&results.job)
+            .filter(|_| results.has_ended())
+        else {
+            return;
+        };
         let mut sums = RunSums::default();
-        for run in results.runs.iter().filter(|run| run.range().is_within(u32::MAX)) {
-            meter.count_results(results.worker, results.attempt, run, clock.since_max(meter.submitted_at), &mut sums);
+        for run in results
+            .runs
+            .iter()
+            .filter(|run| run.range().is_within(u32::MAX))
+        {
+            meter.count_results(
+                results.worker,
+                results.attempt,
+                run,
+                clock.since_max(meter.submitted_at),
+                &mut sums,
+            );
         }
-        sums.finished = if results.state == StatusState::Succeeded { finished } else { 0 };
+        sums.finished = if results.state == StatusState::Succeeded {
+            finished
+        } else {
+            0
+        };
         self.charge(results.job, results.worker, sums, applied);
     }
 
     /// Counts long runs, and stops paid work on workers that have become suspect.
     pub(super) fn meter_progress(&mut self, report: &MeterReport, applied: &mut AppliedEntry<'_>) {
         let clock = self.billing_clock();
-        for same in report.runs.chunk_by(|a, b| (a.job, a.worker) == (b.job, b.worker)) {
-            let Some(meter) = self.meter.jobs.get_mut(&same[0].job) else { continue };
+        for same in report
+            .runs
+            .chunk_by(|a, b| (a.job, a.worker) == (b.job, b.worker))
+        {
+            let Some(meter) = self.meter.jobs.get_mut(&same[0].job) else {
+                continue;
+            };
             let mut sums = RunSums::default();
             for run in same.iter().filter(|run| run.chunk < u32::MAX) {
                 let more = meter.count_progress(run, clock.since_max(meter.submitted_at));
@@ -254,7 +350,9 @@ impl State {
         }
         if let Some(ledger) = self.ledger.as_mut().filter(|_| !report.suspects.is_empty()) {
             let nodes: Vec<_> = report.suspects.iter().map(|node| node.0).collect();
-            applied.journal.extend(ledger.suspend(&nodes, self.stamp.0).record);
+            applied
+                .journal
+                .extend(ledger.suspend(&nodes, self.stamp.0).record);
             self.place_paid_jobs(applied);
         }
     }
@@ -265,12 +363,29 @@ impl State {
             return;
         }
         let (job, node) = (self.jobs.get(&id), self.nodes.get(&worker));
-        let meter = self.meter.jobs.get_mut(&id).expect("the caller has found it");
+        let meter = self
+            .meter
+            .jobs
+            .get_mut(&id)
+            .expect("the caller has found it");
         meter.memory = job.map_or(meter.memory, |job| job.control.memory);
         let (shape, kind) = (meter.shape(), node.map(NodeRecord::kind));
-        let held = kind.as_ref().map_or_else(|| shape.resources(), |kind| shape.need_on(kind, meter.owner).resources);
-        let billed_cpus_milli = kind.as_ref().map_or(held.cpus_milli, |kind| shape.billed_cpus_on(kind));
-        let JobMeter { original, number, owner, project, protocol, submitted_at, .. } = *meter;
+        let held = kind.as_ref().map_or_else(
+            || shape.resources(),
+            |kind| shape.need_on(kind, meter.owner).resources,
+        );
+        let billed_cpus_milli = kind
+            .as_ref()
+            .map_or(held.cpus_milli, |kind| shape.billed_cpus_on(kind));
+        let JobMeter {
+            original,
+            number,
+            owner,
+            project,
+            protocol,
+            submitted_at,
+            ..
+        } = *meter;
         let node_owner = self.owner_of_node(worker);
         let mut used = MeteredUse {
             cpus_held_us: scaled(sums.wall_us, held.cpus_milli, 1_000),
@@ -281,8 +396,13 @@ impl State {
             finished: sums.finished,
             cost_nanos: 0,
         };
-        if let Some((payer, researcher)) = protocol.map(|(payer, researcher)| (Name(payer), Name(researcher))) {
-            let live = self.paid.get(&(payer, researcher)).and_then(|jobs| self.jobs.get(&jobs.first()?.1));
+        if let Some((payer, researcher)) =
+            protocol.map(|(payer, researcher)| (Name(payer), Name(researcher)))
+        {
+            let live = self
+                .paid
+                .get(&(payer, researcher))
+                .and_then(|jobs| self.jobs.get(&jobs.first()?.1));
             let since = live.map_or(submitted_at, |oldest| oldest.submitted_at.min(submitted_at));
             // A worker that the masters no longer know may have been anybody's.
             let is_of_cluster = node_owner.is_none() && self.nodes.contains_key(&worker);
@@ -294,14 +414,29 @@ impl State {
                 since_us: since.0.saturating_sub(STOPPING_US),
                 time: scaled(sums.wall_us, billed_cpus_milli, 1_000),
             };
-            self.pay_for(&work, node_owner.is_some_and(|other| other != owner), &mut used, applied);
+            self.pay_for(
+                &work,
+                node_owner.is_some_and(|other| other != owner),
+                &mut used,
+                applied,
+            );
         }
         if let Some(job) = self.jobs.get_mut(&original) {
             job.used.add(&used);
         }
         // The workers of allocations come and go, and each has a new name.
-        let name = self.nodes.get(&worker).filter(|node| node.offer.allocation.is_none()).map(|node| node.name.clone());
-        let key = UsageKey { day: self.usage.day, account: owner, project, node_owner, node: name.unwrap_or_default() };
+        let name = self
+            .nodes
+            .get(&worker)
+            .filter(|node| node.offer.allocation.is_none())
+            .map(|node| node.name.clone());
+        let key = UsageKey {
+            day: self.usage.day,
+            account: owner,
+            project,
+            node_owner,
+            node: name.unwrap_or_default(),
+        };
         if self.usage.add(key, &used) {
             self.hold_over_budget(applied);
         }
@@ -309,22 +444,47 @@ impl State {
 
     /// Credits the owner of the node, and sets the cost in `used`. Of what a foreign node claims beyond its admission,
     /// nothing is counted either.
-    fn pay_for(&mut self, work: &MeteredWork, is_foreign: bool, used: &mut MeteredUse, applied: &mut AppliedEntry<'_>) {
-        let Some(ledger) = &mut self.ledger else { return };
+    fn pay_for(
+        &mut self,
+        work: &MeteredWork,
+        is_foreign: bool,
+        used: &mut MeteredUse,
+        applied: &mut AppliedEntry<'_>,
+    ) {
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
         let time = ledger.paid_time(work, self.stamp.0);
-        applied.journal.extend(ledger.meter(work, self.stamp.0).record);
+        applied
+            .journal
+            .extend(ledger.meter(work, self.stamp.0).record);
         if is_foreign && time < work.time {
-            let MeteredUse { cpus_held_us, cpu_used_us, memory_held_mib_ms, memory_used_mib_ms, gpus_held_us, .. } =
-                used;
-            for amount in [cpus_held_us, cpu_used_us, memory_held_mib_ms, memory_used_mib_ms, gpus_held_us] {
+            let MeteredUse {
+                cpus_held_us,
+                cpu_used_us,
+                memory_held_mib_ms,
+                memory_used_mib_ms,
+                gpus_held_us,
+                ..
+            } = used;
+            for amount in [
+                cpus_held_us,
+                cpu_used_us,
+                memory_held_mib_ms,
+                memory_used_mib_ms,
+                gpus_held_us,
+            ] {
                 *amount = scaled(*amount, time, work.time);
             }
         }
-        if let Some(protocol) =
-            ledger.protocol(work.owner, work.researcher).filter(|it| it.fund.symbol == Symbol::MONEY)
+        if let Some(protocol) = ledger
+            .protocol(work.owner, work.researcher)
+            .filter(|it| it.fund.symbol == Symbol::MONEY)
         {
-            let hourly: u64 =
-                [protocol.pay, protocol.dispatcher_pay].iter().map(|rate| rate.hourly().amount as u64).sum();
+            let hourly: u64 = [protocol.pay, protocol.dispatcher_pay]
+                .iter()
+                .map(|rate| rate.hourly().amount as u64)
+                .sum();
             // The smallest unit of a ZIG is 100,000 billionths.
             used.cost_nanos = scaled(time, hourly, HOUR_US / 100_000);
         }
@@ -332,6 +492,9 @@ impl State {
 
     /// The account that has invited a worker. `None` for the nodes of the cluster.
     pub fn owner_of_node(&self, node: NodeId) -> Option<AccountId> {
-        self.nodes.get(&node)?.account.filter(|account| !account.is_operators())
+        self.nodes
+            .get(&node)?
+            .account
+            .filter(|account| !account.is_operators())
     }
 }

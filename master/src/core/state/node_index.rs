@@ -42,7 +42,11 @@ impl NodeIndex {
         self.listed.remove(&node.node);
         self.worker_names.remove(&(node.name.clone(), node.node));
         let kind = node.kind();
-        if self.kinds.get_mut(&kind).is_some_and(|workers| workers.remove(&node.node) && workers.is_empty()) {
+        if self
+            .kinds
+            .get_mut(&kind)
+            .is_some_and(|workers| workers.remove(&node.node) && workers.is_empty())
+        {
             self.kinds.remove(&kind);
         }
     }
@@ -68,16 +72,28 @@ impl State {
     }
 
     /// Each kind of worker, with the workers of that kind.
-    pub(crate) fn worker_kinds(&self) -> impl Iterator<Item = (&WorkerKind, impl Iterator<Item = &NodeRecord>)> {
-        self.node_index.kinds.iter().map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
+    pub(crate) fn worker_kinds(
+        &self,
+    ) -> impl Iterator<Item = (&WorkerKind, impl Iterator<Item = &NodeRecord>)> {
+        self.node_index
+            .kinds
+            .iter()
+            .map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
     }
 
     /// The workers with this name, each with its kind.
-    pub(crate) fn workers_named(&self, name: &str) -> impl Iterator<Item = (&WorkerKind, &NodeRecord)> {
+    pub(crate) fn workers_named(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (&WorkerKind, &NodeRecord)> {
         let all = (name.to_owned(), NodeId::NIL)..=(name.to_owned(), NodeId([u8::MAX; 16]));
         self.node_index.worker_names.range(all).map(|(_, node)| {
             let record = &self.nodes[node];
-            let (kind, _) = self.node_index.kinds.get_key_value(&record.kind()).expect("every worker has a kind");
+            let (kind, _) = self
+                .node_index
+                .kinds
+                .get_key_value(&record.kind())
+                .expect("every worker has a kind");
             (kind, record)
         })
     }

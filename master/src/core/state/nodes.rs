@@ -15,7 +15,10 @@ use super::outcome::{AppliedEntry, Changed};
 impl State {
     /// The version of what `node_welcome` tells this node. A new key must not make every worker register again.
     pub(crate) fn welcome_version(&self, node: NodeId) -> u64 {
-        let is_worker = self.nodes.get(&node).is_some_and(|record| record.role == Role::Worker);
+        let is_worker = self
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.role == Role::Worker);
         self.nodes_version + if is_worker { 0 } else { self.keys_version }
     }
 
@@ -48,11 +51,29 @@ impl State {
     /// The record that a node sent, plus the fields that the masters control: a drained node stays drained after a
     /// restart, and a worker that an account has invited serves that account.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
-        let state = self.nodes.get(&record.node).map_or(record.state, |known| known.state);
-        let inviter = self.directory.account_of(record.public_key).filter(|account| !account.is_operators());
-        let account = if record.role == Role::Worker { inviter.or(record.account) } else { None };
-        let is_restarting = self.nodes.get(&record.node).is_some_and(|it| it.is_restarting && it.boot == record.boot);
-        NodeRecord { state, account, is_restarting, ..record }
+        let state = self
+            .nodes
+            .get(&record.node)
+            .map_or(record.state, |known| known.state);
+        let inviter = self
+            .directory
+            .account_of(record.public_key)
+            .filter(|account| !account.is_operators());
+        let account = if record.role == Role::Worker {
+            inviter.or(record.account)
+        } else {
+            None
+        };
+        let is_restarting = self
+            .nodes
+            .get(&record.node)
+            .is_some_and(|it| it.is_restarting && it.boot == record.boot);
+        NodeRecord {
+            state,
+            account,
+            is_restarting,
+            ..record
+        }
     }
 
     fn set_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
@@ -64,13 +85,20 @@ impl State {
         if record.role == Role::Storage {
             self.count_storage();
         }
-        applied.events.push(LogEvent::NodeRegistered { node: record });
+        applied
+            .events
+            .push(LogEvent::NodeRegistered { node: record });
     }
 
     fn remove_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
         self.take_node(record.node);
         if record.role == Role::Worker {
-            applied.events.push(LogEvent::NodeRegistered { node: NodeRecord { has_left: true, ..record } });
+            applied.events.push(LogEvent::NodeRegistered {
+                node: NodeRecord {
+                    has_left: true,
+                    ..record
+                },
+            });
         }
     }
 
@@ -82,11 +110,21 @@ impl State {
     }
 
     fn count_storage(&mut self) {
-        let is_staying = |node: &&NodeRecord| node.role == Role::Storage && node.state != NodeState::Draining;
-        self.files.set_copies(self.listed_nodes().filter(is_staying).count().min(self.copies as usize));
+        let is_staying =
+            |node: &&NodeRecord| node.role == Role::Storage && node.state != NodeState::Draining;
+        self.files.set_copies(
+            self.listed_nodes()
+                .filter(is_staying)
+                .count()
+                .min(self.copies as usize),
+        );
     }
 
-    pub(super) fn change_node(&mut self, change: NodeChange, applied: &mut AppliedEntry<'_>) -> Changed {
+    pub(super) fn change_node(
+        &mut self,
+        change: NodeChange,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         let NodeChange { node, step } = change;
         self.check_node_change(change)?;
         let record = self.nodes.get(&node).cloned();
@@ -97,22 +135,38 @@ impl State {
         };
         if is_final && self.directory.drop_guest(node) {
             self.keys_version += 1;
-            record.into_iter().for_each(|record| self.remove_node(record, applied));
+            record
+                .into_iter()
+                .for_each(|record| self.remove_node(record, applied));
             return Ok(1);
         }
         let Some(record) = record else { return Ok(0) };
         let state = match step {
             NodeStep::Drain => NodeState::Draining,
             NodeStep::Undrain => NodeState::Up,
-            NodeStep::Restart { boot } if boot != record.boot || record.is_restarting => return Ok(0),
+            NodeStep::Restart { boot } if boot != record.boot || record.is_restarting => {
+                return Ok(0);
+            }
             NodeStep::Restart { .. } => {
-                self.set_node(NodeRecord { is_restarting: true, ..record }, applied);
+                self.set_node(
+                    NodeRecord {
+                        is_restarting: true,
+                        ..record
+                    },
+                    applied,
+                );
                 return Ok(1);
             }
             NodeStep::Leave { boot } if boot < record.boot || record.has_left => return Ok(0),
             // A drained worker stays drained when it comes back, so its record stays too.
             NodeStep::Leave { .. } if record.state == NodeState::Draining => {
-                self.set_node(NodeRecord { has_left: true, ..record }, applied);
+                self.set_node(
+                    NodeRecord {
+                        has_left: true,
+                        ..record
+                    },
+                    applied,
+                );
                 return Ok(1);
             }
             NodeStep::Leave { .. } => {
@@ -136,7 +190,14 @@ impl State {
             return Ok(0);
         }
         self.files.set_leaving(node, state == NodeState::Draining);
-        self.set_node(NodeRecord { state, is_restarting, ..record }, applied);
+        self.set_node(
+            NodeRecord {
+                state,
+                is_restarting,
+                ..record
+            },
+            applied,
+        );
         Ok(1)
     }
 
@@ -146,28 +207,41 @@ impl State {
         let rule = |detail| Err(RequestError::Rule(detail));
         match (self.nodes.get(&node), step) {
             (Some(record), NodeStep::Forget { .. }) if record.role == Role::Master => {
-                rule(format!("{} is a master: remove it with `zg node remove-master`", record.name))
-            }
-            (Some(record), _) if record.role == Role::Master => {
-                rule(format!("{} is a master: it can be stopped at any time", record.name))
-            }
-            (Some(record), NodeStep::Forget { are_lost: false }) => match self.files.count_only_at(node) {
-                0 => Ok(()),
-                files => rule(format!(
-                    "{} has {files} files that no other node has: restart it, or give them up with --force",
+                rule(format!(
+                    "{} is a master: remove it with `zg node remove-master`",
                     record.name
-                )),
-            },
-            (Some(record), NodeStep::Restart { .. }) if record.role != Role::Worker => {
-                rule(format!("{} is not a worker: restart it on its machine", record.name))
+                ))
             }
-            (Some(record), NodeStep::Restart { .. }) if self.directory.guests().any(|guest| guest == node) => {
-                rule(format!("{} is a guest, whose key ends with its process: drain it, and it leaves", record.name))
+            (Some(record), _) if record.role == Role::Master => rule(format!(
+                "{} is a master: it can be stopped at any time",
+                record.name
+            )),
+            (Some(record), NodeStep::Forget { are_lost: false }) => {
+                match self.files.count_only_at(node) {
+                    0 => Ok(()),
+                    files => rule(format!(
+                        "{} has {files} files that no other node has: restart it, or give them up with --force",
+                        record.name
+                    )),
+                }
+            }
+            (Some(record), NodeStep::Restart { .. }) if record.role != Role::Worker => rule(
+                format!("{} is not a worker: restart it on its machine", record.name),
+            ),
+            (Some(record), NodeStep::Restart { .. })
+                if self.directory.guests().any(|guest| guest == node) =>
+            {
+                rule(format!(
+                    "{} is a guest, whose key ends with its process: drain it, and it leaves",
+                    record.name
+                ))
             }
             (Some(record), NodeStep::Leave { .. }) if record.role != Role::Worker => {
                 rule(format!("{} is not a worker", record.name))
             }
-            (None, NodeStep::Drain | NodeStep::Undrain) => rule(format!("no node {node} is registered")),
+            (None, NodeStep::Drain | NodeStep::Undrain) => {
+                rule(format!("no node {node} is registered"))
+            }
             // This may be a repetition of the request that removed the node.
             (Some(_) | None, _) => Ok(()),
         }

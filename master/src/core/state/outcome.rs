@@ -29,8 +29,18 @@ pub struct Epoch {
 impl Epoch {
     /// Checks that a report is from the primary load balancer.
     pub fn check_sender(&self, lost: &Lost) -> Result<(), RequestOutcome> {
-        let sender = Self { number: lost.epoch, load_balancer: lost.header.sender(), boot: lost.boot };
-        if sender == *self { Ok(()) } else { Err(RequestOutcome::StaleEpoch { current: self.number }) }
+        let sender = Self {
+            number: lost.epoch,
+            load_balancer: lost.header.sender(),
+            boot: lost.boot,
+        };
+        if sender == *self {
+            Ok(())
+        } else {
+            Err(RequestOutcome::StaleEpoch {
+                current: self.number,
+            })
+        }
     }
 }
 
@@ -55,7 +65,10 @@ pub enum RequestOutcome {
     /// The request is from an epoch that is not the current one.
     StaleEpoch { current: u64 },
     /// The ledger's reply, and its hash after the command.
-    Replied { reply: Vec<u8>, hash: ::ledger::Digest },
+    Replied {
+        reply: Vec<u8>,
+        hash: ::ledger::Digest,
+    },
     /// The request is malformed or breaks a rule. Nothing changed.
     Refused(RequestError),
 }
@@ -71,7 +84,12 @@ impl From<RequestError> for RequestOutcome {
 
 impl<T: Into<u64>> From<Changed<T>> for RequestOutcome {
     fn from(changed: Changed<T>) -> Self {
-        changed.map_or_else(|other| other, |changed| Self::Changed { changed: changed.into() })
+        changed.map_or_else(
+            |other| other,
+            |changed| Self::Changed {
+                changed: changed.into(),
+            },
+        )
     }
 }
 
@@ -100,7 +118,9 @@ impl RequestOutcome {
 
     fn encode(&self, to: &mut Writer) {
         match self {
-            Self::Accepted { job, number, index } => to.raw(&[1]).plain(job).varint(*number).varint(*index),
+            Self::Accepted { job, number, index } => {
+                to.raw(&[1]).plain(job).varint(*number).varint(*index)
+            }
             Self::Changed { changed } => to.raw(&[2]).varint(*changed),
             Self::ExistsDifferent { .. } => to.raw(&[3]),
             Self::UnknownJob { job } => to.raw(&[4]).plain(job),
@@ -119,8 +139,12 @@ impl AppliedEntry<'_> {
     /// The next value of `State::chain`.
     pub(super) fn chained(&self, before: Hash, entry: &[u8]) -> Hash {
         let mut to = Writer::new();
-        to.plain(&before).string(entry).varint(self.outcomes.len() as u64);
-        self.outcomes.iter().for_each(|outcome| outcome.encode(&mut to));
+        to.plain(&before)
+            .string(entry)
+            .varint(self.outcomes.len() as u64);
+        self.outcomes
+            .iter()
+            .for_each(|outcome| outcome.encode(&mut to));
         self.events.iter().for_each(|event| event.encode(&mut to));
         content::hash_bytes(&to.bytes)
     }
@@ -132,8 +156,20 @@ mod tests {
 
     #[test]
     fn the_hash_chain_covers_the_kind_of_a_refusal_but_not_its_text() {
-        let chain = |outcome| AppliedEntry { outcomes: vec![outcome], ..Default::default() }.chained(Hash::NIL, b"");
-        assert_eq!(chain(RequestOutcome::refused("too late")), chain(RequestOutcome::refused("the job has ended")));
-        assert_ne!(chain(RequestOutcome::refused("too late")), chain(RequestOutcome::not_allowed("too late")));
+        let chain = |outcome| {
+            AppliedEntry {
+                outcomes: vec![outcome],
+                ..Default::default()
+            }
+            .chained(Hash::NIL, b"")
+        };
+        assert_eq!(
+            chain(RequestOutcome::refused("too late")),
+            chain(RequestOutcome::refused("the job has ended"))
+        );
+        assert_ne!(
+            chain(RequestOutcome::refused("too late")),
+            chain(RequestOutcome::not_allowed("too late"))
+        );
     }
 }

@@ -18,22 +18,41 @@ const COVERED_US: u64 = 60_000_000;
 impl State {
     /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
     pub fn payer(&self, spec: &JobSpec) -> Result<Option<Name>, RequestOutcome> {
-        let Some(payment) = spec.payment else { return Ok(None) };
+        let Some(payment) = spec.payment else {
+            return Ok(None);
+        };
         let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
-        let ledger = self.ledger.as_ref().ok_or_else(|| refused("this cluster has no ledger".into()))?;
+        let ledger = self
+            .ledger
+            .as_ref()
+            .ok_or_else(|| refused("this cluster has no ledger".into()))?;
         let mut owner = payment.protocol.map(Name::of);
         if owner.is_none() && self.projects.get(payment.researcher).is_some() {
-            let missing = || refused(format!("project {} has no fund. See: zg project fund", payment.researcher));
+            let missing = || {
+                refused(format!(
+                    "project {} has no fund. See: zg project fund",
+                    payment.researcher
+                ))
+            };
             owner = Some(self.fund_owner(payment.researcher).ok_or_else(missing)?);
         }
         let researcher = Name::of(payment.researcher);
         let found = ledger.protocol_for(owner, researcher);
-        let (owner, _) = found.map_err(|why| refused(format!("{}. See: zg ledger protocol add", why.message)))?;
+        let (owner, _) = found
+            .map_err(|why| refused(format!("{}. See: zg ledger protocol add", why.message)))?;
         if spec.limits.grace_ms > PAID_GRACE_MS_MAX {
-            return Err(refused(format!("its --grace must be at most {}s", PAID_GRACE_MS_MAX / 1_000)));
+            return Err(refused(format!(
+                "its --grace must be at most {}s",
+                PAID_GRACE_MS_MAX / 1_000
+            )));
         }
-        match spec.needs_own_workers().filter(|_| !ledger.admitted_nodes(owner, researcher).is_empty()) {
-            Some(option) => Err(refused(format!("{option} does not work on the workers of other accounts"))),
+        match spec
+            .needs_own_workers()
+            .filter(|_| !ledger.admitted_nodes(owner, researcher).is_empty())
+        {
+            Some(option) => Err(refused(format!(
+                "{option} does not work on the workers of other accounts"
+            ))),
             None => Ok(Some(owner)),
         }
     }
@@ -45,8 +64,13 @@ impl State {
         let Some(ledger) = &self.ledger else { return };
         for ((owner, researcher), jobs) in &self.paid {
             // Skip jobs that have copies: only the copies run.
-            let jobs = jobs.iter().map(|(_, id)| &self.jobs[id]).filter(|job| job.copies.is_empty());
-            let before: Vec<_> = jobs.map(|job| (job.job, job.dispatch_control(), self.covered_time(job))).collect();
+            let jobs = jobs
+                .iter()
+                .map(|(_, id)| &self.jobs[id])
+                .filter(|job| job.copies.is_empty());
+            let before: Vec<_> = jobs
+                .map(|job| (job.job, job.dispatch_control(), self.covered_time(job)))
+                .collect();
             let mut left = ledger.covered_time(*owner, *researcher);
             let is_free = left == u64::MAX;
             for (id, _, each) in &before {
@@ -61,7 +85,10 @@ impl State {
                     left = job.cover(job.covered_count(), u64::MAX, each, left);
                 }
                 if job.dispatch_control() != control {
-                    events.push(LogEvent::JobChanged { job: id, control: job.dispatch_control() });
+                    events.push(LogEvent::JobChanged {
+                        job: id,
+                        control: job.dispatch_control(),
+                    });
                 }
             }
         }
@@ -72,40 +99,68 @@ impl State {
         let mut cpus_milli = u64::from(job.settings.limits.cpus_milli);
         if job.control.memory.is_some() || job.settings.shape.requirements.is_exclusive {
             let shape = job.shape();
-            let of_cluster = self.worker_kinds().filter(|(kind, _)| kind.account.is_none_or(|it| it.is_operators()));
+            let of_cluster = self
+                .worker_kinds()
+                .filter(|(kind, _)| kind.account.is_none_or(|it| it.is_operators()));
             let of_cluster = of_cluster.filter(|(kind, _)| kind.total.covers(&shape.resources()));
             let admitted = shape.admitted.iter().filter_map(|(node, cpus_milli)| {
-                Some(shape.billed_cpus_on(&self.nodes.get(node)?.kind()).min(*cpus_milli))
+                Some(
+                    shape
+                        .billed_cpus_on(&self.nodes.get(node)?.kind())
+                        .min(*cpus_milli),
+                )
             });
-            cpus_milli =
-                of_cluster.map(|(kind, _)| shape.billed_cpus_on(kind)).chain(admitted).fold(cpus_milli, u64::max);
+            cpus_milli = of_cluster
+                .map(|(kind, _)| shape.billed_cpus_on(kind))
+                .chain(admitted)
+                .fold(cpus_milli, u64::max);
         }
         (COVERED_US / WHOLE).saturating_mul(cpus_milli)
     }
 
     /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of CPUs.
     pub(super) fn admitted_for(&self, protocol: Option<(Name, Name)>) -> BTreeMap<NodeId, u64> {
-        let Some(((owner, researcher), ledger)) = protocol.zip(self.ledger.as_ref()) else { return BTreeMap::new() };
+        let Some(((owner, researcher), ledger)) = protocol.zip(self.ledger.as_ref()) else {
+            return BTreeMap::new();
+        };
         let admitted = ledger.admitted_nodes(owner, researcher).into_iter();
         let admitted = admitted.map(|(node, cpus)| (NodeId(node), u64::from(cpus) * WHOLE));
-        let can_serve = |node: &NodeId| self.owner_of_node(*node).is_some() && self.nodes[node].offer.isolates;
+        let can_serve =
+            |node: &NodeId| self.owner_of_node(*node).is_some() && self.nodes[node].offer.isolates;
         admitted.filter(|(node, _)| can_serve(node)).collect()
     }
 
     /// True if a new job can run on a node that the protocol of `payer` has admitted.
-    pub fn fits_admitted(&self, demand: JobDemand<'_>, payer: Option<Name>, spec: &JobSpec, now: WallTime) -> bool {
-        let admitted = self.admitted_for(payer.zip(spec.payment.map(|payment| Name::of(payment.researcher))));
-        let shape = JobShape { placement: Some(admitted.keys().copied().collect()), ..demand.shape.clone() };
+    pub fn fits_admitted(
+        &self,
+        demand: JobDemand<'_>,
+        payer: Option<Name>,
+        spec: &JobSpec,
+        now: WallTime,
+    ) -> bool {
+        let admitted =
+            self.admitted_for(payer.zip(spec.payment.map(|payment| Name::of(payment.researcher))));
+        let shape = JobShape {
+            placement: Some(admitted.keys().copied().collect()),
+            ..demand.shape.clone()
+        };
         admitted.iter().any(|(node, cpus_milli)| {
             let (node, kind) = (&self.nodes[node], self.nodes[node].kind());
             shape.billed_cpus_on(&kind) <= *cpus_milli
-                && JobDemand { shape: &shape, ..demand }.fits(node.facts(&kind, now))
+                && JobDemand {
+                    shape: &shape,
+                    ..demand
+                }
+                .fits(node.facts(&kind, now))
         })
     }
 
     /// The admitted nodes that can run this job.
     pub(super) fn admitted_hosts(&self, job: &AcceptedJob) -> BTreeMap<NodeId, u64> {
-        self.admitted_for(job.protocol().filter(|_| job.settings.needs_own_workers.is_none()))
+        self.admitted_for(
+            job.protocol()
+                .filter(|_| job.settings.needs_own_workers.is_none()),
+        )
     }
 
     /// Places all paid jobs again, after admissions, offers or workers have changed.
@@ -124,8 +179,14 @@ impl State {
             return self.place_copies(id, applied);
         }
         if job.settings.copy.is_none() && (job.placement.is_some() || !admitted.is_empty()) {
-            let serving = self.nodes.values().filter(|node| node.role == Role::Worker && node.serves(job.owner));
-            let nodes = serving.map(|node| node.node).chain(admitted.keys().copied()).collect();
+            let serving = self
+                .nodes
+                .values()
+                .filter(|node| node.role == Role::Worker && node.serves(job.owner));
+            let nodes = serving
+                .map(|node| node.node)
+                .chain(admitted.keys().copied())
+                .collect();
             self.place(id, nodes, &admitted, applied);
         }
     }
@@ -142,7 +203,10 @@ impl State {
         let before = job.placement.clone().unwrap_or_default();
         let former = before.admitted.keys().chain(&before.dismissed);
         let placement = JobPlacement {
-            dismissed: former.filter(|node| !nodes.contains(node)).copied().collect(),
+            dismissed: former
+                .filter(|node| !nodes.contains(node))
+                .copied()
+                .collect(),
             admitted: admitted
                 .iter()
                 .filter(|(node, _)| nodes.contains(node))

@@ -34,10 +34,15 @@ impl Projects {
 
     /// Refuses a name for a new account or project that a project has, or had.
     pub(super) fn check_free(&self, name: AccountId) -> Changed<()> {
-        match self.by_name.keys().chain(self.removed.keys()).find(|other| Name::of(**other) == Name::of(name)) {
-            Some(other) => {
-                Err(RequestOutcome::refused(format!("'{other}' is the name of a project: choose another name")))
-            }
+        match self
+            .by_name
+            .keys()
+            .chain(self.removed.keys())
+            .find(|other| Name::of(**other) == Name::of(name))
+        {
+            Some(other) => Err(RequestOutcome::refused(format!(
+                "'{other}' is the name of a project: choose another name"
+            ))),
             None => Ok(()),
         }
     }
@@ -65,7 +70,9 @@ impl State {
             && !account.is_operators()
             && !self.directory.has(account)
         {
-            return Err(RequestOutcome::refused(format!("no account {account}: see zg user list")));
+            return Err(RequestOutcome::refused(format!(
+                "no account {account}: see zg user list"
+            )));
         }
         let was_removed = self.projects.removed.contains_key(&name);
         let Some(project) = self.projects.by_name.get_mut(&name) else {
@@ -73,53 +80,96 @@ impl State {
                 ProjectStep::Create(owner) => self.create_project(name, owner, applied),
                 // This may be a repetition of the request that removed it.
                 ProjectStep::Remove if was_removed => Ok(0),
-                ProjectStep::Remove | ProjectStep::AddMember(_) | ProjectStep::RemoveMember(_) => Err(unknown(name)),
+                ProjectStep::Remove | ProjectStep::AddMember(_) | ProjectStep::RemoveMember(_) => {
+                    Err(unknown(name))
+                }
             };
         };
         match step {
             ProjectStep::Create(owner) if owner == project.owner => Ok(0),
-            ProjectStep::Create(_) => {
-                Err(RequestOutcome::refused(format!("{} already has a project {name}", project.owner)))
-            }
-            ProjectStep::AddMember(member) => Ok(u64::from(member != project.owner && project.members.insert(member))),
+            ProjectStep::Create(_) => Err(RequestOutcome::refused(format!(
+                "{} already has a project {name}",
+                project.owner
+            ))),
+            ProjectStep::AddMember(member) => Ok(u64::from(
+                member != project.owner && project.members.insert(member),
+            )),
             ProjectStep::RemoveMember(member) if member == project.owner => {
-                Err(RequestOutcome::refused(format!("{member} owns project {name}, and cannot leave it")))
+                Err(RequestOutcome::refused(format!(
+                    "{member} owns project {name}, and cannot leave it"
+                )))
             }
             ProjectStep::RemoveMember(member) => Ok(project.members.remove(&member).into()),
             ProjectStep::Remove => self.remove_project(name),
         }
     }
 
-    fn create_project(&mut self, name: AccountId, owner: AccountId, applied: &mut AppliedEntry<'_>) -> Changed {
+    fn create_project(
+        &mut self,
+        name: AccountId,
+        owner: AccountId,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         self.projects.check_free(name)?;
-        let is_in_ledger = self.ledger.as_ref().is_some_and(|ledger| ledger.account(Name::of(name)).is_some());
+        let is_in_ledger = self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| ledger.account(Name::of(name)).is_some());
         if is_in_ledger || self.directory.is_taken(name) {
-            return Err(RequestOutcome::refused(format!("'{name}' is the name of an account: choose another name")));
+            return Err(RequestOutcome::refused(format!(
+                "'{name}' is the name of an account: choose another name"
+            )));
         }
         let owners = self.projects.records().map(|project| project.owner);
-        let owned = owners.chain(self.projects.removed.values().copied()).filter(|other| *other == owner).count();
+        let owned = owners
+            .chain(self.projects.removed.values().copied())
+            .filter(|other| *other == owner)
+            .count();
         if !owner.is_operators() && owned >= OWNED_MAX {
             return Err(RequestOutcome::not_allowed(format!(
                 "{owner} has had {OWNED_MAX} projects, which is the limit"
             )));
         }
-        self.projects.by_name.insert(name, ProjectRecord { name, owner, members: BTreeSet::new() });
+        self.projects.by_name.insert(
+            name,
+            ProjectRecord {
+                name,
+                owner,
+                members: BTreeSet::new(),
+            },
+        );
         if let Some(ledger) = &mut self.ledger {
-            applied.journal.extend(ledger.open_project(Name::of(name), self.stamp.0).record);
+            applied
+                .journal
+                .extend(ledger.open_project(Name::of(name), self.stamp.0).record);
         }
         Ok(1)
     }
 
     fn remove_project(&mut self, name: AccountId) -> Changed {
-        if let Some(job) = self.jobs_live.iter().map(|job| &self.jobs[job]).find(|job| job.project == Some(name)) {
-            let detail = format!("job {} is charged to project {name}: wait for it, or cancel it", job.number);
+        if let Some(job) = self
+            .jobs_live
+            .iter()
+            .map(|job| &self.jobs[job])
+            .find(|job| job.project == Some(name))
+        {
+            let detail = format!(
+                "job {} is charged to project {name}: wait for it, or cancel it",
+                job.number
+            );
             return Err(RequestOutcome::refused(detail));
         }
         if self.fund_owner(name).is_some() {
-            let detail = format!("project {name} has a fund: take it back with zg ledger protocol remove {name}");
+            let detail = format!(
+                "project {name} has a fund: take it back with zg ledger protocol remove {name}"
+            );
             return Err(RequestOutcome::refused(detail));
         }
-        let project = self.projects.by_name.remove(&name).expect("the caller has found it");
+        let project = self
+            .projects
+            .by_name
+            .remove(&name)
+            .expect("the caller has found it");
         self.projects.removed.insert(name, project.owner);
         self.usage.remove_budgets(name);
         Ok(1)
@@ -128,23 +178,35 @@ impl State {
     /// The name of a project's owner in the ledger, if the project has a fund.
     pub(super) fn fund_owner(&self, project: AccountId) -> Option<Name> {
         let (ledger, owner) = (self.ledger.as_ref()?, self.projects.get(project)?.owner);
-        let owner = if owner.is_operators() { ledger.cluster_account() } else { Name::of(owner) };
+        let owner = if owner.is_operators() {
+            ledger.cluster_account()
+        } else {
+            Name::of(owner)
+        };
         ledger.protocol(owner, Name::of(project)).map(|_| owner)
     }
 
     /// The project that a job is charged to: the one that it names, or else the one that pays for it.
     pub(super) fn project_of(&self, spec: &JobSpec) -> Option<AccountId> {
         let researcher = spec.payment.map(|payment| payment.researcher);
-        spec.charge.or(researcher.filter(|researcher| self.projects.get(*researcher).is_some()))
+        spec.charge
+            .or(researcher.filter(|researcher| self.projects.get(*researcher).is_some()))
     }
 
     /// Refuses a job of `owner` that may not be charged to its project, or would evade the project's fund.
     pub(super) fn check_project(&self, spec: &JobSpec, owner: AccountId) -> Changed<()> {
-        let Some(name) = self.project_of(spec) else { return Ok(()) };
+        let Some(name) = self.project_of(spec) else {
+            return Ok(());
+        };
         let project = self.projects.get(name).ok_or_else(|| unknown(name))?;
         if !project.has(owner) && !owner.is_operators() {
-            let remedy = format!("{} can run: zg project add-member {name} {owner}", project.owner);
-            return Err(RequestOutcome::not_allowed(format!("{owner} is not a member of project {name}; {remedy}")));
+            let remedy = format!(
+                "{} can run: zg project add-member {name} {owner}",
+                project.owner
+            );
+            return Err(RequestOutcome::not_allowed(format!(
+                "{owner} is not a member of project {name}; {remedy}"
+            )));
         }
         match spec.payment {
             Some(payment) if payment.researcher != name => Err(RequestOutcome::refused(format!(

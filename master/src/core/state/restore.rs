@@ -36,19 +36,33 @@ impl UsedNumbers {
     /// Those of a state whose last entry has this term.
     pub fn of(state: &State, term: u64) -> Self {
         let (generation, epoch) = (state.generation(), state.epoch.number);
-        Self { generation, term, index: state.index, epoch, job: state.last_job_number, file: state.files.last_number }
+        Self {
+            generation,
+            term,
+            index: state.index,
+            epoch,
+            job: state.last_job_number,
+            file: state.files.last_number,
+        }
     }
 }
 
 impl State {
     /// See `RestoreRecord::generation`.
     pub fn generation(&self) -> u64 {
-        self.recovery.restores.last().map_or(0, |restore| restore.generation)
+        self.recovery
+            .restores
+            .last()
+            .map_or(0, |restore| restore.generation)
     }
 
     /// Prepares a state from another build for the rules of this one. Call it after `begin_generation`.
     pub fn change_rules(&mut self) {
-        self.journal.tail.extend(self.ledger.iter_mut().flat_map(|ledger| ledger.change_rules().record));
+        self.journal.tail.extend(
+            self.ledger
+                .iter_mut()
+                .flat_map(|ledger| ledger.change_rules().record),
+        );
     }
 
     /// Makes `master` the only member, and admits the key of a new operator. Returns the term to continue with.
@@ -67,12 +81,19 @@ impl State {
         let lost_ms = now.0.saturating_sub(self.stamp.0) / 1_000;
         let ahead = |number: fn(UsedNumbers) -> u64, step: u64, per_second: u64| {
             let guess = number(used) + step + per_second * lost_ms / 1_000;
-            if guess > number(seen) { guess } else { number(seen) + step }
+            if guess > number(seen) {
+                guess
+            } else {
+                number(seen) + step
+            }
         };
         self.index = ahead(|it| it.index, 1_000_000_000, 10_000);
         self.last_job_number = ahead(|it| it.job, 1_000_000, 10);
         self.files.last_number = ahead(|it| it.file, 1_000_000_000, 10_000);
-        self.epoch = Epoch { number: ahead(|it| it.epoch, 1_000_000, 10), ..Epoch::default() };
+        self.epoch = Epoch {
+            number: ahead(|it| it.epoch, 1_000_000, 10),
+            ..Epoch::default()
+        };
         self.recovery.restores.push(RestoreRecord {
             generation: (now.0 / 1_000_000).max(used.generation.max(seen.generation) + 1),
             kept_until: self.stamp,
@@ -80,7 +101,11 @@ impl State {
         });
         self.recovery.is_deletion_paused = true;
         let members = std::mem::replace(&mut self.members, [(master, Membership::Voter)].into());
-        self.recovery.former_masters = members.keys().filter_map(|node| self.nodes.get(node)).cloned().collect();
+        self.recovery.former_masters = members
+            .keys()
+            .filter_map(|node| self.nodes.get(node))
+            .cloned()
+            .collect();
         for node in members.into_keys().filter(|node| *node != master) {
             self.removed.insert(node, self.index);
             self.directory.revoke_node(node);
@@ -88,12 +113,19 @@ impl State {
         }
         // Its directory may be new, and count its boots from 1.
         if let Some(own) = self.nodes.get(&master).cloned() {
-            self.put_node(NodeRecord { boot: BootNonce::NONE, ..own });
+            self.put_node(NodeRecord {
+                boot: BootNonce::NONE,
+                ..own
+            });
         }
         self.directory.import(&[operator], self.stamp);
         self.nodes_version += 1;
         self.keys_version += 1;
-        self.admin_events.push(now.max(self.stamp), AccountId::Operators, "restore the cluster".into());
+        self.admin_events.push(
+            now.max(self.stamp),
+            AccountId::Operators,
+            "restore the cluster".into(),
+        );
         ahead(|it| it.term, 1_000_000, 10)
     }
 }

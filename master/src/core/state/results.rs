@@ -72,19 +72,32 @@ impl ResultRuns {
         let earliest = earliest_start(results.iter().map(|alike| &alike.result));
         let worker = position(&mut self.workers, worker);
         // Extend the preceding run if possible.
-        let before = self.runs.range_mut(..first).next_back().filter(|(start, run)| {
-            ChunkRange::new(**start, run.count).end() == u64::from(first)
-                && (run.worker, run.attempt) == (worker, attempt)
-                && earliest.is_none_or(|earliest| run.base != WallTime(0) && run.base <= earliest)
-                && run.columns.len() < RUN_BYTES_MAX
-        });
-        let base = before.as_ref().map_or(earliest.unwrap_or_default(), |(_, run)| run.base);
+        let before = self
+            .runs
+            .range_mut(..first)
+            .next_back()
+            .filter(|(start, run)| {
+                ChunkRange::new(**start, run.count).end() == u64::from(first)
+                    && (run.worker, run.attempt) == (worker, attempt)
+                    && earliest
+                        .is_none_or(|earliest| run.base != WallTime(0) && run.base <= earliest)
+                    && run.columns.len() < RUN_BYTES_MAX
+            });
+        let base = before
+            .as_ref()
+            .map_or(earliest.unwrap_or_default(), |(_, run)| run.base);
         let mut to = Writer::new();
         for alike in results {
             let bundle = alike.result.bundle;
-            let bundle =
-                bundle.map(|bundle| Bundle { file_index: number(&mut self.files, bundle.file, alike.count), ..bundle });
-            ChunkResult { bundle, ..alike.result }.encode_alike(alike.count, base, &mut to);
+            let bundle = bundle.map(|bundle| Bundle {
+                file_index: number(&mut self.files, bundle.file, alike.count),
+                ..bundle
+            });
+            ChunkResult {
+                bundle,
+                ..alike.result
+            }
+            .encode_alike(alike.count, base, &mut to);
         }
         self.column_bytes += to.bytes.len() as u64;
         match before {
@@ -95,7 +108,16 @@ impl ResultRuns {
             None => {
                 let mut columns = to.bytes;
                 columns.shrink_to_fit();
-                self.runs.insert(first, PackedRun { count, attempt, worker, base, columns });
+                self.runs.insert(
+                    first,
+                    PackedRun {
+                        count,
+                        attempt,
+                        worker,
+                        base,
+                        columns,
+                    },
+                );
             }
         }
     }
@@ -114,7 +136,12 @@ impl ResultRuns {
                 }
                 let part = ChunkRange::new(at as u32, count).within(range);
                 let chunks = part.into_iter().flat_map(ChunkRange::chunks);
-                read.extend(chunks.map(|chunk| AcceptedResult { chunk, attempt, worker, result }));
+                read.extend(chunks.map(|chunk| AcceptedResult {
+                    chunk,
+                    attempt,
+                    worker,
+                    result,
+                }));
                 at += u64::from(count);
             }
         }
@@ -151,14 +178,31 @@ impl ResultRuns {
         }
         for (ChunkRange { first, count }, columns) in rests.into_iter().zip(columns) {
             self.column_bytes += columns.bytes.len() as u64;
-            let PackedRun { attempt, worker, base, .. } = *run;
-            self.runs.insert(first, PackedRun { count, attempt, worker, base, columns: columns.bytes });
+            let PackedRun {
+                attempt,
+                worker,
+                base,
+                ..
+            } = *run;
+            self.runs.insert(
+                first,
+                PackedRun {
+                    count,
+                    attempt,
+                    worker,
+                    base,
+                    columns: columns.bytes,
+                },
+            );
         }
     }
 
     /// Lowers a file's count of bundles, and removes the file when the count reaches zero.
     fn release(&mut self, number: u32, bundles: u32) {
-        let (_, left) = self.files.get_mut(&number).expect("bundles refer to known files");
+        let (_, left) = self
+            .files
+            .get_mut(&number)
+            .expect("bundles refer to known files");
         *left -= bundles;
         if *left == 0 {
             self.files.remove(&number);
@@ -168,15 +212,24 @@ impl ResultRuns {
     /// The runs with results in `range`, in order.
     fn runs_with(&self, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, &PackedRun)> {
         // A run that begins before the range may overlap it.
-        let start = self.runs.range(..=range.first).next_back().map_or(range.first, |(first, _)| *first);
-        let runs = self.runs.range(start..).map(|(first, run)| (ChunkRange::new(*first, run.count), run));
+        let start = self
+            .runs
+            .range(..=range.first)
+            .next_back()
+            .map_or(range.first, |(first, _)| *first);
+        let runs = self
+            .runs
+            .range(start..)
+            .map(|(first, run)| (ChunkRange::new(*first, run.count), run));
         let runs = runs.take_while(move |(all, _)| u64::from(all.first) < range.end());
         runs.filter(move |(all, _)| all.within(range).is_some())
     }
 
     /// The first chunk from `from` on that has a result.
     pub fn next(&self, from: u32) -> Option<u32> {
-        self.runs_with(ChunkRange::new(from, u32::MAX - from)).next().map(|(run, _)| run.first.max(from))
+        self.runs_with(ChunkRange::new(from, u32::MAX - from))
+            .next()
+            .map(|(run, _)| run.first.max(from))
     }
 
     /// The files that contain bundles.
@@ -200,7 +253,9 @@ impl ResultRuns {
 
     /// The chunks that have a result, as ranges.
     pub fn ranges(&self) -> impl Iterator<Item = ChunkRange> + '_ {
-        self.runs.iter().map(|(first, run)| ChunkRange::new(*first, run.count))
+        self.runs
+            .iter()
+            .map(|(first, run)| ChunkRange::new(*first, run.count))
     }
 
     /// Checks results that were read from a snapshot, and measures them.
@@ -220,28 +275,44 @@ impl ResultRuns {
             }
             let is_in_order = u64::from(*first) >= end;
             let has_worker = (run.worker as usize) < self.workers.len();
-            require(is_in_order && has_worker && packed == u64::from(run.count), "a run of results is inconsistent")?;
+            require(
+                is_in_order && has_worker && packed == u64::from(run.count),
+                "a run of results is inconsistent",
+            )?;
             end = ChunkRange::new(*first, run.count).end();
             self.column_bytes += run.columns.len() as u64;
         }
-        let listed = self.files.iter().map(|(number, (_, count))| (*number, *count));
-        require(listed.eq(bundles), "the files of a job do not match its bundles")
+        let listed = self
+            .files
+            .iter()
+            .map(|(number, (_, count))| (*number, *count));
+        require(
+            listed.eq(bundles),
+            "the files of a job do not match its bundles",
+        )
     }
 }
 
 /// The position of `value` in `list`, which is appended if missing. Searches from the end, where recent values are.
 pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
-    let found = list.iter().rposition(|known| *known == value).unwrap_or_else(|| {
-        list.push(value);
-        list.len() - 1
-    });
+    let found = list
+        .iter()
+        .rposition(|known| *known == value)
+        .unwrap_or_else(|| {
+            list.push(value);
+            list.len() - 1
+        });
     found as u32
 }
 
 /// Returns the file's key in `files`, inserting the file if necessary, and adds `bundles` to its count. Searches from
 /// the end, like `position`.
 fn number(files: &mut BTreeMap<u32, (FileId, u32)>, file: FileId, bundles: u32) -> u32 {
-    if let Some((number, (_, known))) = files.iter_mut().rev().find(|(_, (known, _))| *known == file) {
+    if let Some((number, (_, known))) = files
+        .iter_mut()
+        .rev()
+        .find(|(_, (known, _))| *known == file)
+    {
         *known += bundles;
         return *number;
     }
@@ -252,7 +323,8 @@ fn number(files: &mut BTreeMap<u32, (FileId, u32)>, file: FileId, bundles: u32) 
 
 /// Decodes the next item of a run's columns.
 fn unpack(base: WallTime, from: &mut Reader<'_>) -> Alike {
-    let (count, result) = ChunkResult::decode_alike(base, &[], from).expect("the columns were encoded by `keep`");
+    let (count, result) =
+        ChunkResult::decode_alike(base, &[], from).expect("the columns were encoded by `keep`");
     Alike { count, result }
 }
 
@@ -263,12 +335,23 @@ mod tests {
     use super::*;
 
     fn each(results: &[ChunkResult]) -> Vec<Alike> {
-        results.iter().map(|result| Alike { count: 1, result: *result }).collect()
+        results
+            .iter()
+            .map(|result| Alike {
+                count: 1,
+                result: *result,
+            })
+            .collect()
     }
 
     fn a_result(started_at: u64, file: Option<FileId>) -> ChunkResult {
-        let bundle =
-            file.map(|file| Bundle { file, file_index: 77, offset: started_at, stdout_length: 3, ..Bundle::default() });
+        let bundle = file.map(|file| Bundle {
+            file,
+            file_index: 77,
+            offset: started_at,
+            stdout_length: 3,
+            ..Bundle::default()
+        });
         ChunkResult {
             started_at: (started_at > 0).then_some(WallTime(started_at)),
             duration_us: 900,
@@ -295,13 +378,23 @@ mod tests {
         let (worker, other) = (NodeId([1; 16]), NodeId([2; 16]));
         let (file, next) = (FileId([8; 16]), FileId([9; 16]));
         let mut results = ResultRuns::default();
-        results.keep(worker, 1, 4, &each(&[a_result(20, Some(file)), a_result(10, None)]));
+        results.keep(
+            worker,
+            1,
+            4,
+            &each(&[a_result(20, Some(file)), a_result(10, None)]),
+        );
         results.keep(worker, 1, 6, &each(&[a_result(30, Some(next))]));
         results.keep(other, 2, 0, &each(&[a_result(5, None)]));
         assert_eq!((results.runs.len(), results.count()), (2, 4));
 
         let read = results.read(ChunkRange::new(0, 100));
-        assert_eq!(read.iter().map(|accepted| accepted.chunk).collect::<Vec<_>>(), [0, 4, 5, 6]);
+        assert_eq!(
+            read.iter()
+                .map(|accepted| accepted.chunk)
+                .collect::<Vec<_>>(),
+            [0, 4, 5, 6]
+        );
         assert_eq!((read[0].worker, read[0].attempt), (other, 2));
         assert_eq!(read[1].result.started_at, Some(WallTime(20)));
         assert_eq!(read[1].result.bundle.unwrap().file, file);
@@ -315,20 +408,45 @@ mod tests {
     fn removing_results_removes_unused_files_and_keeps_other_results() {
         let (worker, file, next) = (NodeId([1; 16]), FileId([8; 16]), FileId([9; 16]));
         let mut results = ResultRuns::default();
-        let of = |count: u32, at: u64, file: FileId| Alike { count, result: a_result(at, Some(file)) };
-        results.keep(worker, 1, 0, &[of(1, 20, file), of(4, 21, file), of(1, 25, next), of(2, 26, next)]);
+        let of = |count: u32, at: u64, file: FileId| Alike {
+            count,
+            result: a_result(at, Some(file)),
+        };
+        results.keep(
+            worker,
+            1,
+            0,
+            &[
+                of(1, 20, file),
+                of(4, 21, file),
+                of(1, 25, next),
+                of(2, 26, next),
+            ],
+        );
         results.keep(worker, 2, 8, &each(&[a_result(30, None)]));
         let all = results.read(ChunkRange::new(0, 9));
         let mut expected = all.clone();
         assert_eq!(all.len(), 9);
-        for (removed, files, runs) in [((2, 5), 2, 3), ((2, 5), 2, 3), ((0, 2), 1, 2), ((8, 9), 1, 1)] {
+        for (removed, files, runs) in [
+            ((2, 5), 2, 3),
+            ((2, 5), 2, 3),
+            ((0, 2), 1, 2),
+            ((8, 9), 1, 1),
+        ] {
             let removed = ChunkRange::new(removed.0, removed.1);
             results.remove(removed);
             expected.retain(|accepted| !removed.contains(accepted.chunk));
             assert_eq!(results.read(ChunkRange::new(0, 9)), expected, "{removed:?}");
-            assert_eq!((results.files.len(), results.runs.len()), (files, runs), "{removed:?}");
+            assert_eq!(
+                (results.files.len(), results.runs.len()),
+                (files, runs),
+                "{removed:?}"
+            );
             assert_eq!(results.count(), expected.len() as u64);
-            assert_eq!(results.next(0), expected.first().map(|accepted| accepted.chunk));
+            assert_eq!(
+                results.next(0),
+                expected.first().map(|accepted| accepted.chunk)
+            );
             assert_eq!(restored(&results.to_record()).unwrap(), results);
         }
         results.remove(ChunkRange::new(0, 9));
@@ -338,14 +456,29 @@ mod tests {
     #[test]
     fn chunks_that_never_started_do_not_enlarge_other_results() {
         const START: u64 = 1_795_513_666_000_000;
-        let never = ChunkResult { exit_code: None, cause: Cause::Policy, ..a_result(0, None) };
+        let never = ChunkResult {
+            exit_code: None,
+            cause: Cause::Policy,
+            ..a_result(0, None)
+        };
         let mut results = ResultRuns::default();
-        let kept: Vec<ChunkResult> =
-            (0..100).map(|i| if i % 3 == 0 { never } else { a_result(START + i * 500, None) }).collect();
+        let kept: Vec<ChunkResult> = (0..100)
+            .map(|i| {
+                if i % 3 == 0 {
+                    never
+                } else {
+                    a_result(START + i * 500, None)
+                }
+            })
+            .collect();
         for (chunk, result) in (0..).zip(&kept) {
             results.keep(NodeId([1; 16]), 1, chunk, &each(&[*result]));
         }
-        let read: Vec<ChunkResult> = results.read(ChunkRange::new(0, 100)).iter().map(|found| found.result).collect();
+        let read: Vec<ChunkResult> = results
+            .read(ChunkRange::new(0, 100))
+            .iter()
+            .map(|found| found.result)
+            .collect();
         assert_eq!(read, kept);
         let bases: Vec<WallTime> = results.runs.values().map(|run| run.base).collect();
         assert_eq!(bases, [WallTime(0), WallTime(START + 500)]);
@@ -359,7 +492,11 @@ mod tests {
             results.keep(NodeId([1; 16]), 1, chunk, &each(&[result]));
         }
         let columns: usize = results.runs.values().map(|run| run.columns.len()).sum();
-        assert!(columns < 1_200_000 && results.runs.len() < 400, "{columns} bytes in {} runs", results.runs.len());
+        assert!(
+            columns < 1_200_000 && results.runs.len() < 400,
+            "{columns} bytes in {} runs",
+            results.runs.len()
+        );
     }
 
     #[test]
@@ -367,19 +504,43 @@ mod tests {
         let mut results = ResultRuns::default();
         for batch in 0..1000 {
             let result = a_result(1_795_513_666_000_000 + u64::from(batch) * 1_000, None);
-            results.keep(NodeId([1; 16]), 1, batch * 1000, &[Alike { count: 1000, result }]);
+            results.keep(
+                NodeId([1; 16]),
+                1,
+                batch * 1000,
+                &[Alike {
+                    count: 1000,
+                    result,
+                }],
+            );
         }
         let columns: usize = results.runs.values().map(|run| run.columns.len()).sum();
-        assert!(columns < 15_000 && results.runs.len() < 5, "{columns} bytes in {} runs", results.runs.len());
+        assert!(
+            columns < 15_000 && results.runs.len() < 5,
+            "{columns} bytes in {} runs",
+            results.runs.len()
+        );
         let read = results.read(ChunkRange::new(499_999, 2));
-        let starts: Vec<u64> = read.iter().map(|found| found.result.started_at.unwrap().0 % 1_000_000).collect();
+        let starts: Vec<u64> = read
+            .iter()
+            .map(|found| found.result.started_at.unwrap().0 % 1_000_000)
+            .collect();
         assert_eq!(starts, [499_000, 500_000]);
-        assert_eq!((results.count(), results.read(ChunkRange::new(0, u32::MAX)).len()), (1_000_000, 1_000_000));
+        assert_eq!(
+            (
+                results.count(),
+                results.read(ChunkRange::new(0, u32::MAX)).len()
+            ),
+            (1_000_000, 1_000_000)
+        );
 
         assert_eq!(restored(&results.to_record()).unwrap(), results);
         // Corrupt a count: 1001 instead of 1000.
         let mut bytes = results.to_record();
-        let at = bytes.windows(3).rposition(|bytes| bytes == [8, 0xe8, 7]).unwrap();
+        let at = bytes
+            .windows(3)
+            .rposition(|bytes| bytes == [8, 0xe8, 7])
+            .unwrap();
         bytes[at + 1] += 1;
         assert!(restored(&bytes).is_err());
     }

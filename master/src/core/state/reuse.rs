@@ -14,13 +14,19 @@ impl State {
     /// Refuses a new job that names earlier jobs whose results it cannot reuse.
     pub(super) fn check_earlier_jobs(&self, spec: &JobSpec, owner: AccountId) -> Changed<()> {
         for id in spec.cache.iter().flat_map(|cache| &cache.earlier) {
-            let earlier = self.jobs.get(id).ok_or(RequestOutcome::UnknownJob { job: *id })?;
+            let earlier = self
+                .jobs
+                .get(id)
+                .ok_or(RequestOutcome::UnknownJob { job: *id })?;
             let why = match earlier.settings.cache {
                 _ if earlier.owner != owner => "it belongs to another account",
                 None => "it ran without --cache, so its results have no keys",
                 Some(_) => continue,
             };
-            return Err(RequestOutcome::refused(format!("cannot reuse the results of job {}: {why}", earlier.number)));
+            return Err(RequestOutcome::refused(format!(
+                "cannot reuse the results of job {}: {why}",
+                earlier.number
+            )));
         }
         Ok(())
     }
@@ -28,24 +34,32 @@ impl State {
     /// Refuses a batch whose results refer to files that it does not bring, unless they are of an earlier job.
     pub fn check_reused(&self, job: &AcceptedJob, results: &ResultBatch) -> Changed<()> {
         let is_of = |id: &JobId, bundle: &Bundle| {
-            let has_it = |it: &AcceptedJob| it.files.contains(&bundle.file) && it.definition_file != Some(bundle.file);
+            let has_it = |it: &AcceptedJob| {
+                it.files.contains(&bundle.file) && it.definition_file != Some(bundle.file)
+            };
             self.jobs.get(id).is_some_and(has_it)
         };
         for alike in results.runs.iter().flat_map(|run| &run.results) {
             let is_valid = match (alike.result.is_reused(), alike.result.bundle) {
                 (false, None) => true,
                 (false, Some(bundle)) => {
-                    results.references.is_empty() || results.files.iter().any(|file| file.file == bundle.file)
+                    results.references.is_empty()
+                        || results.files.iter().any(|file| file.file == bundle.file)
                 }
                 (true, _) if results.state != StatusState::Succeeded => false,
                 // Nothing of it is kept, and the earlier jobs may be gone.
                 (true, _) if !job.is_live() => true,
                 (true, bundle) => job.settings.cache.as_ref().is_some_and(|cache| {
-                    bundle.is_none_or(|bundle| cache.earlier.iter().any(|earlier| is_of(earlier, &bundle)))
+                    bundle.is_none_or(|bundle| {
+                        cache.earlier.iter().any(|earlier| is_of(earlier, &bundle))
+                    })
                 }),
             };
             if !is_valid {
-                let detail = format!("a result of job {} is in a file that no earlier job has", job.number);
+                let detail = format!(
+                    "a result of job {} is in a file that no earlier job has",
+                    job.number
+                );
                 return Err(RequestOutcome::not_allowed(detail));
             }
         }

@@ -44,33 +44,67 @@ impl SecretTable {
     }
 
     pub fn records(&self, account: AccountId) -> impl Iterator<Item = SecretRecord> {
-        let secrets = self.accounts.get(&account).into_iter().flat_map(|secrets| &secrets.0);
-        secrets.map(|(name, it)| SecretRecord { name: name.clone(), set_at: it.set_at, nodes: it.nodes.clone() })
+        let secrets = self
+            .accounts
+            .get(&account)
+            .into_iter()
+            .flat_map(|secrets| &secrets.0);
+        secrets.map(|(name, it)| SecretRecord {
+            name: name.clone(),
+            set_at: it.set_at,
+            nodes: it.nodes.clone(),
+        })
     }
 
     /// Records shares of the key. The first key in the log stays: two leaders may each have made one.
     pub(super) fn share_key(&mut self, key: KeyShares) -> Changed {
         if *self.key_hash.get_or_insert(key.key_hash) != key.key_hash {
-            return Err(RequestOutcome::refused("another master has made the key of secrets meanwhile: try again"));
+            return Err(RequestOutcome::refused(
+                "another master has made the key of secrets meanwhile: try again",
+            ));
         }
         let count = key.shares.len() as u64;
         self.shares.extend(key.shares);
         Ok(count)
     }
 
-    pub(super) fn set(&mut self, account: AccountId, secret: EncryptedSecret, set_at: WallTime) -> Changed {
-        let EncryptedSecret { name, ciphertext, nodes, key } = secret;
-        if self.find(account, &name).is_none() && self.records(account).count() >= SECRETS_PER_ACCOUNT_MAX {
-            let detail = format!("{account} has {SECRETS_PER_ACCOUNT_MAX} secrets, which is the limit: remove one");
+    pub(super) fn set(
+        &mut self,
+        account: AccountId,
+        secret: EncryptedSecret,
+        set_at: WallTime,
+    ) -> Changed {
+        let EncryptedSecret {
+            name,
+            ciphertext,
+            nodes,
+            key,
+        } = secret;
+        if self.find(account, &name).is_none()
+            && self.records(account).count() >= SECRETS_PER_ACCOUNT_MAX
+        {
+            let detail = format!(
+                "{account} has {SECRETS_PER_ACCOUNT_MAX} secrets, which is the limit: remove one"
+            );
             return Err(RequestOutcome::not_allowed(detail));
         }
         self.share_key(key)?;
-        self.accounts.entry(account).or_default().0.insert(name, StoredSecret { ciphertext, nodes, set_at });
+        self.accounts.entry(account).or_default().0.insert(
+            name,
+            StoredSecret {
+                ciphertext,
+                nodes,
+                set_at,
+            },
+        );
         Ok(1)
     }
 
     pub(super) fn remove(&mut self, account: AccountId, name: &str) -> u64 {
-        let removed = self.accounts.get_mut(&account).and_then(|secrets| secrets.0.remove(name));
+        let removed = self
+            .accounts
+            .get_mut(&account)
+            .and_then(|secrets| secrets.0.remove(name));
         self.accounts.retain(|_, secrets| !secrets.0.is_empty());
         removed.is_some().into()
     }

@@ -8,8 +8,12 @@ use std::collections::BTreeSet;
 
 use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState};
 use wire::event::LogEvent;
-use wire::job::{IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume};
-use wire::{AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime};
+use wire::job::{
+    IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume,
+};
+use wire::{
+    AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime,
+};
 
 use super::super::entry::submit_of;
 use super::job::JobPlacement;
@@ -36,7 +40,11 @@ pub(super) struct Liveness<'a> {
 
 impl State {
     /// Starts and stops the containers of reservations, and reports the result of each workload.
-    pub(super) fn serve_reservations(&mut self, liveness: Option<&Liveness<'_>>, applied: &mut AppliedEntry<'_>) {
+    pub(super) fn serve_reservations(
+        &mut self,
+        liveness: Option<&Liveness<'_>>,
+        applied: &mut AppliedEntry<'_>,
+    ) {
         let Some(ledger) = &self.ledger else { return };
         for workload in ledger.active_workloads().collect::<Vec<ActiveWorkload>>() {
             let is_running = liveness.map(|liveness| liveness.jobs.contains(&JobId(workload.job)));
@@ -44,17 +52,25 @@ impl State {
                 (Category::Container, true) => self.end_service(workload, is_running, applied),
                 (Category::Container, false) => self.keep_service(workload, liveness, applied),
                 (_, true) => Some((ResultState::Deleted, String::new(), String::new())),
-                (Category::Kubernetes, false) => {
-                    Some((ResultState::Error, "nodes cannot run Kubernetes".into(), String::new()))
-                }
-                (Category::Volume, false) => {
-                    Some((ResultState::Ok, "created for its containers".into(), String::new()))
-                }
-                (Category::Network | Category::Zdb, false) => {
-                    Some((ResultState::Ok, "recorded".into(), r#"{"simulated":true}"#.into()))
-                }
+                (Category::Kubernetes, false) => Some((
+                    ResultState::Error,
+                    "nodes cannot run Kubernetes".into(),
+                    String::new(),
+                )),
+                (Category::Volume, false) => Some((
+                    ResultState::Ok,
+                    "created for its containers".into(),
+                    String::new(),
+                )),
+                (Category::Network | Category::Zdb, false) => Some((
+                    ResultState::Ok,
+                    "recorded".into(),
+                    r#"{"simulated":true}"#.into(),
+                )),
             };
-            let Some((state, message, data)) = report else { continue };
+            let Some((state, message, data)) = report else {
+                continue;
+            };
             let stamp = self.stamp.0;
             let ledger = self.ledger.as_mut().expect("it was there above");
             let reported = ledger.report_workload(workload.id, state, &message, &data, stamp);
@@ -72,7 +88,11 @@ impl State {
         let failed = |why: String| Some((ResultState::Error, why, String::new()));
         let id = JobId(workload.job);
         if self.is_forgotten(id) {
-            return Some((ResultState::Ok, "its program has ended".into(), String::new()));
+            return Some((
+                ResultState::Ok,
+                "its program has ended".into(),
+                String::new(),
+            ));
         }
         if self.graphs.contains_key(&id) {
             return failed(format!("the uuid {id} belongs to a graph"));
@@ -85,15 +105,24 @@ impl State {
         };
         if !job.is_live() {
             let is_success = job.counts().job_state() == JobState::Finished;
-            let state = if is_success { ResultState::Ok } else { ResultState::Error };
-            return Some((state, format!("its program has ended: see zg job info {}", job.number), String::new()));
+            let state = if is_success {
+                ResultState::Ok
+            } else {
+                ResultState::Error
+            };
+            return Some((
+                state,
+                format!("its program has ended: see zg job info {}", job.number),
+                String::new(),
+            ));
         }
         let (number, port) = (job.number, job.settings.port?);
         let (liveness, node) = (liveness?, *job.placement.as_ref()?.nodes.first()?);
         let host = self.host_of(node);
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
-        let failure =
-            job.last_failure.filter(|(at, _)| self.stamp.0 < at.0 + FAILING_US && job.tries.of(0).failures() > 1);
+        let failure = job
+            .last_failure
+            .filter(|(at, _)| self.stamp.0 < at.0 + FAILING_US && job.tries.of(0).failures() > 1);
         let (state, message) = match failure {
             _ if !liveness.nodes.contains(&node) => (ResultState::Error, "its node is down".into()),
             Some((_, result)) => {
@@ -101,26 +130,51 @@ impl State {
                     (Cause::Exit, Some(code)) => format!("exit code {code}"),
                     (cause, _) => format!("the cause '{cause}'"),
                 };
-                (ResultState::Error, format!("it keeps failing with {how}: see zg job logs {number}"))
+                (
+                    ResultState::Error,
+                    format!("it keeps failing with {how}: see zg job logs {number}"),
+                )
             }
-            None if liveness.jobs.contains(&id) => (ResultState::Ok, format!("reachable at {host}:{port}")),
+            None if liveness.jobs.contains(&id) => {
+                (ResultState::Ok, format!("reachable at {host}:{port}"))
+            }
             None => return None,
         };
         Some((state, message, data))
     }
 
-    fn start_service(&mut self, workload: ActiveWorkload, applied: &mut AppliedEntry<'_>) -> Result<(), String> {
+    fn start_service(
+        &mut self,
+        workload: ActiveWorkload,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Result<(), String> {
         let ledger = self.ledger.as_ref().expect("the workload is in it");
-        let container = ledger.reserved_container(workload.id).map_err(|why| why.message)?;
-        let stored = container.image.strip_prefix("file:").and_then(|id| id.parse::<FileId>().ok());
-        let stored = stored.and_then(|id| self.files.get(id)).map(|file| (file.hash, file.length));
-        let image = stored.or_else(|| ledger.stored_image(&container.image).map(|(hash, size)| (Hash(hash), size)));
+        let container = ledger
+            .reserved_container(workload.id)
+            .map_err(|why| why.message)?;
+        let stored = container
+            .image
+            .strip_prefix("file:")
+            .and_then(|id| id.parse::<FileId>().ok());
+        let stored = stored
+            .and_then(|id| self.files.get(id))
+            .map(|file| (file.hash, file.length));
+        let image = stored.or_else(|| {
+            ledger
+                .stored_image(&container.image)
+                .map(|(hash, size)| (Hash(hash), size))
+        });
         let image = image.filter(|(hash, _)| self.files.get(FileId::of(*hash)).is_some());
         let name = &container.image;
-        let image = image.ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
+        let image = image
+            .ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
         let node = NodeId(container.node);
-        let owner = self.directory.of_ledger(container.customer).unwrap_or(AccountId::Operators);
-        if !container.secrets.is_empty() && self.owner_of_secrets(container.customer) != Some(owner) {
+        let owner = self
+            .directory
+            .of_ledger(container.customer)
+            .unwrap_or(AccountId::Operators);
+        if !container.secrets.is_empty() && self.owner_of_secrets(container.customer) != Some(owner)
+        {
             return Err(format!(
                 "'{}' is no longer an account of the cluster, so it has no secrets",
                 container.customer
@@ -133,7 +187,12 @@ impl State {
         job.placement = Some(JobPlacement::on(node));
         let owner = self.owner_of(&self.jobs[&submit.job]);
         let accepted = Cow::Owned(frame.clone());
-        applied.events.push(LogEvent::JobAccepted { number, submitted_at: self.stamp, owner, frame: accepted });
+        applied.events.push(LogEvent::JobAccepted {
+            number,
+            submitted_at: self.stamp,
+            owner,
+            frame: accepted,
+        });
         self.report_placement(submit.job, applied);
         Ok(())
     }
@@ -142,15 +201,30 @@ impl State {
     fn free_port(&self, node: NodeId) -> u32 {
         let host = self.host_of(node);
         let is_there = |job: &&super::AcceptedJob| {
-            job.placement.iter().flat_map(|placement| &placement.nodes).any(|other| self.host_of(*other) == host)
+            job.placement
+                .iter()
+                .flat_map(|placement| &placement.nodes)
+                .any(|other| self.host_of(*other) == host)
         };
-        let taken: BTreeSet<u32> = self.services().filter(is_there).filter_map(|job| job.settings.port).collect();
-        (PORT_FIRST..).find(|port| !taken.contains(port)).expect("there are more ports than containers")
+        let taken: BTreeSet<u32> = self
+            .services()
+            .filter(is_there)
+            .filter_map(|job| job.settings.port)
+            .collect();
+        (PORT_FIRST..)
+            .find(|port| !taken.contains(port))
+            .expect("there are more ports than containers")
     }
 
     /// The address of a node's machine, or the node's name if it has announced none.
     fn host_of(&self, node: NodeId) -> &str {
-        self.nodes.get(&node).map_or("", |node| if node.offer.host.is_empty() { &node.name } else { &node.offer.host })
+        self.nodes.get(&node).map_or("", |node| {
+            if node.offer.host.is_empty() {
+                &node.name
+            } else {
+                &node.offer.host
+            }
+        })
     }
 
     /// Stops a container. Its resources are free once its node no longer runs it.
@@ -166,14 +240,23 @@ impl State {
             return None;
         }
         // A container that has just started does not appear in heartbeats yet.
-        let ended_at = self.jobs.get(&id).and_then(|job| job.finished_at).unwrap_or_default().0;
+        let ended_at = self
+            .jobs
+            .get(&id)
+            .and_then(|job| job.finished_at)
+            .unwrap_or_default()
+            .0;
         let is_known = self.stamp.0 >= ended_at.saturating_add(REPORTED_AFTER_US);
-        (is_running == Some(false) && is_known).then(|| (ResultState::Deleted, String::new(), String::new()))
+        (is_running == Some(false) && is_known)
+            .then(|| (ResultState::Deleted, String::new(), String::new()))
     }
 
     /// The jobs of reserved containers that have not ended.
     pub fn services(&self) -> impl Iterator<Item = &super::AcceptedJob> {
-        self.jobs_live.iter().map(|job| &self.jobs[job]).filter(|job| job.settings.port.is_some())
+        self.jobs_live
+            .iter()
+            .map(|job| &self.jobs[job])
+            .filter(|job| job.settings.port.is_some())
     }
 }
 
@@ -185,7 +268,16 @@ fn frame_of(
     port: u32,
 ) -> Vec<u8> {
     let id = workload.id;
-    let ReservedContainer { command, environment, secrets, cpus, memory, volumes, until_us, .. } = container;
+    let ReservedContainer {
+        command,
+        environment,
+        secrets,
+        cpus,
+        memory,
+        volumes,
+        until_us,
+        ..
+    } = container;
     let text = |text: &String| text.as_bytes().to_vec();
     let volume = |volume: &ledger::ReservedVolume| Volume {
         workload: volume.id.1,
@@ -202,23 +294,48 @@ fn frame_of(
     };
     let mut spec = JobSpec::of_command(command.iter().map(text));
     spec.name = format!("reservation {}-{}", id.0, id.1).into_bytes();
-    spec.command.environment = environment.iter().map(|(name, value)| (text(name), text(value))).collect();
+    spec.command.environment = environment
+        .iter()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect();
     spec.command.secrets = service.secrets.keys().cloned().collect();
-    spec.inputs.files.push(Input { hash, file_length: length, path: IMAGE_PATH.to_vec(), ..Input::default() });
+    spec.inputs.files.push(Input {
+        hash,
+        file_length: length,
+        path: IMAGE_PATH.to_vec(),
+        ..Input::default()
+    });
     spec.inputs.image = Some(0);
     spec.limits.cpus_milli = cpus.saturating_mul(1_000);
     spec.limits.memory = Some(memory << 20).filter(|bytes| *bytes > 0);
     spec.start.priority = i32::MAX;
     spec.retry = RetryPolicy {
         count: u32::MAX,
-        on: RetryOn { causes: Cause::ALL.iter().copied().collect(), exit_codes: None },
+        on: RetryOn {
+            causes: Cause::ALL.iter().copied().collect(),
+            exit_codes: None,
+        },
         wait_ms: SERVICE_WAIT_MS,
         crash_limit: u32::MAX,
         max_fails: None,
     };
-    let additions = JobAdditions { copy: None, service: Some(service) }.to_record();
-    let body = JobBody { program: b"", inputs: &[FileId::of(hash)], spec: &spec.to_record(), additions: &additions }
-        .to_bytes();
-    let fixed = SubmitJob { job_uuid: JobId(workload.job), num_input_files: 1, chunk_count: 1, ..SubmitJob::DEFAULT };
+    let additions = JobAdditions {
+        copy: None,
+        service: Some(service),
+    }
+    .to_record();
+    let body = JobBody {
+        program: b"",
+        inputs: &[FileId::of(hash)],
+        spec: &spec.to_record(),
+        additions: &additions,
+    }
+    .to_bytes();
+    let fixed = SubmitJob {
+        job_uuid: JobId(workload.job),
+        num_input_files: 1,
+        chunk_count: 1,
+        ..SubmitJob::DEFAULT
+    };
     fixed.frame(NodeId::NIL, &body)
 }

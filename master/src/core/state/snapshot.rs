@@ -15,7 +15,11 @@ const COUNT_MAX: u64 = u64::MAX / 2;
 
 /// Fails with `what` unless a snapshot is consistent in some respect.
 pub(super) fn require(is_consistent: bool, what: &'static str) -> Result<(), DecodeError> {
-    if is_consistent { Ok(()) } else { Err(DecodeError::Body { what }) }
+    if is_consistent {
+        Ok(())
+    } else {
+        Err(DecodeError::Body { what })
+    }
 }
 
 impl State {
@@ -35,7 +39,9 @@ impl State {
         let mut state = Self::from_record(from.string()?)?;
         let (hash, ledger) = (*from.plain::<Hash>()?, from.string()?);
         from.end()?;
-        let damaged = DecodeError::Body { what: "the ledger is damaged" };
+        let damaged = DecodeError::Body {
+            what: "the ledger is damaged",
+        };
         if hash != content::hash_bytes(ledger) {
             return Err(damaged);
         }
@@ -48,16 +54,40 @@ impl State {
 
     /// Checks the fields that were read, and derives the others.
     fn restore(&mut self) -> Result<(), DecodeError> {
-        let counts = [self.index, self.nodes_version, self.keys_version, self.files.last_number, self.last_job_number];
-        require(counts.iter().all(|count| *count <= COUNT_MAX), "a counter is too large")?;
-        require(self.removed.keys().all(|node| !self.members.contains_key(node)), "a removed master is a member")?;
-        require(self.nodes.iter().all(|(id, node)| *id == node.node), "a node is listed under another uuid")?;
+        let counts = [
+            self.index,
+            self.nodes_version,
+            self.keys_version,
+            self.files.last_number,
+            self.last_job_number,
+        ];
+        require(
+            counts.iter().all(|count| *count <= COUNT_MAX),
+            "a counter is too large",
+        )?;
+        require(
+            self.removed
+                .keys()
+                .all(|node| !self.members.contains_key(node)),
+            "a removed master is a member",
+        )?;
+        require(
+            self.nodes.iter().all(|(id, node)| *id == node.node),
+            "a node is listed under another uuid",
+        )?;
         self.files.restore()?;
-        for node in self.nodes.values().filter(|node| node.state == NodeState::Draining) {
+        for node in self
+            .nodes
+            .values()
+            .filter(|node| node.state == NodeState::Draining)
+        {
             self.files.set_leaving(node.node, true);
         }
         for file in self.files_of_ledger().collect::<Vec<_>>() {
-            require(self.files.get(file).is_some(), "a file of the ledger is unknown")?;
+            require(
+                self.files.get(file).is_some(),
+                "a file of the ledger is unknown",
+            )?;
             self.files.need(file);
         }
         self.forgotten.restore()?;
@@ -80,9 +110,15 @@ impl State {
         for (id, job) in &mut self.jobs {
             job.restore()?;
             let needed = job.references();
-            let are_segments_kept = job.segments.iter().all(|(_, file)| job.files.contains(&file));
+            let are_segments_kept = job
+                .segments
+                .iter()
+                .all(|(_, file)| job.files.contains(&file));
             let are_known = needed.iter().all(|file| self.files.get(*file).is_some());
-            require(are_segments_kept && are_known, "a job refers to an unknown file")?;
+            require(
+                are_segments_kept && are_known,
+                "a job refers to an unknown file",
+            )?;
             for file in needed {
                 self.files.need(file);
             }
@@ -92,20 +128,38 @@ impl State {
                 Some(at) => self.jobs_ended.insert((at, *id)),
             };
             let is_new = self.jobs_by_number.insert(job.number, *id).is_none();
-            let is_in_place = *id == job.job && job.number <= self.last_job_number && !self.forgotten.names(*id);
-            require(is_new && is_in_place, "two jobs have the same uuid or number")?;
+            let is_in_place =
+                *id == job.job && job.number <= self.last_job_number && !self.forgotten.names(*id);
+            require(
+                is_new && is_in_place,
+                "two jobs have the same uuid or number",
+            )?;
         }
-        let mut copies = self.jobs.values().flat_map(|job| &job.copies).chain(&self.checks);
-        require(copies.all(|copy| self.jobs.contains_key(copy)), "a copy of a job is missing")
+        let mut copies = self
+            .jobs
+            .values()
+            .flat_map(|job| &job.copies)
+            .chain(&self.checks);
+        require(
+            copies.all(|copy| self.jobs.contains_key(copy)),
+            "a copy of a job is missing",
+        )
     }
 
     fn restore_graphs(&mut self) -> Result<(), DecodeError> {
         for (id, graph) in &self.graphs {
             let is_new = self.jobs_by_number.insert(graph.number, *id).is_none();
-            let is_in_place = *id == graph.graph && !self.jobs.contains_key(id) && !self.forgotten.names(*id);
-            require(is_new && is_in_place && graph.number <= self.last_job_number, "a graph has a wrong number")?;
+            let is_in_place =
+                *id == graph.graph && !self.jobs.contains_key(id) && !self.forgotten.names(*id);
+            require(
+                is_new && is_in_place && graph.number <= self.last_job_number,
+                "a graph has a wrong number",
+            )?;
             let is_in_range = (1..=wire::limit::GRAPH_JOBS_MAX as u64).contains(&graph.num_jobs);
-            require(is_in_range && self.jobs_of(graph).next().is_some(), "a graph has a wrong number of jobs")?;
+            require(
+                is_in_range && self.jobs_of(graph).next().is_some(),
+                "a graph has a wrong number of jobs",
+            )?;
         }
         Ok(())
     }

@@ -34,7 +34,11 @@ impl State {
         });
         self.wait_for_others(submit.job, applied);
         self.add_redundant_copies(submit.job, applied);
-        RequestOutcome::Accepted { job: submit.job, number, index: self.index }
+        RequestOutcome::Accepted {
+            job: submit.job,
+            number,
+            index: self.index,
+        }
     }
 
     /// Refuses a job that names unknown files or jobs, or has a per-chunk dependency on a job with a different array.
@@ -46,34 +50,68 @@ impl State {
         earlier: &BTreeMap<JobId, &Submit<'_>>,
     ) -> Changed<()> {
         self.check_age(submit.job, owner)?;
-        if let Some(missing) = submit.body.inputs.iter().find(|file| !self.may_read(**file, owner)) {
+        if let Some(missing) = submit
+            .body
+            .inputs
+            .iter()
+            .find(|file| !self.may_read(**file, owner))
+        {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
         self.check_project(&submit.spec, owner)?;
         self.payer(&submit.spec)?;
         if submit.additions != JobAdditions::default() {
-            return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
+            return Err(RequestOutcome::refused(
+                "only masters may create job copies and reserved containers",
+            ));
         }
         self.check_redundancy(&submit.spec, owner)?;
         self.check_earlier_jobs(&submit.spec, owner)?;
-        if let Some(name) = submit.spec.command.secrets.iter().find(|name| self.secrets.find(owner, name).is_none()) {
-            return Err(RequestOutcome::refused(format!("{owner} has no secret {name}. Set it: zg secret set {name}")));
+        if let Some(name) = submit
+            .spec
+            .command
+            .secrets
+            .iter()
+            .find(|name| self.secrets.find(owner, name).is_none())
+        {
+            return Err(RequestOutcome::refused(format!(
+                "{owner} has no secret {name}. Set it: zg secret set {name}"
+            )));
         }
         let exists = |job: &JobId| self.jobs.contains_key(job) || earlier.contains_key(job);
-        let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
-        if let Some(missing) = submit.spec.inputs.uses.iter().chain(after).find(|job| !exists(job)) {
+        let after = submit
+            .spec
+            .start
+            .after
+            .iter()
+            .map(|dependency| &dependency.job);
+        if let Some(missing) = submit
+            .spec
+            .inputs
+            .uses
+            .iter()
+            .chain(after)
+            .find(|job| !exists(job))
+        {
             return Err(RequestOutcome::UnknownJob { job: *missing });
         }
         for Dependency { kind, job, chunk } in &submit.spec.start.after {
             let (array, name) = match earlier.get(job) {
                 Some(parent) => (&parent.spec.array, bytes_text(&parent.spec.name)),
-                None => (&self.jobs[job].settings.array, self.jobs[job].number.to_string()),
+                None => (
+                    &self.jobs[job].settings.array,
+                    self.jobs[job].number.to_string(),
+                ),
             };
             if let Some(chunk) = chunk.filter(|chunk| array.index(*chunk).is_none()) {
-                return Err(RequestOutcome::refused(format!("--after: job {name} has no chunk {chunk}")));
+                return Err(RequestOutcome::refused(format!(
+                    "--after: job {name} has no chunk {chunk}"
+                )));
             }
             if *kind == DependencyKind::Each && chunk.is_some() {
-                return Err(RequestOutcome::refused(format!("--after each:{name} takes no chunk: use ok")));
+                return Err(RequestOutcome::refused(format!(
+                    "--after each:{name} takes no chunk: use ok"
+                )));
             }
             if *kind == DependencyKind::Each && array.parts != submit.spec.array.parts {
                 return Err(RequestOutcome::refused(format!(
@@ -86,7 +124,11 @@ impl State {
 
     /// Adds a job that was checked, and returns its number.
     pub(super) fn add_job(&mut self, submit: &Submit<'_>, owner: AccountId) -> u64 {
-        submit.body.inputs.iter().for_each(|file| self.files.need(*file));
+        submit
+            .body
+            .inputs
+            .iter()
+            .for_each(|file| self.files.need(*file));
         self.last_job_number += 1;
         let number = self.last_job_number;
         let mut job = AcceptedJob::new(submit, number, owner, self.index, self.stamp);
@@ -96,13 +138,17 @@ impl State {
             job.covered = Some(0);
         }
         if let Some(protocol) = job.protocol() {
-            self.paid.entry(protocol).or_default().insert((number, submit.job));
+            self.paid
+                .entry(protocol)
+                .or_default()
+                .insert((number, submit.job));
         }
         job.project = self.project_of(&submit.spec);
         job.is_over_budget = self.usage.obstacle(&job).is_some();
         self.meter.open(&job);
         self.tallies.add(&job);
-        self.redundant.extend(job.settings.redundancy.map(|_| submit.job));
+        self.redundant
+            .extend(job.settings.redundancy.map(|_| submit.job));
         self.jobs.insert(submit.job, job);
         self.jobs_by_number.insert(number, submit.job);
         self.jobs_live.insert(submit.job);
@@ -117,7 +163,13 @@ impl State {
 
     /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        let AcceptedJob { payer, control, settings, is_over_budget, .. } = &self.jobs[&job];
+        let AcceptedJob {
+            payer,
+            control,
+            settings,
+            is_over_budget,
+            ..
+        } = &self.jobs[&job];
         // It must not start before its fund and its budgets cover it, or without the time limit of its account.
         let is_paid = payer.is_some();
         if is_paid || *is_over_budget || control.time_limit_ms != settings.limits.time_limit_ms {
@@ -127,7 +179,8 @@ impl State {
             self.place_paid_job(job, applied);
         }
         let known = &self.jobs[&job];
-        self.begins.extend(known.control.begin_at.map(|at| (at, job)));
+        self.begins
+            .extend(known.control.begin_at.map(|at| (at, job)));
         for parent in known.dependencies.jobs().collect::<BTreeSet<JobId>>() {
             self.dependents.entry(parent).or_default().insert(job);
             let ended = EndedChunks::of(&self.jobs[&parent]);
@@ -144,13 +197,22 @@ impl State {
             return Some(RequestOutcome::refused(detail));
         }
         if self.graphs.contains_key(&job) {
-            return Some(RequestOutcome::ExistsDifferent { detail: format!("the uuid {job} belongs to a graph") });
+            return Some(RequestOutcome::ExistsDifferent {
+                detail: format!("the uuid {job} belongs to a graph"),
+            });
         }
         let known = self.jobs.get(&job)?;
         if known.is_repeated_by(frame) {
-            return Some(RequestOutcome::Accepted { job, number: known.number, index: known.index });
+            return Some(RequestOutcome::Accepted {
+                job,
+                number: known.number,
+                index: known.index,
+            });
         }
-        let detail = format!("job {job} already exists as job {}, with other content", known.number);
+        let detail = format!(
+            "job {job} already exists as job {}, with other content",
+            known.number
+        );
         Some(RequestOutcome::ExistsDifferent { detail })
     }
 }

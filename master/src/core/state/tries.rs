@@ -27,11 +27,19 @@ pub struct Tries {
 }
 
 impl Tries {
-    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: None, worker_ends: 0 };
+    pub const FIRST: Tries = Tries {
+        attempt: 1,
+        crashes: 0,
+        stops: 0,
+        last_crash: None,
+        worker_ends: 0,
+    };
 
     /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {
-        (self.attempt - 1).saturating_sub(self.crashes).saturating_sub(self.stops)
+        (self.attempt - 1)
+            .saturating_sub(self.crashes)
+            .saturating_sub(self.stops)
     }
 }
 
@@ -46,7 +54,11 @@ impl TryMap {
 
     /// Splits `range` into ranges with equal `Tries`, in order and without gaps.
     pub fn pieces(&self, range: ChunkRange) -> Vec<(ChunkRange, Tries)> {
-        let first = self.0.gaps(range).into_iter().map(|gap| (gap, Tries::FIRST));
+        let first = self
+            .0
+            .gaps(range)
+            .into_iter()
+            .map(|gap| (gap, Tries::FIRST));
         let mut pieces: Vec<_> = self.0.pieces(range).chain(first).collect();
         pieces.sort_unstable_by_key(|(piece, _)| piece.first);
         pieces
@@ -72,7 +84,8 @@ impl TryMap {
     }
 
     pub fn is_valid(&self) -> bool {
-        let is_valid = |tries: Tries| tries.attempt > 0 && tries.crashes < u32::MAX && tries != Tries::FIRST;
+        let is_valid =
+            |tries: Tries| tries.attempt > 0 && tries.crashes < u32::MAX && tries != Tries::FIRST;
         self.0.is_valid() && self.iter().all(|(_, tries)| is_valid(tries))
     }
 }
@@ -88,7 +101,13 @@ mod tests {
     fn a_map_with_attempt_0_is_invalid() {
         for (attempt, is_valid) in [(2, true), (0, false)] {
             let mut map = TryMap::default();
-            map.set(ChunkRange::new(3, 2), Tries { attempt, ..Tries::FIRST });
+            map.set(
+                ChunkRange::new(3, 2),
+                Tries {
+                    attempt,
+                    ..Tries::FIRST
+                },
+            );
             assert_eq!(map.is_valid(), is_valid);
         }
     }

@@ -36,16 +36,28 @@ impl State {
     pub fn unreadable_record(bytes: &[u8]) -> Option<String> {
         let mut from = Reader::new(bytes);
         let record = from.string().ok()?;
-        let NamedRecords { nodes, jobs, graphs } = Record::from_record_lenient(record).ok()?;
+        let NamedRecords {
+            nodes,
+            jobs,
+            graphs,
+        } = Record::from_record_lenient(record).ok()?;
         if let Some((id, job)) = jobs.iter().find(|(_, job)| !is_readable_job(job)) {
-            let number = AcceptedJob::from_record_lenient(job).map_or(id.to_string(), |job| job.number.to_string());
+            let number = AcceptedJob::from_record_lenient(job)
+                .map_or(id.to_string(), |job| job.number.to_string());
             return Some(format!("job {number}"));
         }
-        if let Some((id, graph)) = graphs.iter().find(|(_, graph)| JobGraph::from_record(graph).is_err()) {
-            let number = JobGraph::from_record_lenient(graph).map_or(id.to_string(), |graph| graph.number.to_string());
+        if let Some((id, graph)) = graphs
+            .iter()
+            .find(|(_, graph)| JobGraph::from_record(graph).is_err())
+        {
+            let number = JobGraph::from_record_lenient(graph)
+                .map_or(id.to_string(), |graph| graph.number.to_string());
             return Some(format!("graph {number}"));
         }
-        if let Some((id, node)) = nodes.iter().find(|(_, node)| NodeRecord::from_record(node).is_err()) {
+        if let Some((id, node)) = nodes
+            .iter()
+            .find(|(_, node)| NodeRecord::from_record(node).is_err())
+        {
             return Some(format!(
                 "node {}",
                 NodeRecord::from_record_lenient(node).map_or(id.to_string(), |it| it.name)
@@ -53,10 +65,18 @@ impl State {
         }
         if let Some(number) = first_unreadable_field(record) {
             let name = TABLES.iter().find(|(of, _)| *of == number);
-            return Some(name.map_or(format!("field {number} of the state"), |(_, name)| (*name).to_owned()));
+            return Some(
+                name.map_or(format!("field {number} of the state"), |(_, name)| {
+                    (*name).to_owned()
+                }),
+            );
         }
-        let ledger = from.plain::<wire::Hash>().ok().and_then(|_| from.string().ok())?;
-        (!ledger.is_empty() && ledger::Ledger::decode(ledger).is_none()).then(|| "the ledger".to_owned())
+        let ledger = from
+            .plain::<wire::Hash>()
+            .ok()
+            .and_then(|_| from.string().ok())?;
+        (!ledger.is_empty() && ledger::Ledger::decode(ledger).is_none())
+            .then(|| "the ledger".to_owned())
     }
 }
 
@@ -71,8 +91,11 @@ fn first_unreadable_field(record: &[u8]) -> Option<u64> {
     let mut numbers: Vec<u32> = fields.iter().map(|(number, _)| *number).collect();
     numbers.dedup();
     let is_unreadable = |number: &u32| {
-        let alone: OpaqueMessage<'_> =
-            fields.iter().filter(|(of, _)| *of == number).map(|(of, value)| (*of, value.borrow())).collect();
+        let alone: OpaqueMessage<'_> = fields
+            .iter()
+            .filter(|(of, _)| *of == number)
+            .map(|(of, value)| (*of, value.borrow()))
+            .collect();
         State::from_record(&alone.to_record()).is_err()
     };
     numbers.into_iter().find(is_unreadable).map(u64::from)

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{Datelike, NaiveDate};
 use wire::event::LogEvent;
-use wire::usage::{Budget, BudgetPeriod, BudgetRecord, BudgetUnit, DAY_US, MeteredUse, UsageGroup, UsageRecord};
+use wire::usage::{
+    Budget, BudgetPeriod, BudgetRecord, BudgetUnit, DAY_US, MeteredUse, UsageGroup, UsageRecord,
+};
 use wire::{AccountId, WallTime};
 
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
@@ -54,7 +56,8 @@ pub fn day_of(time: WallTime) -> u32 {
 }
 
 fn date_of(day: u32) -> NaiveDate {
-    NaiveDate::from_epoch_days(day.min(day_of(WallTime(u64::MAX))) as i32).expect("it is before the year 10000")
+    NaiveDate::from_epoch_days(day.min(day_of(WallTime(u64::MAX))) as i32)
+        .expect("it is before the year 10000")
 }
 
 /// The first day of the period that contains `day`.
@@ -77,7 +80,14 @@ impl UsageKey {
     /// The key without the name of a node, unless that is somebody else's.
     fn unnamed(self) -> Self {
         let is_foreign = self.node_owner.is_some_and(|owner| owner != self.account);
-        if is_foreign { self } else { Self { node: String::new(), ..self } }
+        if is_foreign {
+            self
+        } else {
+            Self {
+                node: String::new(),
+                ..self
+            }
+        }
     }
 }
 
@@ -87,14 +97,19 @@ impl UsageTable {
         let mut has_run_out = false;
         for holder in [key.account].into_iter().chain(key.project) {
             for unit in BudgetUnit::ALL {
-                let Some(record) = self.budgets.get_mut(&(holder, *unit)) else { continue };
+                let Some(record) = self.budgets.get_mut(&(holder, *unit)) else {
+                    continue;
+                };
                 let was_used_up = record.is_used_up();
                 record.used_us = record.used_us.saturating_add(used.of(*unit));
                 has_run_out |= record.is_used_up() && !was_used_up;
             }
         }
         let is_full = self.rows.len() >= NAMED_ROWS_MAX && !self.rows.contains_key(&key);
-        self.rows.entry(if is_full { key.unnamed() } else { key }).or_default().add(used);
+        self.rows
+            .entry(if is_full { key.unnamed() } else { key })
+            .or_default()
+            .add(used);
         has_run_out
     }
 
@@ -104,8 +119,15 @@ impl UsageTable {
         let folded_until = first_day(BudgetPeriod::Month, day.saturating_sub(DAYS_KEPT));
         if folded_until > self.folded_until {
             self.folded_until = folded_until;
-            for (key, used) in self.rows.extract_if(.., |key, _| key.day < folded_until).collect::<Vec<_>>() {
-                let month = UsageKey { day: first_day(BudgetPeriod::Month, key.day), ..key.unnamed() };
+            for (key, used) in self
+                .rows
+                .extract_if(.., |key, _| key.day < folded_until)
+                .collect::<Vec<_>>()
+            {
+                let month = UsageKey {
+                    day: first_day(BudgetPeriod::Month, key.day),
+                    ..key.unnamed()
+                };
                 self.rows.entry(month).or_default().add(&used);
             }
         }
@@ -116,11 +138,16 @@ impl UsageTable {
     fn recounted(&self) -> BTreeMap<(AccountId, BudgetUnit), BudgetRecord> {
         let mut budgets = self.budgets.clone();
         budgets.values_mut().for_each(|record| record.used_us = 0);
-        let first_days: BTreeMap<_, _> = BudgetPeriod::ALL.iter().map(|it| (*it, first_day(*it, self.day))).collect();
+        let first_days: BTreeMap<_, _> = BudgetPeriod::ALL
+            .iter()
+            .map(|it| (*it, first_day(*it, self.day)))
+            .collect();
         for (key, used) in self.rows.iter().filter(|_| !self.budgets.is_empty()) {
             for holder in [key.account].into_iter().chain(key.project) {
                 for unit in BudgetUnit::ALL {
-                    let Some(record) = budgets.get_mut(&(holder, *unit)) else { continue };
+                    let Some(record) = budgets.get_mut(&(holder, *unit)) else {
+                        continue;
+                    };
                     if key.day >= first_days[&record.budget.period] {
                         record.used_us = record.used_us.saturating_add(used.of(*unit));
                     }
@@ -140,33 +167,71 @@ impl UsageTable {
 
     /// The budget that keeps a job from starting chunks. Reserved containers are paid in advance, so they have none.
     pub fn obstacle(&self, job: &AcceptedJob) -> Option<BudgetRecord> {
-        let holders = [job.owner].into_iter().chain(job.project).filter(|_| job.settings.port.is_none());
+        let holders = [job.owner]
+            .into_iter()
+            .chain(job.project)
+            .filter(|_| job.settings.port.is_none());
         let has_gpus = job.settings.shape.requirements.gpus_milli > 0;
-        let units = BudgetUnit::ALL.iter().filter(move |unit| **unit == BudgetUnit::Cpu || has_gpus);
-        let mut budgets =
-            holders.flat_map(|holder| units.clone().filter_map(move |unit| self.budgets.get(&(holder, *unit))));
+        let units = BudgetUnit::ALL
+            .iter()
+            .filter(move |unit| **unit == BudgetUnit::Cpu || has_gpus);
+        let mut budgets = holders.flat_map(|holder| {
+            units
+                .clone()
+                .filter_map(move |unit| self.budgets.get(&(holder, *unit)))
+        });
         budgets.find(|record| record.is_used_up()).copied()
     }
 
     /// Sums the selected rows from the day `since` on.
-    pub fn report(&self, by: UsageGroup, since: u32, is_selected: impl Fn(&UsageKey) -> bool) -> Vec<UsageRecord> {
-        let since = if since < self.folded_until { first_day(BudgetPeriod::Month, since) } else { since };
+    pub fn report(
+        &self,
+        by: UsageGroup,
+        since: u32,
+        is_selected: impl Fn(&UsageKey) -> bool,
+    ) -> Vec<UsageRecord> {
+        let since = if since < self.folded_until {
+            first_day(BudgetPeriod::Month, since)
+        } else {
+            since
+        };
         let mut sums = BTreeMap::<(String, Option<AccountId>), MeteredUse>::new();
-        for (key, used) in self.rows.iter().filter(|(key, _)| key.day >= since && is_selected(key)) {
+        for (key, used) in self
+            .rows
+            .iter()
+            .filter(|(key, _)| key.day >= since && is_selected(key))
+        {
             let name = match by {
-                UsageGroup::User => key.account.name().unwrap_or(ledger::OPERATOR_ACCOUNT).to_owned(),
-                UsageGroup::Project => key.project.map(|project| project.to_string()).unwrap_or_default(),
+                UsageGroup::User => key
+                    .account
+                    .name()
+                    .unwrap_or(ledger::OPERATOR_ACCOUNT)
+                    .to_owned(),
+                UsageGroup::Project => key
+                    .project
+                    .map(|project| project.to_string())
+                    .unwrap_or_default(),
                 UsageGroup::Node => key.node.clone(),
-                UsageGroup::Day if key.day < self.folded_until => date_of(key.day).to_string()[..7].to_owned(),
+                UsageGroup::Day if key.day < self.folded_until => {
+                    date_of(key.day).to_string()[..7].to_owned()
+                }
                 UsageGroup::Day => date_of(key.day).to_string(),
             };
-            sums.entry((name, key.node_owner.filter(|_| by == UsageGroup::Node))).or_default().add(used);
+            sums.entry((name, key.node_owner.filter(|_| by == UsageGroup::Node)))
+                .or_default()
+                .add(used);
         }
-        sums.into_iter().map(|((name, owner), used)| UsageRecord { name, owner, used }).collect()
+        sums.into_iter()
+            .map(|((name, owner), used)| UsageRecord { name, owner, used })
+            .collect()
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.budgets, self.recounted(), "budgets count the same table that is shown");
+        assert_eq!(
+            self.budgets,
+            self.recounted(),
+            "budgets count the same table that is shown"
+        );
     }
 }
 
@@ -188,13 +253,20 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) -> Changed {
         if !self.directory.has(holder) && self.projects.get(holder).is_none() {
-            let detail = format!("no account or project {holder}: see zg user list and zg project list");
+            let detail =
+                format!("no account or project {holder}: see zg user list and zg project list");
             return Err(RequestOutcome::refused(detail));
         }
         let before = match budget {
-            Some(budget) => {
-                self.usage.budgets.insert((holder, unit), BudgetRecord { holder, unit, budget, used_us: 0 })
-            }
+            Some(budget) => self.usage.budgets.insert(
+                (holder, unit),
+                BudgetRecord {
+                    holder,
+                    unit,
+                    budget,
+                    used_us: 0,
+                },
+            ),
             None => self.usage.budgets.remove(&(holder, unit)),
         };
         self.usage.budgets = self.usage.recounted();
@@ -204,13 +276,22 @@ impl State {
 
     /// Holds the live jobs of which a budget is used up, and releases the others.
     pub(super) fn hold_over_budget(&mut self, applied: &mut AppliedEntry<'_>) {
-        let is_outdated = |job: &&AcceptedJob| job.is_over_budget != self.usage.obstacle(job).is_some();
-        let outdated: BTreeSet<_> =
-            self.jobs_live.iter().map(|job| &self.jobs[job]).filter(is_outdated).map(|it| it.job).collect();
+        let is_outdated =
+            |job: &&AcceptedJob| job.is_over_budget != self.usage.obstacle(job).is_some();
+        let outdated: BTreeSet<_> = self
+            .jobs_live
+            .iter()
+            .map(|job| &self.jobs[job])
+            .filter(is_outdated)
+            .map(|it| it.job)
+            .collect();
         for id in outdated {
             let job = self.jobs.get_mut(&id).expect("listed above");
             job.is_over_budget = !job.is_over_budget;
-            applied.events.push(LogEvent::JobChanged { job: id, control: job.dispatch_control() });
+            applied.events.push(LogEvent::JobChanged {
+                job: id,
+                control: job.dispatch_control(),
+            });
         }
     }
 }

@@ -20,7 +20,11 @@ const NODE: NodeId = NodeId([1; 16]);
 /// Small files, so that there are several of each kind.
 fn small() -> raft_engine::Config {
     let (purge_threshold, target_file_size) = (ReadableSize::kb(12), ReadableSize::kb(4));
-    raft_engine::Config { purge_threshold, target_file_size, ..engine_config() }
+    raft_engine::Config {
+        purge_threshold,
+        target_file_size,
+        ..engine_config()
+    }
 }
 
 /// The files of a directory, by relative path.
@@ -32,7 +36,10 @@ fn files(dir: &Path) -> Files {
         for entry in fs::read_dir(dir.join(folder)).unwrap() {
             let path = entry.unwrap().path();
             if path.is_file() && !path.ends_with("LOCK") {
-                files.insert(path.strip_prefix(dir).unwrap().to_owned(), fs::read(&path).unwrap());
+                files.insert(
+                    path.strip_prefix(dir).unwrap().to_owned(),
+                    fs::read(&path).unwrap(),
+                );
             }
         }
     }
@@ -47,27 +54,59 @@ fn put(dir: &Path, files: &Files) {
 }
 
 fn log_thread(dir: &Path) -> LogThread {
-    let OpenedDisk { engine, last_write, mark, .. } = OpenedDisk::read(dir, small()).unwrap();
+    let OpenedDisk {
+        engine,
+        last_write,
+        mark,
+        ..
+    } = OpenedDisk::read(dir, small()).unwrap();
     let (outbox, _) = to_owner(1, &Bell::new().unwrap());
     let (dir, writes) = (dir.to_owned(), Arc::default());
-    LogThread { engine, last_write, mark, dir, free_bytes_min: 0, is_low: false, done: outbox, writes }
+    LogThread {
+        engine,
+        last_write,
+        mark,
+        dir,
+        free_bytes_min: 0,
+        is_low: false,
+        done: outbox,
+        writes,
+    }
 }
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
-    let data: Vec<u8> = (0..size).map(|at| (index as usize * 7 + at * at) as u8).collect();
-    Entry { index, term, data: data.into(), ..Entry::default() }
+    let data: Vec<u8> = (0..size)
+        .map(|at| (index as usize * 7 + at * at) as u8)
+        .collect();
+    Entry {
+        index,
+        term,
+        data: data.into(),
+        ..Entry::default()
+    }
 }
 
 fn state_at(index: u64) -> State {
-    State { index, ..State::default() }
+    State {
+        index,
+        ..State::default()
+    }
 }
 
 /// Writes a log that was extended, partly overwritten, compacted and purged.
 fn a_directory(dir: &Path) {
     let mut log = log_thread(dir);
     let write = |log: &mut LogThread, entries: Vec<Entry>, term, commit| {
-        let hard_state = HardState { term, commit, ..HardState::default() };
-        log.write(&[Persist { entries, hard_state, ..Persist::default() }]);
+        let hard_state = HardState {
+            term,
+            commit,
+            ..HardState::default()
+        };
+        log.write(&[Persist {
+            entries,
+            hard_state,
+            ..Persist::default()
+        }]);
     };
     for index in 1..=20 {
         write(&mut log, vec![entry(index, 1, 400)], 1, index - 1);
@@ -75,7 +114,12 @@ fn a_directory(dir: &Path) {
     // Large enough to be compressed. Replaces two entries of an earlier leader.
     write(&mut log, vec![entry(19, 2, 9_000), entry(20, 2, 30)], 2, 18);
     for index in [8, 15] {
-        snapshot::save(dir, index, encode_snapshot(1, &state_at(index), own_build(), own_build())).unwrap();
+        snapshot::save(
+            dir,
+            index,
+            encode_snapshot(1, &state_at(index), own_build(), own_build()),
+        )
+        .unwrap();
     }
     log.compact(15);
     for index in 21..=30 {
@@ -97,12 +141,19 @@ fn start(dir: &Path) -> Result<Known, String> {
         assert!(matches!(error, LoadError::Damaged(_)), "{error:?}");
         error.to_string()
     })?;
-    let Recovered { entries, hard_state, .. } = opened.recovered.clone();
+    let Recovered {
+        entries,
+        hard_state,
+        ..
+    } = opened.recovered.clone();
     let config = CoreConfig::new(NODE, BootNonce(1), [0; 32]);
-    let core =
-        Core::new(config, opened.recovered, Instant(0)).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let core = Core::new(config, opened.recovered, Instant(0))
+        .map_err(|error| format!("{}: {error}", dir.display()))?;
     // The log may repeat entries from before the snapshot.
-    let entries = entries.into_iter().filter(|entry| entry.index > core.state().index).collect();
+    let entries = entries
+        .into_iter()
+        .filter(|entry| entry.index > core.state().index)
+        .collect();
     Ok((entries, hard_state, core.state().clone()))
 }
 
@@ -116,9 +167,18 @@ enum Damage {
     /// Overwrites a part with zeros.
     Zero { at: Index, length: usize },
     /// Exchanges two parts of the file.
-    Swap { at: Index, other: Index, length: usize },
+    Swap {
+        at: Index,
+        other: Index,
+        length: usize,
+    },
     /// Overwrites a part with bytes from another file.
-    Misplace { at: Index, other: Index, other_at: Index, length: usize },
+    Misplace {
+        at: Index,
+        other: Index,
+        other_at: Index,
+        length: usize,
+    },
     /// Appends bytes.
     Grow { by: Vec<u8> },
     /// Deletes the file.
@@ -153,13 +213,24 @@ impl Damage {
             }
             Self::Swap { at, other, length } => {
                 let (one, other) = (at.index(size), other.index(size));
-                for step in 0..(*length).min(size - one.max(other)).min(one.abs_diff(other)) {
+                for step in 0..(*length)
+                    .min(size - one.max(other))
+                    .min(one.abs_diff(other))
+                {
                     bytes.swap(one + step, other + step);
                 }
             }
-            Self::Misplace { at, other, other_at, length } => {
-                let others: Vec<&Vec<u8>> =
-                    whole.iter().filter(|(name, _)| *name != path).map(|(_, bytes)| bytes).collect();
+            Self::Misplace {
+                at,
+                other,
+                other_at,
+                length,
+            } => {
+                let others: Vec<&Vec<u8>> = whole
+                    .iter()
+                    .filter(|(name, _)| *name != path)
+                    .map(|(_, bytes)| bytes)
+                    .collect();
                 let other = others[other.index(others.len())];
                 let (start, from) = (at.index(size), other_at.index(other.len()));
                 let length = (*length).min(size - start).min(other.len() - from);
@@ -187,14 +258,35 @@ fn a_whole() -> &'static (Files, Known) {
 #[test]
 fn an_undamaged_directory_is_restored() {
     let (files, (entries, hard_state, state)) = a_whole();
-    let names: Vec<&str> = files.keys().filter_map(|path| path.extension()?.to_str()).collect();
+    let names: Vec<&str> = files
+        .keys()
+        .filter_map(|path| path.extension()?.to_str())
+        .collect();
     for (kind, count) in [("raftlog", 2), ("rewrite", 1), ("snapshot", 2)] {
-        assert!(names.iter().filter(|name| **name == kind).count() >= count, "{names:?}");
+        assert!(
+            names.iter().filter(|name| **name == kind).count() >= count,
+            "{names:?}"
+        );
     }
-    let expected: Vec<(u64, u64)> =
-        (16..=39).map(|index| (index, [1, 2, 3][usize::from(index > 18) + usize::from(index > 30)])).collect();
-    assert_eq!(entries.iter().map(|entry| (entry.index, entry.term)).collect::<Vec<_>>(), expected);
-    assert_eq!((hard_state.term, hard_state.commit, state.index), (3, 37, 15));
+    let expected: Vec<(u64, u64)> = (16..=39)
+        .map(|index| {
+            (
+                index,
+                [1, 2, 3][usize::from(index > 18) + usize::from(index > 30)],
+            )
+        })
+        .collect();
+    assert_eq!(
+        entries
+            .iter()
+            .map(|entry| (entry.index, entry.term))
+            .collect::<Vec<_>>(),
+        expected
+    );
+    assert_eq!(
+        (hard_state.term, hard_state.commit, state.index),
+        (3, 37, 15)
+    );
 }
 
 proptest! {

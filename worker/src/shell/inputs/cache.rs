@@ -69,8 +69,19 @@ impl Cache {
             quota.set(file, bytes);
         }
         let (needed, kept, awaited, filled) = Default::default();
-        let state = Mutex::new(CacheState { quota, needed, kept, awaited, filled, evictions: 0 });
-        let cache = Self { store, limits, state };
+        let state = Mutex::new(CacheState {
+            quota,
+            needed,
+            kept,
+            awaited,
+            filled,
+            evictions: 0,
+        });
+        let cache = Self {
+            store,
+            limits,
+            state,
+        };
         cache.evict(&mut cache.state());
         Ok(cache)
     }
@@ -86,11 +97,17 @@ impl Cache {
         if let Some(borrowed) = self.store.borrowed(file) {
             return hash.is_none() || borrowed.hash() == hash;
         }
-        let Ok(stat) = self.store.stat(file) else { return false };
+        let Ok(stat) = self.store.stat(file) else {
+            return false;
+        };
         if hash.is_some_and(|hash| hash != stat.hash) {
             return false;
         }
-        match self.store.cached(file, Some(stat.hash), stat.length).and_then(|cached| cached.check()) {
+        match self
+            .store
+            .cached(file, Some(stat.hash), stat.length)
+            .and_then(|cached| cached.check())
+        {
             Ok(true) => true,
             Ok(false) => {
                 tracing::warn!(%file, "the content of a cached file does not match its id: removing it");
@@ -108,7 +125,12 @@ impl Cache {
     #[cfg(test)]
     pub(crate) fn seal(&self, file: FileId) -> Result<(), StoreError> {
         let stat = self.store.stat(file)?;
-        assert!(self.store.cached(file, Some(stat.hash), stat.length)?.check()?, "a stored file is right");
+        assert!(
+            self.store
+                .cached(file, Some(stat.hash), stat.length)?
+                .check()?,
+            "a stored file is right"
+        );
         let mut state = self.state();
         state.quota.set(file, self.store.size_on_disk(file));
         self.evict(&mut state);
@@ -146,9 +168,17 @@ impl Cache {
 
     /// Copies a file that this worker has uploaded, unless it can be read in place or there is no room for it. Like a
     /// fetched file, it is verified and not synced.
-    pub(crate) fn keep_upload(&self, file: FileId, source: &mut Source, outline: &Outline) -> io::Result<()> {
+    pub(crate) fn keep_upload(
+        &self,
+        file: FileId,
+        source: &mut Source,
+        outline: &Outline,
+    ) -> io::Result<()> {
         let length = outline.length();
-        if self.store.have(file) || self.store.can_borrow(file, length) || !self.make_room_for_upload(length) {
+        if self.store.have(file)
+            || self.store.can_borrow(file, length)
+            || !self.make_room_for_upload(length)
+        {
             return Ok(());
         }
         let pin = CachePin::new(self, file);
@@ -163,8 +193,12 @@ impl Cache {
 
     /// Evicts files so that an upload fits on the disk. Returns false if it does not, or would displace too much.
     fn make_room_for_upload(&self, length: u64) -> bool {
-        let lacking =
-            || self.limits.free_bytes_min.saturating_add(length).saturating_sub(free_bytes(&self.limits.disk));
+        let lacking = || {
+            self.limits
+                .free_bytes_min
+                .saturating_add(length)
+                .saturating_sub(free_bytes(&self.limits.disk))
+        };
         let mut state = self.state();
         if length > self.limits.size_max / 2 || lacking() > state.quota.used() {
             return false;
@@ -175,8 +209,13 @@ impl Cache {
     }
 
     fn copy(&self, file: FileId, source: &mut Source, outline: &Outline) -> io::Result<()> {
-        let cached = self.store.cached(file, outline.root(), outline.length()).map_err(io::Error::other)?;
-        cached.take_outline(&outline.encode()).map_err(io::Error::other)?;
+        let cached = self
+            .store
+            .cached(file, outline.root(), outline.length())
+            .map_err(io::Error::other)?;
+        cached
+            .take_outline(&outline.encode())
+            .map_err(io::Error::other)?;
         for block in 0..content::blocks(cached.length) {
             // Running programs need the disk more.
             if free_bytes(&self.limits.disk) < self.limits.free_bytes_min {
@@ -211,7 +250,11 @@ impl Cache {
         self.state().awaited.push(file);
         let used = use_it();
         let mut state = self.state();
-        let position = state.awaited.iter().position(|other| *other == file).expect("added above");
+        let position = state
+            .awaited
+            .iter()
+            .position(|other| *other == file)
+            .expect("added above");
         state.awaited.swap_remove(position);
         drop(state);
         self.unpin(file);
@@ -231,8 +274,13 @@ impl Cache {
     /// Calls `place` with the path of the cached file. Returns false if the file is missing or may have changed. The
     /// caller must then discard whatever `place` read.
     fn place(&self, file: FileId, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<bool> {
-        let known = self.store.length(file).and_then(|length| self.store.cached(file, None, length));
-        let Some(cached) = known.ok().or_else(|| self.store.borrowed(file)) else { return Ok(false) };
+        let known = self
+            .store
+            .length(file)
+            .and_then(|length| self.store.cached(file, None, length));
+        let Some(cached) = known.ok().or_else(|| self.store.borrowed(file)) else {
+            return Ok(false);
+        };
         Ok(cached.place(place)?.is_some())
     }
 
@@ -265,7 +313,10 @@ impl Cache {
 
     /// Bytes by which the cache has to shrink.
     fn excess(&self, state: &CacheState) -> u64 {
-        let lacking = self.limits.free_bytes_min.saturating_sub(free_bytes(&self.limits.disk));
+        let lacking = self
+            .limits
+            .free_bytes_min
+            .saturating_sub(free_bytes(&self.limits.disk));
         lacking.max(state.quota.used().saturating_sub(self.limits.size_max))
     }
 
@@ -279,13 +330,19 @@ impl Cache {
     /// Drops the oldest blocks of incomplete files until `bytes` are freed, and returns them.
     fn drop_blocks(&self, state: &mut CacheState, bytes: u64) -> Vec<(FileId, u64)> {
         let mut dropped = Vec::new();
-        while ((dropped.len() * BLOCK_SIZE) as u64) < bytes && state.filled.len() > BLOCKS_KEPT_MIN {
+        while ((dropped.len() * BLOCK_SIZE) as u64) < bytes && state.filled.len() > BLOCKS_KEPT_MIN
+        {
             let (cached, block) = state.filled.pop_front().expect("it is not empty");
-            let Some(cached) = cached.upgrade().filter(|cached| !state.awaited.contains(&cached.file)) else {
+            let Some(cached) = cached
+                .upgrade()
+                .filter(|cached| !state.awaited.contains(&cached.file))
+            else {
                 continue;
             };
             if cached.drop_block(block).is_ok_and(|is_dropped| is_dropped) {
-                state.quota.set(cached.file, self.store.size_on_disk(cached.file));
+                state
+                    .quota
+                    .set(cached.file, self.store.size_on_disk(cached.file));
                 dropped.push((cached.file, block));
             }
         }
@@ -329,7 +386,11 @@ impl FileCache for Cache {
     fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)> {
         self.update_size(cached.file);
         let mut state = self.state();
-        let is_settled = |cached: &Weak<Cached>| cached.upgrade().is_none_or(|it| it.is_whole() || it.is_evicted());
+        let is_settled = |cached: &Weak<Cached>| {
+            cached
+                .upgrade()
+                .is_none_or(|it| it.is_whole() || it.is_evicted())
+        };
         if state.filled.len() == state.filled.capacity() {
             state.filled.retain(|(cached, _)| !is_settled(cached));
         }
@@ -346,8 +407,8 @@ impl FileCache for Cache {
 
     fn overflow(&self) -> Option<String> {
         let (used, free) = (self.used(), free_bytes(&self.limits.disk));
-        let is_cause =
-            free < (self.limits.free_bytes_min / 2).max(2 * BLOCK_SIZE as u64) && used > self.limits.size_max;
+        let is_cause = free < (self.limits.free_bytes_min / 2).max(2 * BLOCK_SIZE as u64)
+            && used > self.limits.size_max;
         let [used, size_max] = [used, self.limits.size_max].map(mebibytes);
         is_cause
             .then(|| format!("the open inputs need more than {used}, but the cache of this worker holds {size_max}"))
@@ -372,7 +433,8 @@ impl FileCache for Cache {
 
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn()) {
         let state = self.state();
-        if !state.quota.is_pinned(file) && !state.needed.values().any(|files| files.contains(&file)) {
+        if !state.quota.is_pinned(file) && !state.needed.values().any(|files| files.contains(&file))
+        {
             cancel();
         }
     }
@@ -389,7 +451,15 @@ mod tests {
 
     fn open(dir: &Path, size_max: u64) -> Cache {
         let store = Store::open(&dir.join("cache"), NodeId([1; 16])).expect("a store");
-        Cache::new(store, CacheLimits { size_max, disk: dir.to_owned(), free_bytes_min: 0 }).expect("a cache")
+        Cache::new(
+            store,
+            CacheLimits {
+                size_max,
+                disk: dir.to_owned(),
+                free_bytes_min: 0,
+            },
+        )
+        .expect("a cache")
     }
 
     fn a_cache(dir: &Path) -> (Cache, FileId) {
@@ -402,11 +472,17 @@ mod tests {
     fn fetch(cache: &Cache) -> FileId {
         cache.store.begin(1, Some(3)).expect("disk space");
         cache.store.write(1, 0, b"abc").expect("disk space");
-        cache.store.commit(1, Expected::Anything, 3).expect("valid content").file
+        cache
+            .store
+            .commit(1, Expected::Anything, 3)
+            .expect("valid content")
+            .file
     }
 
     fn link(cache: &Cache, file: FileId, to: &Path) -> bool {
-        cache.place(file, |path| fs::hard_link(path, to)).expect("linked")
+        cache
+            .place(file, |path| fs::hard_link(path, to))
+            .expect("linked")
     }
 
     /// Writes through a link and restores permissions and modification time.
@@ -423,11 +499,16 @@ mod tests {
             changed(&other) <= before
         } {}
         fs::remove_file(&other).expect("removed");
-        let modified = fs::metadata(path).expect("it exists").modified().expect("a time");
+        let modified = fs::metadata(path)
+            .expect("it exists")
+            .modified()
+            .expect("a time");
         fs::set_permissions(path, Permissions::from_mode(0o644)).expect("we own it");
         fs::write(path, content).expect("written");
         fs::set_permissions(path, Permissions::from_mode(0o444)).expect("we own it");
-        File::open(path).and_then(|file| file.set_times(FileTimes::new().set_modified(modified))).expect("we own it");
+        File::open(path)
+            .and_then(|file| file.set_times(FileTimes::new().set_modified(modified)))
+            .expect("we own it");
     }
 
     #[test]
@@ -438,7 +519,10 @@ mod tests {
         assert!(link(&cache, file, &input));
         assert!(cache.holds(file, None));
         forge(&input, b"abd");
-        assert!(!link(&cache, file, &dir.path().join("next")), "a changed file is not linked");
+        assert!(
+            !link(&cache, file, &dir.path().join("next")),
+            "a changed file is not linked"
+        );
         assert!(!cache.holds(file, None));
         assert!(!cache.store.have(file));
         // The writer keeps its changed file; a newly fetched one is independent of it.
@@ -448,7 +532,10 @@ mod tests {
         forge(&input, b"abe");
         assert!(cache.holds(file, None));
         assert!(link(&cache, file, &dir.path().join("next")));
-        assert_eq!(fs::read(dir.path().join("next")).expect("it exists"), b"abc");
+        assert_eq!(
+            fs::read(dir.path().join("next")).expect("it exists"),
+            b"abc"
+        );
     }
 
     #[test]
@@ -459,7 +546,10 @@ mod tests {
         for _ in 0..3 {
             assert!(cache.holds(file, None));
             assert!(link(&cache, file, &input));
-            let modified = fs::metadata(&input).expect("it exists").modified().expect("a time");
+            let modified = fs::metadata(&input)
+                .expect("it exists")
+                .modified()
+                .expect("a time");
             assert_eq!(modified, UNIX_EPOCH + SEALED_AT);
             fs::remove_file(&input).expect("removed");
         }
@@ -499,7 +589,11 @@ mod tests {
         let content = vec![filling; 1 << 20];
         cache.store.begin(2, Some(1 << 20)).expect("disk space");
         cache.store.write(2, 0, &content).expect("disk space");
-        let file = cache.store.commit(2, Expected::Anything, 1 << 20).expect("valid content").file;
+        let file = cache
+            .store
+            .commit(2, Expected::Anything, 1 << 20)
+            .expect("valid content")
+            .file;
         cache.seal(file).expect("it is cached");
         file
     }
@@ -514,14 +608,23 @@ mod tests {
         cache.keep_for(other, needed);
         let idle = fetch_large(&cache, 2);
         let new = fetch_large(&cache, 3);
-        assert_eq!([needed, idle, new].map(|file| cache.holds(file, None)), [true, false, true]);
+        assert_eq!(
+            [needed, idle, new].map(|file| cache.holds(file, None)),
+            [true, false, true]
+        );
         cache.keep_for(job, new);
         cache.release(other);
         let too_much = fetch_large(&cache, 4);
-        assert_eq!([needed, new, too_much].map(|file| cache.holds(file, None)), [true, true, false]);
+        assert_eq!(
+            [needed, new, too_much].map(|file| cache.holds(file, None)),
+            [true, true, false]
+        );
         cache.release(job);
         let last = fetch_large(&cache, 5);
-        assert_eq!([needed, new, last].map(|file| cache.holds(file, None)), [false, true, true]);
+        assert_eq!(
+            [needed, new, last].map(|file| cache.holds(file, None)),
+            [false, true, true]
+        );
     }
 
     #[test]
@@ -553,39 +656,73 @@ mod tests {
         let outline = content::outline_file(&content[..]).expect("it is in memory");
         let hash = outline.root().expect("known");
         let whole = fetch_large(&cache, 1);
-        let part = cache.store.cached(FileId::of(hash), Some(hash), 10 << 20).expect("disk space");
+        let part = cache
+            .store
+            .cached(FileId::of(hash), Some(hash), 10 << 20)
+            .expect("disk space");
         part.take_outline(&outline.encode()).expect("valid content");
         for block in [3, 8] {
-            part.fill(block, &content[..1 << 20]).expect("valid content");
+            part.fill(block, &content[..1 << 20])
+                .expect("valid content");
             cache.update_size(part.file);
         }
-        assert_eq!((cache.holds(whole, None), cache.store.size_on_disk(part.file)), (false, 2 << 20));
+        assert_eq!(
+            (
+                cache.holds(whole, None),
+                cache.store.size_on_disk(part.file)
+            ),
+            (false, 2 << 20)
+        );
         fetch_large(&cache, 2);
-        assert_eq!(cache.store.size_on_disk(part.file), 0, "a partial file is evicted like any other");
+        assert_eq!(
+            cache.store.size_on_disk(part.file),
+            0,
+            "a partial file is evicted like any other"
+        );
     }
 
     #[test]
     fn a_full_disk_evicts_unneeded_files_but_not_the_one_being_written() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = open(dir.path(), 1 << 30);
-        let files = [fetch_large(&cache, 1), fetch_large(&cache, 2), fetch_large(&cache, 3)];
+        let files = [
+            fetch_large(&cache, 1),
+            fetch_large(&cache, 2),
+            fetch_large(&cache, 3),
+        ];
         cache.keep_for(JobId([1; 16]), files[0]);
         cache.make_room(files[1]);
-        assert_eq!(files.map(|file| cache.holds(file, None)), [true, true, false]);
+        assert_eq!(
+            files.map(|file| cache.holds(file, None)),
+            [true, true, false]
+        );
         cache.make_room(files[1]);
-        assert!(cache.holds(files[1], None) && cache.give_way() && !cache.give_way(), "only that one is left");
+        assert!(
+            cache.holds(files[1], None) && cache.give_way() && !cache.give_way(),
+            "only that one is left"
+        );
     }
 
     #[test]
     fn opening_a_cache_evicts_down_to_its_limit_and_empties_the_trash() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = open(dir.path(), 1 << 30);
-        let files = [fetch_large(&cache, 1), fetch_large(&cache, 2), fetch_large(&cache, 3)];
+        let files = [
+            fetch_large(&cache, 1),
+            fetch_large(&cache, 2),
+            fetch_large(&cache, 3),
+        ];
         drop(cache);
         let trash = dir.path().join("cache/trash/old.dat");
         fs::write(&trash, "damaged").expect("written");
         let cache = open(dir.path(), 5 << 19);
-        assert_eq!(files.iter().filter(|file| cache.holds(**file, None)).count(), 2);
+        assert_eq!(
+            files
+                .iter()
+                .filter(|file| cache.holds(**file, None))
+                .count(),
+            2
+        );
         assert!(!trash.exists());
     }
 }

@@ -26,7 +26,10 @@ pub(super) fn sweep(
     let mut files = cache.files();
     let look = move || {
         loop {
-            match masters.deleted(&files).map(|deleted| cache.remove_unused(&deleted)) {
+            match masters
+                .deleted(&files)
+                .map(|deleted| cache.remove_unused(&deleted))
+            {
                 Ok(0) => {}
                 Ok(count) => {
                     // An open file keeps its disk space.
@@ -40,5 +43,8 @@ pub(super) fn sweep(
             thread::sleep(record_time);
         }
     };
-    thread::Builder::new().name("deleted".into()).spawn(look).map(drop)
+    thread::Builder::new()
+        .name("deleted".into())
+        .spawn(look)
+        .map(drop)
 }

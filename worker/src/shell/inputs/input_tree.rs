@@ -27,9 +27,15 @@ impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<
 
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, InputError> {
         let mut bytes = Vec::new();
-        (self.open)(pack)?.take(PACK_SIZE_MAX + 1).read_to_end(&mut bytes)?;
+        (self.open)(pack)?
+            .take(PACK_SIZE_MAX + 1)
+            .read_to_end(&mut bytes)?;
         if bytes.len() as u64 > PACK_SIZE_MAX {
-            return Err(format!("{}: the file is larger than {PACK_SIZE_MAX} bytes", pack.file()).into());
+            return Err(format!(
+                "{}: the file is larger than {PACK_SIZE_MAX} bytes",
+                pack.file()
+            )
+            .into());
         }
         Ok(bytes)
     }

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use content::{Hasher, Wanted};
-use wire::job::{FactorRows, JobCache, JobSpec, JobTable, MountKind, Project, TableFactor, equal_values_before};
+use wire::job::{
+    FactorRows, JobCache, JobSpec, JobTable, MountKind, Project, TableFactor, equal_values_before,
+};
 use wire::result::Bundle;
 use wire::tree::Tree;
 use wire::variables::is_ours;
@@ -44,18 +46,34 @@ impl KeyHasher {
     }
 
     fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
-        self.add("input", &[path, &[kind as u8], &mode.to_le_bytes(), content]);
+        self.add(
+            "input",
+            &[path, &[kind as u8], &mode.to_le_bytes(), content],
+        );
     }
 
     /// Adds what a tree has below `path`, depth first.
     fn add_tree(&mut self, path: &[u8], tree: &Tree<Vec<u8>>) {
         let entries = tree.entries();
-        let mut open: Vec<(Vec<u8>, usize)> = tree.children(&entries[0]).rev().map(|at| (path.to_vec(), at)).collect();
+        let mut open: Vec<(Vec<u8>, usize)> = tree
+            .children(&entries[0])
+            .rev()
+            .map(|at| (path.to_vec(), at))
+            .collect();
         while let Some((directory, at)) = open.pop() {
             let entry = &entries[at];
             let path = [&directory, &b"/"[..], tree.name(entry)].concat();
-            self.add_entry(&path, entry.kind(), entry.mode(), &[&entry.hash().0, tree.target(entry)].concat());
-            open.extend(tree.children(entry).rev().map(|child| (path.clone(), child)));
+            self.add_entry(
+                &path,
+                entry.kind(),
+                entry.mode(),
+                &[&entry.hash().0, tree.target(entry)].concat(),
+            );
+            open.extend(
+                tree.children(entry)
+                    .rev()
+                    .map(|child| (path.clone(), child)),
+            );
         }
     }
 }
@@ -68,36 +86,70 @@ impl Stager {
         cache: &JobCache,
         layout: &InputLayout,
     ) -> Result<JobKeys, InputError> {
-        let JobSpec { command, inputs, host, project, .. } = &job.spec;
+        let JobSpec {
+            command,
+            inputs,
+            host,
+            project,
+            ..
+        } = &job.spec;
         let mut key = KeyHasher::default();
-        key.add("flags", &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)]);
+        key.add(
+            "flags",
+            &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
+        );
         if let Some(umask) = host.umask {
             key.add("umask", &[&umask.to_le_bytes()]);
         }
-        for (name, value) in command.environment.iter().filter(|(name, _)| !is_ours(name)) {
+        for (name, value) in command
+            .environment
+            .iter()
+            .filter(|(name, _)| !is_ours(name))
+        {
             key.add("variable", &[name, value]);
         }
         for name in &command.secrets {
             key.add("secret", &[name.as_bytes()]);
         }
         // The files of single chunks count by themselves.
-        let mounts = project.mounts.iter().filter(|mount| mount.kind != MountKind::ChunkFiles).cloned().collect();
-        key.add("project", &[&Project { mounts, chunk_inputs: Vec::new(), ..project.clone() }.to_record()]);
+        let mounts = project
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind != MountKind::ChunkFiles)
+            .cloned()
+            .collect();
+        key.add(
+            "project",
+            &[&Project {
+                mounts,
+                chunk_inputs: Vec::new(),
+                ..project.clone()
+            }
+            .to_record()],
+        );
         key.add("program", &[&job.program]);
         if let Some(position) = inputs.stdin {
             key.add("standard input", &[&inputs.files[position as usize].path]);
         }
         for (name, position) in [("stored program", inputs.program), ("image", inputs.image)] {
             if let Some(position) = position {
-                key.add(name, &[&self.content_of(&stored_input(job, position as usize))?.0]);
+                key.add(
+                    name,
+                    &[&self.content_of(&stored_input(job, position as usize))?.0],
+                );
             }
         }
         self.add_inputs(&mut key, layout)?;
         let mut earlier = BTreeMap::new();
         for id in cache.earlier.iter().rev() {
-            self.read_keys(*id, &mut earlier).map_err(|error| error.about("the keys of an earlier job"))?;
+            self.read_keys(*id, &mut earlier)
+                .map_err(|error| error.about("the keys of an earlier job"))?;
         }
-        Ok(JobKeys { shared: key.0.finish(), repeats: self.repeated_rows(job)?, earlier })
+        Ok(JobKeys {
+            shared: key.0.finish(),
+            repeats: self.repeated_rows(job)?,
+            earlier,
+        })
     }
 
     /// The key of a run that has its row. `layout` has the inputs that only its chunk gets.
@@ -114,13 +166,27 @@ impl Stager {
             key.add("argument", &[&argument]);
         }
         for (name, pattern) in &spec.command.chunk_environment {
-            key.add("variable", &[name, &values.with_placeholders(pattern).map_err(|error| error.to_string())?]);
+            key.add(
+                "variable",
+                &[
+                    name,
+                    &values
+                        .with_placeholders(pattern)
+                        .map_err(|error| error.to_string())?,
+                ],
+            );
         }
         for pattern in run.output_patterns() {
             key.add("output", &[&pattern]);
         }
         if spec.shows_chunk_numbers() {
-            key.add("chunk", &[&run.chunk_number().to_le_bytes(), &run.job.chunk_count.to_le_bytes()]);
+            key.add(
+                "chunk",
+                &[
+                    &run.chunk_number().to_le_bytes(),
+                    &run.job.chunk_count.to_le_bytes(),
+                ],
+            );
         }
         // The order of the columns does not matter.
         let mut cells = BTreeMap::new();
@@ -132,7 +198,14 @@ impl Stager {
             cells.extend(factor.columns.iter().map(|column| (column, before)));
         }
         for (column, before) in cells {
-            key.add("cell", &[column.as_bytes(), run.row.cell(column).unwrap_or_default(), &before.to_le_bytes()]);
+            key.add(
+                "cell",
+                &[
+                    column.as_bytes(),
+                    run.row.cell(column).unwrap_or_default(),
+                    &before.to_le_bytes(),
+                ],
+            );
         }
         layout.map_or(Ok(()), |layout| self.add_inputs(&mut key, layout))?;
         Ok(key.0.finish())
@@ -141,12 +214,20 @@ impl Stager {
     fn add_inputs(&self, key: &mut KeyHasher, layout: &InputLayout) -> Result<(), InputError> {
         let mut inputs: Vec<&InputFile> = layout.files.iter().collect();
         inputs.sort_by_key(|input| &input.path);
-        inputs.into_iter().try_for_each(|input| self.add_input(key, input).map_err(|error| error.about(input.address)))
+        inputs.into_iter().try_for_each(|input| {
+            self.add_input(key, input)
+                .map_err(|error| error.about(input.address))
+        })
     }
 
     fn add_input(&self, key: &mut KeyHasher, input: &InputFile) -> Result<(), InputError> {
         if !input.is_tree {
-            key.add_entry(&input.path, EntryKind::File, input.mode, &self.content_of(input)?.0);
+            key.add_entry(
+                &input.path,
+                EntryKind::File,
+                input.mode,
+                &self.content_of(input)?.0,
+            );
             return Ok(());
         }
         key.add("tree", &[&input.path]);
@@ -165,7 +246,10 @@ impl Stager {
 
     /// The hash of a file's bytes. A piece whose hash is not known is read.
     fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
-        if let Some(hash) = input.content.or(input.hash.filter(|_| input.address.piece.is_none())) {
+        if let Some(hash) = input
+            .content
+            .or(input.hash.filter(|_| input.address.piece.is_none()))
+        {
             return Ok(hash);
         }
         let (file, mut hasher) = (input.address.file, Hasher::default());
@@ -173,26 +257,39 @@ impl Stager {
         match input.address.piece {
             Some((offset, length)) => {
                 self.copy_range(
-                    Wanted { file, hash: input.hash, length: input.file_length },
+                    Wanted {
+                        file,
+                        hash: input.hash,
+                        length: input.file_length,
+                    },
                     offset,
                     length,
                     &mut hasher,
                 )?;
             }
-            None => drop(std::io::copy(&mut self.open_whole(file, None)?, &mut hasher)?),
+            None => drop(std::io::copy(
+                &mut self.open_whole(file, None)?,
+                &mut hasher,
+            )?),
         }
         Ok(hasher.finish())
     }
 
     /// Adds the keys of a job's finished chunks, in the place of those that are known.
-    fn read_keys(&self, id: JobId, keys: &mut BTreeMap<Hash, Option<Bundle>>) -> Result<(), InputError> {
+    fn read_keys(
+        &self,
+        id: JobId,
+        keys: &mut BTreeMap<Hash, Option<Bundle>>,
+    ) -> Result<(), InputError> {
         let job = self.masters()?.job(id)?;
         // The answer does not say which files are lost, and a result in one of them would never be made again.
         if job.files_lost > 0 {
             return Ok(());
         }
         self.for_each_record(id, |record| {
-            let result = record.result.filter(|_| record.state == ChunkState::Finished);
+            let result = record
+                .result
+                .filter(|_| record.state == ChunkState::Finished);
             keys.extend(result.and_then(|result| Some((result.cache?.key, result.bundle))));
         })
     }
@@ -205,19 +302,39 @@ impl Stager {
                 FactorRows::Empty | FactorRows::Values { .. } => continue,
                 FactorRows::Listed { .. } => {}
                 FactorRows::Stored(_) => {
-                    let at = job.spec.input_at(&TableFactor::input_path(position)).expect("the spec was checked");
+                    let at = job
+                        .spec
+                        .input_at(&TableFactor::input_path(position))
+                        .expect("the spec was checked");
                     self.context.cache.need_for(self.job, job.inputs[at]);
-                    self.open_whole(job.inputs[at], None)?.read_to_end(&mut stored)?;
+                    self.open_whole(job.inputs[at], None)?
+                        .read_to_end(&mut stored)?;
                 }
             }
             let read = |_, (offset, length): (u64, u64)| {
-                let piece = stored.get(offset as usize..).and_then(|rest| rest.get(..length as usize));
-                piece.map(<[u8]>::to_vec).ok_or_else(|| "the stored table is too short".to_owned())
+                let piece = stored
+                    .get(offset as usize..)
+                    .and_then(|rest| rest.get(..length as usize));
+                piece
+                    .map(<[u8]>::to_vec)
+                    .ok_or_else(|| "the stored table is too short".to_owned())
             };
-            let (alone, mut seen) = (JobTable { factors: vec![factor.clone()] }, BTreeMap::<Hash, u64>::new());
+            let (alone, mut seen) = (
+                JobTable {
+                    factors: vec![factor.clone()],
+                },
+                BTreeMap::<Hash, u64>::new(),
+            );
             for index in 0..factor.count() {
-                let cells: Vec<Vec<u8>> = alone.row(index + 1, read)?.0.into_iter().map(|(_, cell)| cell).collect();
-                let count = seen.entry(content::hash_bytes(&cells.join(&0))).or_default();
+                let cells: Vec<Vec<u8>> = alone
+                    .row(index + 1, read)?
+                    .0
+                    .into_iter()
+                    .map(|(_, cell)| cell)
+                    .collect();
+                let count = seen
+                    .entry(content::hash_bytes(&cells.join(&0)))
+                    .or_default();
                 if *count > 0 {
                     repeats.insert((position, index), *count);
                 }

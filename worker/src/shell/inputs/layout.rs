@@ -5,7 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use content::{SEALED_AT, Wanted};
 use wire::job::{
-    CHUNK_FILES_PATH, FilePlace, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow, as_path, check_path,
+    CHUNK_FILES_PATH, FilePlace, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow, as_path,
+    check_path,
 };
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::{FileAddress, FileId, SandboxLevel, bytes_text};
@@ -27,18 +28,33 @@ impl InputLayout {
     fn new(job: &JobDetails, files: Vec<InputFile>) -> Self {
         let project = &job.spec.project;
         let mut directories = vec![WORK_PLACE.to_vec()];
-        let inner = project.mounts.iter().filter_map(|mount| project.inner_path(mount));
-        directories.extend(inner.map(|path| [WORK_PLACE, b"/", path.as_os_str().as_bytes()].concat()));
-        let paths = project.mounts.iter().map(|mount| &mount.path).chain(&project.folder);
+        let inner = project
+            .mounts
+            .iter()
+            .filter_map(|mount| project.inner_path(mount));
+        directories
+            .extend(inner.map(|path| [WORK_PLACE, b"/", path.as_os_str().as_bytes()].concat()));
+        let paths = project
+            .mounts
+            .iter()
+            .map(|mount| &mount.path)
+            .chain(&project.folder);
         directories.extend(paths.map(|path| [ROOT_PATH, path].concat()));
         Self { files, directories }
     }
 
     /// The names in the working directory that the paths begin with.
     pub(super) fn names(&self) -> BTreeSet<Vec<u8>> {
-        let paths = self.files.iter().map(|input| &input.path).chain(&self.directories);
+        let paths = self
+            .files
+            .iter()
+            .map(|input| &input.path)
+            .chain(&self.directories);
         let inner = paths.filter_map(|path| path.strip_prefix(WORK_PLACE)?.strip_prefix(b"/"));
-        inner.filter_map(|path| path.split(|byte| *byte == b'/').next()).map(<[u8]>::to_vec).collect()
+        inner
+            .filter_map(|path| path.split(|byte| *byte == b'/').next())
+            .map(<[u8]>::to_vec)
+            .collect()
     }
 }
 
@@ -49,12 +65,17 @@ impl Stager {
         job: &JobDetails,
         level: SandboxLevel,
     ) -> Result<(InputLayout, StagedJob), InputError> {
-        let mut staged = StagedJob { modified: (SEALED_AT.as_secs() as i64).into(), ..StagedJob::default() };
+        let mut staged = StagedJob {
+            modified: (SEALED_AT.as_secs() as i64).into(),
+            ..StagedJob::default()
+        };
         let mut files = Vec::new();
-        let is_seen = |input: &InputFile| level != SandboxLevel::None || !input.path.starts_with(ROOT_PATH);
+        let is_seen =
+            |input: &InputFile| level != SandboxLevel::None || !input.path.starts_with(ROOT_PATH);
         for input in stored_inputs(job).filter(is_seen) {
             if input.is_tree {
-                self.check_tree(job, &input).map_err(|error| error.about(input.address))?;
+                self.check_tree(job, &input)
+                    .map_err(|error| error.about(input.address))?;
             }
             if input.path == CHUNK_FILES_PATH {
                 staged.chunk_files = Some(self.decode_tree(&input)?);
@@ -63,8 +84,17 @@ impl Stager {
             if input.is_tree && input.path == WORK_PLACE {
                 let tree = self.decode_tree(&input)?;
                 let entries = tree.entries();
-                staged.names.extend(tree.children(&entries[0]).map(|at| tree.name(&entries[at]).to_vec()));
-                staged.modified = just_after(entries.iter().map(Entry::modified).max().unwrap_or_default());
+                staged.names.extend(
+                    tree.children(&entries[0])
+                        .map(|at| tree.name(&entries[at]).to_vec()),
+                );
+                staged.modified = just_after(
+                    entries
+                        .iter()
+                        .map(Entry::modified)
+                        .max()
+                        .unwrap_or_default(),
+                );
             }
             if !input.path.starts_with(TABLE_PATH) {
                 files.push(input);
@@ -77,7 +107,9 @@ impl Stager {
     }
 
     fn decode_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
-        let tree = self.read_tree(input).and_then(|bytes| Ok(Tree::decode(bytes).map_err(|error| error.to_string())?));
+        let tree = self
+            .read_tree(input)
+            .and_then(|bytes| Ok(Tree::decode(bytes).map_err(|error| error.to_string())?));
         tree.map_err(|error| error.about(input.address))
     }
 
@@ -86,23 +118,45 @@ impl Stager {
         let spec = &run.job.spec;
         let mut files = self.result_files(&run.job, Some(run.chunk))?;
         for wanted in &spec.project.chunk_inputs {
-            let tree = run.staged.chunk_files.as_ref().ok_or("the files of single chunks are not staged")?;
+            let tree = run
+                .staged
+                .chunk_files
+                .as_ref()
+                .ok_or("the files of single chunks are not staged")?;
             let path = run.values().argument(&wanted.path);
             let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
             let place = spec.project.locate(submit_dir, as_path(&path));
             let to = match (&wanted.to, &place) {
                 (Some(to), _) => place_of(&run.values().argument(to)),
-                (None, FilePlace::Inside(inner)) => [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat(),
+                (None, FilePlace::Inside(inner)) => {
+                    [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat()
+                }
                 (None, FilePlace::Outside(_)) => place.input_path(),
             };
-            let fits = if to == WORK_PLACE { Err(format!("'{}' has no name", bytes_text(&path))) } else { Ok(()) };
+            let fits = if to == WORK_PLACE {
+                Err(format!("'{}' has no name", bytes_text(&path)))
+            } else {
+                Ok(())
+            };
             fits.and_then(|()| check_path(&to).map_err(|error| error.to_string()))?;
-            let found = tree.find_path(place.key().as_os_str().as_bytes()).and_then(|at| part_of(tree, at, to));
-            files.push(found.ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?);
+            let found = tree
+                .find_path(place.key().as_os_str().as_bytes())
+                .and_then(|at| part_of(tree, at, to));
+            files.push(
+                found
+                    .ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?,
+            );
         }
         let mut layout = InputLayout::new(&run.job, files);
-        if !spec.project.mounts.iter().any(|mount| mount.kind == MountKind::ChunkFiles) {
-            layout.directories.retain(|path| !path.starts_with(ROOT_PATH));
+        if !spec
+            .project
+            .mounts
+            .iter()
+            .any(|mount| mount.kind == MountKind::ChunkFiles)
+        {
+            layout
+                .directories
+                .retain(|path| !path.starts_with(ROOT_PATH));
         }
         Ok(layout)
     }
@@ -110,13 +164,25 @@ impl Stager {
     /// The row of a run's chunk. A stored table is read only where the row is.
     pub(super) fn row(&self, run: &ChunkRun) -> Result<TableRow, InputError> {
         let JobDetails { spec, inputs, .. } = &*run.job;
-        spec.table.row(run.chunk_number(), |position, (offset, length)| {
-            let at = spec.input_at(&TableFactor::input_path(position)).expect("the spec was checked");
-            let mut bytes = Vec::new();
-            self.context.cache.need_for(run.job.id, inputs[at]);
-            self.copy_range(Wanted { file: inputs[at], hash: None, length: None }, offset, length, &mut bytes)?;
-            Ok(bytes)
-        })
+        spec.table
+            .row(run.chunk_number(), |position, (offset, length)| {
+                let at = spec
+                    .input_at(&TableFactor::input_path(position))
+                    .expect("the spec was checked");
+                let mut bytes = Vec::new();
+                self.context.cache.need_for(run.job.id, inputs[at]);
+                self.copy_range(
+                    Wanted {
+                        file: inputs[at],
+                        hash: None,
+                        length: None,
+                    },
+                    offset,
+                    length,
+                    &mut bytes,
+                )?;
+                Ok(bytes)
+            })
     }
 }
 
@@ -127,14 +193,21 @@ fn stored_inputs(job: &JobDetails) -> impl Iterator<Item = InputFile> {
         let position = Some(*position as u32);
         position != spec.inputs.program && position != spec.inputs.image
     };
-    job.inputs.iter().enumerate().filter(is_other).map(|(position, _)| stored_input(job, position))
+    job.inputs
+        .iter()
+        .enumerate()
+        .filter(is_other)
+        .map(|(position, _)| stored_input(job, position))
 }
 
 pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
     let file = &job.inputs[position];
     match job.spec.inputs.files.get(position) {
         Some(input) => InputFile {
-            address: FileAddress { file: *file, piece: input.piece },
+            address: FileAddress {
+                file: *file,
+                piece: input.piece,
+            },
             hash: (!input.hash.is_nil()).then_some(input.hash),
             // The length is valid only if the client also supplied the hash.
             file_length: (!input.hash.is_nil()).then_some(input.file_length),
@@ -146,7 +219,13 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             content: None,
         },
         // A request in the original protocol (see doc/by-hand.md) has no file names.
-        None => InputFile::new(FileAddress { file: *file, piece: None }, place_of(file.to_string().as_bytes())),
+        None => InputFile::new(
+            FileAddress {
+                file: *file,
+                piece: None,
+            },
+            place_of(file.to_string().as_bytes()),
+        ),
     }
 }
 
@@ -158,10 +237,13 @@ fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> 
         EntryKind::Symlink => return None,
         EntryKind::File => {}
     }
-    let (hash, file_length, offset) = entry.place().map_or((entry.hash(), 0, 0), |(stored, offset)| {
-        let stored = &tree.files()[stored as usize];
-        (stored.hash, stored.length.get(), offset)
-    });
+    let (hash, file_length, offset) =
+        entry
+            .place()
+            .map_or((entry.hash(), 0, 0), |(stored, offset)| {
+                let stored = &tree.files()[stored as usize];
+                (stored.hash, stored.length.get(), offset)
+            });
     let piece = (entry.length() != file_length).then_some((offset, entry.length()));
     Some(InputFile {
         hash: Some(hash),
@@ -169,12 +251,21 @@ fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> 
         mode: entry.mode(),
         content: Some(entry.hash()),
         modified: Some(entry.modified()),
-        ..InputFile::new(FileAddress { file: FileId::of(hash), piece }, path)
+        ..InputFile::new(
+            FileAddress {
+                file: FileId::of(hash),
+                piece,
+            },
+            path,
+        )
     })
 }
 
 /// A time that is later by a millisecond, which `make` can tell apart.
 fn just_after(time: EntryTime) -> EntryTime {
     let ns = time.ns + 1_000_000;
-    EntryTime { s: time.s.saturating_add((ns / 1_000_000_000).into()), ns: ns % 1_000_000_000 }
+    EntryTime {
+        s: time.s.saturating_add((ns / 1_000_000_000).into()),
+        ns: ns % 1_000_000_000,
+    }
 }

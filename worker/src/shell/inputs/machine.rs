@@ -9,23 +9,39 @@ use wire::job::{JobSpec, MountKind, SystemPython, as_path};
 /// Returns why the job cannot run here. If it can, returns a note for its user, if there is one.
 pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String>, String> {
     let (project, own) = (&spec.project, std::env::consts::ARCH);
-    if let Some(other) = project.architecture.as_ref().filter(|architecture| *architecture != own) {
-        return Err(format!("its software is built for {other}, but this worker has {own} processors"));
+    if let Some(other) = project
+        .architecture
+        .as_ref()
+        .filter(|architecture| *architecture != own)
+    {
+        return Err(format!(
+            "its software is built for {other}, but this worker has {own} processors"
+        ));
     }
     project.interpreters.iter().try_for_each(check_python)?;
     if level != SandboxLevel::None {
         return Ok(None);
     }
     let mut paths = Vec::new();
-    for mount in project.mounts.iter().filter(|mount| mount.kind != MountKind::Folder) {
+    for mount in project
+        .mounts
+        .iter()
+        .filter(|mount| mount.kind != MountKind::Folder)
+    {
         let path = mount.path().display();
         if !mount.path().is_dir() {
-            return Err(format!("{path} is not on this worker, and cannot be mounted without a sandbox"));
+            return Err(format!(
+                "{path} is not on this worker, and cannot be mounted without a sandbox"
+            ));
         }
         paths.push(path.to_string());
     }
-    Ok((!paths.is_empty())
-        .then(|| format!("without a sandbox, the program used the worker's own {}", paths.join(", "))))
+    Ok((!paths.is_empty()).then(|| {
+        format!(
+            "without a sandbox, the program used the worker's own {}",
+            paths.join(", ")
+        )
+    }))
 }
 
 fn check_python(python: &SystemPython) -> Result<(), String> {
@@ -35,17 +51,26 @@ fn check_python(python: &SystemPython) -> Result<(), String> {
         Ok(real) => format!("{} is {} on this worker", path.display(), real.display()),
         Err(_) => format!("this worker has no {}", path.display()),
     };
-    Err(format!("its venv needs Python {needed}, but {has}. Use an environment with its own Python, such as conda's"))
+    Err(format!(
+        "its venv needs Python {needed}, but {has}. Use an environment with its own Python, such as conda's"
+    ))
 }
 
 /// True if the name of an interpreter has this version or, if it has none, the name of its library.
 fn has_version(real: &Path, version: &str) -> bool {
-    let (name, versioned) = (real.file_name().unwrap_or_default().to_string_lossy(), format!("python{version}"));
+    let (name, versioned) = (
+        real.file_name().unwrap_or_default().to_string_lossy(),
+        format!("python{version}"),
+    );
     if name.contains('.') {
-        return name.strip_prefix(&versioned).is_some_and(|rest| !rest.starts_with(|it: char| it.is_ascii_digit()));
+        return name
+            .strip_prefix(&versioned)
+            .is_some_and(|rest| !rest.starts_with(|it: char| it.is_ascii_digit()));
     }
     let prefix = real.ancestors().nth(2).unwrap_or(real);
-    ["lib", "lib64"].iter().any(|library| prefix.join(library).join(&versioned).is_dir())
+    ["lib", "lib64"]
+        .iter()
+        .any(|library| prefix.join(library).join(&versioned).is_dir())
 }
 
 #[cfg(test)]
@@ -55,7 +80,13 @@ mod tests {
     #[test]
     fn another_minor_version_of_python_does_not_fit() {
         let has = |name: &str| has_version(&Path::new("/nowhere/bin").join(name), "3.1");
-        assert!(has("python3.1") && has("python3.1t") && !has("python3.11") && !has("python3.2") && !has("python3"));
+        assert!(
+            has("python3.1")
+                && has("python3.1t")
+                && !has("python3.11")
+                && !has("python3.2")
+                && !has("python3")
+        );
     }
 
     #[test]

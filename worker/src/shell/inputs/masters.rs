@@ -7,7 +7,8 @@ use std::sync::mpsc;
 
 use node::channel::{Inbox, Outbox};
 use wire::query::{
-    AnyQuestion, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListRemains, ListSegments, Paging, Question,
+    AnyQuestion, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListRemains,
+    ListSegments, Paging, Question,
 };
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
@@ -40,15 +41,24 @@ pub(crate) struct MasterQueries {
 
 impl MasterQueries {
     pub(crate) fn new(questions: Outbox<MasterQuestion>) -> Self {
-        Self { questions, last_request: Arc::default() }
+        Self {
+            questions,
+            last_request: Arc::default(),
+        }
     }
 
     pub(super) fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, String> {
         let stops = |_| "the worker is stopping".to_owned();
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
-        let question = MasterQuestion { request, question: question.into(), answer };
-        self.questions.send(question).map_err(|_| stops(mpsc::RecvError))?;
+        let question = MasterQuestion {
+            request,
+            question: question.into(),
+            answer,
+        };
+        self.questions
+            .send(question)
+            .map_err(|_| stops(mpsc::RecvError))?;
         let body = answers.recv().map_err(stops)??;
         Q::read_answer(&body).map_err(|error| error.to_string())
     }
@@ -59,7 +69,12 @@ impl MasterQueries {
 
     /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
     pub(crate) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
-        let mut records = self.ask(ListChunks { job, page: Paging::new(chunk.into(), 1) })?.items;
+        let mut records = self
+            .ask(ListChunks {
+                job,
+                page: Paging::new(chunk.into(), 1),
+            })?
+            .items;
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
@@ -70,13 +85,24 @@ impl MasterQueries {
     }
 
     /// See `ListSegments`.
-    pub(super) fn list_segments(&self, job: JobId, first: u32, wants_all: bool) -> Result<Vec<SegmentRecord>, String> {
+    pub(super) fn list_segments(
+        &self,
+        job: JobId,
+        first: u32,
+        wants_all: bool,
+    ) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
         let mut start = u64::from(first);
         loop {
-            let page = self.ask(ListSegments { job, wants_all, page: Paging::starting_at(start) })?;
+            let page = self.ask(ListSegments {
+                job,
+                wants_all,
+                page: Paging::starting_at(start),
+            })?;
             segments.extend(page.items);
-            let Some(next) = page.next.filter(|next| *next > start) else { return Ok(segments) };
+            let Some(next) = page.next.filter(|next| *next > start) else {
+                return Ok(segments);
+            };
             start = next;
         }
     }
@@ -84,9 +110,17 @@ impl MasterQueries {
     /// Fails unless the trees among the job's inputs may show all these files.
     pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), String> {
         for files in files.chunks(FILES_PER_QUERY) {
-            let FileVerdicts { are_allowed } = self.ask(CheckShown { job, files: files.to_vec() })?;
-            if let Some(hidden) = (0..files.len()).find(|position| are_allowed.get(*position) != Some(&true)) {
-                return Err(format!("it lists file {}, which the job's owner has not stored", files[hidden]));
+            let FileVerdicts { are_allowed } = self.ask(CheckShown {
+                job,
+                files: files.to_vec(),
+            })?;
+            if let Some(hidden) =
+                (0..files.len()).find(|position| are_allowed.get(*position) != Some(&true))
+            {
+                return Err(format!(
+                    "it lists file {}, which the job's owner has not stored",
+                    files[hidden]
+                ));
             }
         }
         Ok(())
@@ -96,18 +130,42 @@ impl MasterQueries {
     pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, String> {
         let mut deleted = Vec::new();
         for files in files.chunks(FILES_PER_QUERY) {
-            let FileVerdicts { are_allowed } = self.ask(CheckStored { files: files.to_vec() })?;
-            deleted.extend(files.iter().zip(are_allowed).filter(|(_, exists)| !exists).map(|(file, _)| *file));
+            let FileVerdicts { are_allowed } = self.ask(CheckStored {
+                files: files.to_vec(),
+            })?;
+            deleted.extend(
+                files
+                    .iter()
+                    .zip(are_allowed)
+                    .filter(|(_, exists)| !exists)
+                    .map(|(file, _)| *file),
+            );
         }
         Ok(deleted)
     }
 
     /// The bundles left by the attempts of a chunk before `attempt`, oldest first.
-    pub(crate) fn previous(&self, job: JobId, chunk: u32, attempt: u32) -> Result<Vec<Bundle>, String> {
-        let page = Paging { start: None, limit: Some(ATTEMPTS_MAX) };
-        let mut records = self.ask(ListRemains { job, first_chunk: chunk, page })?.items;
+    pub(crate) fn previous(
+        &self,
+        job: JobId,
+        chunk: u32,
+        attempt: u32,
+    ) -> Result<Vec<Bundle>, String> {
+        let page = Paging {
+            start: None,
+            limit: Some(ATTEMPTS_MAX),
+        };
+        let mut records = self
+            .ask(ListRemains {
+                job,
+                first_chunk: chunk,
+                page,
+            })?
+            .items;
         records.retain(|record| record.chunk == chunk && record.attempt < attempt);
-        let bundles = records.into_iter().filter_map(|record| record.result?.bundle);
+        let bundles = records
+            .into_iter()
+            .filter_map(|record| record.result?.bundle);
         Ok(bundles.filter(Bundle::has_outputs).collect())
     }
 }

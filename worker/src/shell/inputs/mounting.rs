@@ -26,7 +26,9 @@ pub(crate) fn mount(
     gate: &Arc<Mutex<()>>,
 ) -> Option<Arc<Mount>> {
     let Some(dir) = config.mount_dir.clone().or_else(runtime_dir) else {
-        tracing::warn!("inputs are written out, not mounted: set mount_dir or $XDG_RUNTIME_DIR, or run as root");
+        tracing::warn!(
+            "inputs are written out, not mounted: set mount_dir or $XDG_RUNTIME_DIR, or run as root"
+        );
         return None;
     };
     let settings = MountSettings {
@@ -51,8 +53,11 @@ pub(crate) fn mount(
 
 /// Directory for runtime files of this user.
 fn runtime_dir() -> Option<PathBuf> {
-    let base =
-        if rustix::process::geteuid().is_root() { Some("/run".into()) } else { std::env::var_os("XDG_RUNTIME_DIR") };
+    let base = if rustix::process::geteuid().is_root() {
+        Some("/run".into())
+    } else {
+        std::env::var_os("XDG_RUNTIME_DIR")
+    };
     base.map(|base| PathBuf::from(base).join("ziggurat"))
 }
 
@@ -70,16 +75,26 @@ impl Drop for Mounted {
 impl Shell {
     /// Reports to the core the runs that may have missed an input or read wrong data. Called before the `ended` runs
     /// are reported.
-    pub(crate) fn check_inputs(&mut self, ended: &[(SlotIndex, SlotEvent)]) -> Result<(), ShellError> {
-        let Some(mount) = self.inputs.mount.clone() else { return Ok(()) };
+    pub(crate) fn check_inputs(
+        &mut self,
+        ended: &[(SlotIndex, SlotEvent)],
+    ) -> Result<(), ShellError> {
+        let Some(mount) = self.inputs.mount.clone() else {
+            return Ok(());
+        };
         let mut missed = Vec::new();
         let mut has_inputs = false;
         for (slot, _) in ended.iter().filter(|(_, event)| event.is_end()) {
-            let Some(current) = &self.runs.slots.at(*slot).current else { continue };
+            let Some(current) = &self.runs.slots.at(*slot).current else {
+                continue;
+            };
             has_inputs |= current.mount.is_some();
             if current.mount.is_some() && current.mount != mount.current() {
                 // The run may have started without its inputs, or lost them.
-                missed.push(Event::Disturbed { run: current.run.id, by: Disturbance::Temporary });
+                missed.push(Event::Disturbed {
+                    run: current.run.id,
+                    by: Disturbance::Temporary,
+                });
             }
         }
         if has_inputs {
@@ -88,13 +103,24 @@ impl Shell {
         for (who, error) in mount.take_missed() {
             match who {
                 Missed::Process(process) => {
-                    let Some(current) = self.runs.slots.run_of(process) else { continue };
+                    let Some(current) = self.runs.slots.run_of(process) else {
+                        continue;
+                    };
                     current.note = Some(format!("cannot read an input: {error}"));
-                    missed.push(Event::Disturbed { run: current.run.id, by: error.kind });
+                    missed.push(Event::Disturbed {
+                        run: current.run.id,
+                        by: error.kind,
+                    });
                 }
                 Missed::Job(job) => missed.push(match self.runs.slots.run_with_own_inputs(job) {
-                    Some(run) => Event::Disturbed { run, by: error.kind },
-                    None => Event::JobDisturbed { job, by: error.kind },
+                    Some(run) => Event::Disturbed {
+                        run,
+                        by: error.kind,
+                    },
+                    None => Event::JobDisturbed {
+                        job,
+                        by: error.kind,
+                    },
                 }),
             }
         }

@@ -19,7 +19,9 @@ use crate::supply::InputError;
 impl Stager {
     /// Writes the files of earlier attempts. Returns false if there are none.
     pub(crate) fn provide_previous(&self, run: &ChunkRun) -> Result<bool, InputError> {
-        let Some(masters) = self.context.masters.as_ref().filter(|_| run.attempt > 1) else { return Ok(false) };
+        let Some(masters) = self.context.masters.as_ref().filter(|_| run.attempt > 1) else {
+            return Ok(false);
+        };
         let bundles = masters.previous(run.job.id, run.chunk, run.attempt)?;
         if bundles.is_empty() {
             return Ok(false);
@@ -47,7 +49,9 @@ impl Stager {
             }
             let written = match entry.kind {
                 EntryKind::Directory => to.create_directory().map(drop).map_err(InputError::from),
-                EntryKind::Symlink => to.create_link(&entry.target, entry.modified()).map_err(InputError::from),
+                EntryKind::Symlink => to
+                    .create_link(&entry.target, entry.modified())
+                    .map_err(InputError::from),
                 EntryKind::File => self.write_output(&entry, place, &to),
             };
             written.map_err(|error| error.about(bytes_text(&name)))?;
@@ -64,10 +68,21 @@ impl Stager {
     ) -> Result<(), InputError> {
         self.check_room("it needs", entry.stored_length())?;
         let mut to = to.create_file(0o600)?;
-        if let Some((file, (mut from, _))) = place.and_then(|place| Some((place.file, place.piece?))) {
+        if let Some((file, (mut from, _))) =
+            place.and_then(|place| Some((place.file, place.piece?)))
+        {
             for (offset, length) in entry.stored_parts() {
                 to.seek(SeekFrom::Start(offset))?;
-                self.copy_range(Wanted { file, hash: None, length: None }, from, length, &mut to)?;
+                self.copy_range(
+                    Wanted {
+                        file,
+                        hash: None,
+                        length: None,
+                    },
+                    from,
+                    length,
+                    &mut to,
+                )?;
                 from += length;
             }
         }

@@ -16,7 +16,9 @@ use wire::{ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text};
 use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::listing::{PAGE_CHUNKS, Placed, StoredReader, compose, outputs_of, outputs_of_all, restore};
+use crate::listing::{
+    PAGE_CHUNKS, Placed, StoredReader, compose, outputs_of, outputs_of_all, restore,
+};
 use crate::shell::directory::place_of;
 use crate::supply::InputError;
 
@@ -25,15 +27,31 @@ const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 
 impl Stager {
     /// Returns the results of other jobs that all chunks of this job get, or those that only `chunk` gets.
-    pub(crate) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
+    pub(crate) fn result_files(
+        &self,
+        job: &JobDetails,
+        chunk: Option<u32>,
+    ) -> Result<Vec<InputFile>, InputError> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
             let masters = self.masters()?;
             let other = masters.job(wanted.job)?;
             self.result_file(masters, &other, wanted, number)
-                .map_err(|error| error.about(format_args!("{} of job {}", bytes_text(&wanted.to), other.number)))
+                .map_err(|error| {
+                    error.about(format_args!(
+                        "{} of job {}",
+                        bytes_text(&wanted.to),
+                        other.number
+                    ))
+                })
         };
-        job.spec.inputs.results.iter().filter(|wanted| wanted.is_same_chunk == chunk.is_some()).map(file).collect()
+        job.spec
+            .inputs
+            .results
+            .iter()
+            .filter(|wanted| wanted.is_same_chunk == chunk.is_some())
+            .map(file)
+            .collect()
     }
 
     fn result_file(
@@ -57,10 +75,18 @@ impl Stager {
                     None => (&wanted.path[..], &b""[..]),
                 };
                 let chunk = bytes_text(chunk);
-                (chunk.parse().map_err(|_| format!("'{chunk}' is not the number of a chunk"))?, path)
+                (
+                    chunk
+                        .parse()
+                        .map_err(|_| format!("'{chunk}' is not the number of a chunk"))?,
+                    path,
+                )
             }
         };
-        let chunk = job.array.index(number).ok_or_else(|| format!("it has no chunk {number}"))?;
+        let chunk = job
+            .array
+            .index(number)
+            .ok_or_else(|| format!("it has no chunk {number}"))?;
         let record = match masters.chunk(job.job, chunk)? {
             Some(record) => record,
             None => self.archived(masters, job, chunk)?,
@@ -73,7 +99,9 @@ impl Stager {
         let mut outputs = bundle.map_or(Ok(Vec::new()), |bundle| outputs_of(&bundle, &reader))?;
         if !path.is_empty() {
             let found = outputs.iter().find(|(name, ..)| name == path);
-            if let Some((_, entry, place)) = found.filter(|(_, entry, _)| entry.kind == EntryKind::File) {
+            if let Some((_, entry, place)) =
+                found.filter(|(_, entry, _)| entry.kind == EntryKind::File)
+            {
                 let to = place_of(&wanted.to);
                 let file = match place.filter(|_| entry.holes.is_empty()) {
                     Some(address) => InputFile::new(address, to),
@@ -83,20 +111,36 @@ impl Stager {
                         restore(entry, *place, &reader)?;
                         // Only the cache has this file, and serves it only to those who know its hash.
                         let whole = InputFile::new(FileAddress { file, piece: None }, to);
-                        InputFile { hash: Some(entry.hash), file_length: Some(entry.length), ..whole }
+                        InputFile {
+                            hash: Some(entry.hash),
+                            file_length: Some(entry.length),
+                            ..whole
+                        }
                     }
                 };
                 let (mode, modified) = (entry.mode & 0o777, Some(entry.modified()));
-                return Ok(InputFile { mode, modified, content: Some(entry.hash), ..file });
+                return Ok(InputFile {
+                    mode,
+                    modified,
+                    content: Some(entry.hash),
+                    ..file
+                });
             }
             let below = [path, b"/"].concat();
-            let is_directory = found.is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
+            let is_directory = found
+                .is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
                 || outputs.iter().any(|(name, ..)| name.starts_with(&below));
             if !is_directory {
-                let state = if record.state == ChunkState::Finished { "" } else { " (the chunk did not finish)" };
+                let state = if record.state == ChunkState::Finished {
+                    ""
+                } else {
+                    " (the chunk did not finish)"
+                };
                 return Err(format!("there is no file '{}'{state}", bytes_text(path)).into());
             }
-            let inner = |(name, entry, place): Placed| Some((name.strip_prefix(&below[..])?.to_vec(), entry, place));
+            let inner = |(name, entry, place): Placed| {
+                Some((name.strip_prefix(&below[..])?.to_vec(), entry, place))
+            };
             outputs = outputs.into_iter().filter_map(inner).collect();
         }
         self.tree_of(&outputs, &wanted.to)
@@ -104,8 +148,13 @@ impl Stager {
 
     fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
         let reader = self.reader();
-        for (_, entry, place) in outputs.iter().filter(|(_, entry, _)| !entry.holes.is_empty()) {
-            self.context.cache.keep_for(self.job, FileId::of(entry.hash));
+        for (_, entry, place) in outputs
+            .iter()
+            .filter(|(_, entry, _)| !entry.holes.is_empty())
+        {
+            self.context
+                .cache
+                .keep_for(self.job, FileId::of(entry.hash));
             restore(entry, *place, &reader)?;
         }
         Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
@@ -115,25 +164,43 @@ impl Stager {
     fn merged_results(&self, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
         let mut bundles = BTreeMap::new();
         self.for_each_record(job.job, |record| {
-            let bundle = record.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
-            bundles.extend(bundle.filter(|_| record.state == ChunkState::Finished).map(|it| (record.chunk, it)));
+            let bundle = record
+                .result
+                .and_then(|result| result.bundle)
+                .filter(Bundle::has_outputs);
+            bundles.extend(
+                bundle
+                    .filter(|_| record.state == ChunkState::Finished)
+                    .map(|it| (record.chunk, it)),
+            );
         })?;
         let bundles: Vec<Bundle> = bundles.into_values().collect();
         let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
-        let conflict = |name: &[u8]| format!("cannot merge the results: two chunks differ at '{}'", bytes_text(name));
+        let conflict = |name: &[u8]| {
+            format!(
+                "cannot merge the results: two chunks differ at '{}'",
+                bytes_text(name)
+            )
+        };
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
             for output in outputs_of_all(page, &self.reader())? {
-                let content = |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
+                let content =
+                    |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
                 match merged.get(&output.0) {
-                    Some(known) if content(known) != content(&output) => return Err(conflict(&output.0).into()),
+                    Some(known) if content(known) != content(&output) => {
+                        return Err(conflict(&output.0).into());
+                    }
                     Some(_) => {}
                     None => drop(merged.insert(output.0.clone(), output)),
                 }
             }
         }
         for name in merged.keys() {
-            let mut above = (0..name.len()).filter(|at| name[*at] == b'/').filter_map(|at| merged.get(&name[..at]));
-            if let Some((file, ..)) = above.find(|(_, entry, _)| entry.kind != EntryKind::Directory) {
+            let mut above = (0..name.len())
+                .filter(|at| name[*at] == b'/')
+                .filter_map(|at| merged.get(&name[..at]));
+            if let Some((file, ..)) = above.find(|(_, entry, _)| entry.kind != EntryKind::Directory)
+            {
                 return Err(conflict(file).into());
             }
         }
@@ -141,58 +208,105 @@ impl Stager {
     }
 
     /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being archived comes twice.
-    pub(super) fn for_each_record(&self, job: JobId, mut visit: impl FnMut(ChunkRecord)) -> Result<(), InputError> {
+    pub(super) fn for_each_record(
+        &self,
+        job: JobId,
+        mut visit: impl FnMut(ChunkRecord),
+    ) -> Result<(), InputError> {
         let masters = self.masters()?;
         // Records move from the masters to segments, so none is missed in this order.
         let mut start = Some(0);
         while let Some(first) = start {
-            let page = masters.ask(ListChunks { job, page: Paging::starting_at(first) })?;
+            let page = masters.ask(ListChunks {
+                job,
+                page: Paging::starting_at(first),
+            })?;
             start = page.next.filter(|next| *next > first);
             page.items.into_iter().for_each(&mut visit);
         }
         for segment in masters.list_segments(job, 0, false)? {
-            self.read_segment(&segment)?.records.into_iter().for_each(&mut visit);
+            self.read_segment(&segment)?
+                .records
+                .into_iter()
+                .for_each(&mut visit);
         }
         Ok(())
     }
 
     fn read_segment(&self, segment: &SegmentRecord) -> Result<Segment, InputError> {
-        let address = FileAddress { file: segment.file, piece: Some((0, segment.length)) };
-        let bytes = self.reader().read_all(&[address])?.pop().unwrap_or_default();
+        let address = FileAddress {
+            file: segment.file,
+            piece: Some((0, segment.length)),
+        };
+        let bytes = self
+            .reader()
+            .read_all(&[address])?
+            .pop()
+            .unwrap_or_default();
         Ok(Segment::decode(&bytes).map_err(|error| error.to_string())?)
     }
 
     /// Reads the record of an archived chunk from its segment on storage.
-    fn archived(&self, masters: &MasterQueries, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
+    fn archived(
+        &self,
+        masters: &MasterQueries,
+        job: &JobRecord,
+        chunk: u32,
+    ) -> Result<ChunkRecord, InputError> {
         let segments = masters.segments(job.job, chunk)?;
-        let segment = segments.into_iter().find(|segment| segment.range.contains(chunk));
-        let segment = segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
-        let record = self.read_segment(&segment)?.records.into_iter().find(|record| record.chunk == chunk);
+        let segment = segments
+            .into_iter()
+            .find(|segment| segment.range.contains(chunk));
+        let segment =
+            segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
+        let record = self
+            .read_segment(&segment)?
+            .records
+            .into_iter()
+            .find(|record| record.chunk == chunk);
         record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
     }
 
     /// Returns an input with all results of an array. They are listed only when a program accesses them.
-    fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
+    fn array_results(
+        &self,
+        masters: &MasterQueries,
+        job: &JobRecord,
+        to: &[u8],
+    ) -> Result<InputFile, InputError> {
         let (mut known, mut waited) = (0, StdDuration::ZERO);
         while waited < self.context.timeout {
             let segments = masters.segments(job.job, 0)?;
             if segments.len() > known {
                 (known, waited) = (segments.len(), StdDuration::ZERO);
             }
-            let bytes = ArrayResults { job: job.job, array: job.array.clone(), segments }.encode();
+            let bytes = ArrayResults {
+                job: job.job,
+                array: job.array.clone(),
+                segments,
+            }
+            .encode();
             if matches!(ArrayResults::decode(&bytes), Some(Ok(_))) {
                 return Ok(InputFile::of_tree(bytes, place_of(to)));
             }
             thread::sleep(SEAL_PAUSE);
             waited += SEAL_PAUSE;
         }
-        let why = format!("the masters have not stored the records of job {} for {} s", job.number, waited.as_secs());
+        let why = format!(
+            "the masters have not stored the records of job {} for {} s",
+            job.number,
+            waited.as_secs()
+        );
         Err(InputError::temporary(why))
     }
 
     pub(crate) fn reader(&self) -> StoredReader<'_> {
         let context = &self.context;
-        StoredReader { supplier: &context.supplier, cache: &*context.cache, timeout: context.timeout }
+        StoredReader {
+            supplier: &context.supplier,
+            cache: &*context.cache,
+            timeout: context.timeout,
+        }
     }
 }
 
@@ -200,12 +314,26 @@ impl InputFile {
     /// A file of which only the address is known.
     pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
         let (hash, file_length, tree) = (None, None, None);
-        Self { address, hash, file_length, path, mode: 0o644, modified: None, is_tree: false, tree, content: None }
+        Self {
+            address,
+            hash,
+            file_length,
+            path,
+            mode: 0o644,
+            modified: None,
+            is_tree: false,
+            tree,
+            content: None,
+        }
     }
 
     /// A tree that exists only in memory.
     pub(super) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
         let file = FileId::of(hash_bytes(&bytes));
-        Self { is_tree: true, tree: Some(bytes), ..Self::new(FileAddress { file, piece: None }, path) }
+        Self {
+            is_tree: true,
+            tree: Some(bytes),
+            ..Self::new(FileAddress { file, piece: None }, path)
+        }
     }
 }

@@ -31,13 +31,18 @@ impl Stager {
         if let Some((values, _)) = lock(&self.context.secrets.0).get(&job) {
             return Ok(values.clone());
         }
-        let proof = run.proof.clone().ok_or("the chunk was not assigned by a load balancer")?;
+        let proof = run
+            .proof
+            .clone()
+            .ok_or("the chunk was not assigned by a load balancer")?;
         match self.masters()?.ask(GetJobSecrets { job, proof })? {
             SecretsAnswer::Values { values } => {
                 lock(&self.context.secrets.0).insert(job, (values.clone(), None));
                 Ok(values)
             }
-            SecretsAnswer::NotHeld => Err(InputError::temporary("this attempt of the chunk has ended")),
+            SecretsAnswer::NotHeld => {
+                Err(InputError::temporary("this attempt of the chunk has ended"))
+            }
             SecretsAnswer::Refused { why } => Err(why.into()),
         }
     }

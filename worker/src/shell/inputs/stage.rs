@@ -31,7 +31,9 @@ use super::volumes;
 use super::written::WrittenSoftware;
 use crate::core::{Disturbance, JobDetails, KeyedRun};
 use crate::listing::Listing;
-use crate::mount::{AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes};
+use crate::mount::{
+    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes,
+};
 use crate::shell::directory::{Directory, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::container::Images;
@@ -123,32 +125,55 @@ pub(crate) struct StagingContext {
 
 impl StagingContext {
     /// Starts `count` threads, which send their results to `done`.
-    pub(crate) fn start(&self, count: usize, done: &Outbox<StagingResult>) -> io::Result<channel::Orders<StageOrder>> {
+    pub(crate) fn start(
+        &self,
+        count: usize,
+        done: &Outbox<StagingResult>,
+    ) -> io::Result<channel::Orders<StageOrder>> {
         let (orders, waiting) = channel::to_helper::<StageOrder>(ORDERS_MAX);
         for _ in 0..count {
             let (waiting, done, context) = (waiting.clone(), done.clone(), self.clone());
-            thread::Builder::new().name("stager".into()).spawn(move || {
-                let mut stager = Stager { context, job: JobId::NIL };
-                while let Ok(order) = waiting.recv() {
-                    let (job, inputs, run, result) = match order {
-                        StageOrder::Job(job, level) => {
-                            (job.id, job.id, None, stager.run(&job, level).map(Arc::new).map(StagedFiles::Job))
-                        }
-                        StageOrder::Run(run) => (
-                            run.job.id,
-                            run.inputs,
-                            Some(run.id),
-                            stager.prepare(*run).map(Box::new).map(StagedFiles::Run),
-                        ),
+            thread::Builder::new()
+                .name("stager".into())
+                .spawn(move || {
+                    let mut stager = Stager {
+                        context,
+                        job: JobId::NIL,
                     };
-                    if result.as_ref().is_err_and(|error| error.kind == Disturbance::Temporary) {
-                        thread::sleep(FAILURE_PAUSE);
+                    while let Ok(order) = waiting.recv() {
+                        let (job, inputs, run, result) = match order {
+                            StageOrder::Job(job, level) => (
+                                job.id,
+                                job.id,
+                                None,
+                                stager.run(&job, level).map(Arc::new).map(StagedFiles::Job),
+                            ),
+                            StageOrder::Run(run) => (
+                                run.job.id,
+                                run.inputs,
+                                Some(run.id),
+                                stager.prepare(*run).map(Box::new).map(StagedFiles::Run),
+                            ),
+                        };
+                        if result
+                            .as_ref()
+                            .is_err_and(|error| error.kind == Disturbance::Temporary)
+                        {
+                            thread::sleep(FAILURE_PAUSE);
+                        }
+                        if done
+                            .send(StagingResult {
+                                job,
+                                inputs,
+                                run,
+                                result,
+                            })
+                            .is_err()
+                        {
+                            return;
+                        }
                     }
-                    if done.send(StagingResult { job, inputs, run, result }).is_err() {
-                        return;
-                    }
-                }
-            })?;
+                })?;
         }
         Ok(orders)
     }
@@ -191,15 +216,27 @@ impl Stager {
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
         let note = match machine::check(&job.spec, level) {
             Ok(note) => note,
-            Err(why) => return Ok(StagedJob { unfit: Some(why), ..StagedJob::default() }),
+            Err(why) => {
+                return Ok(StagedJob {
+                    unfit: Some(why),
+                    ..StagedJob::default()
+                });
+            }
         };
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
         let (layout, mut staged) = self.job_layout(job, level)?;
-        staged.keys = job.spec.cache.as_ref().map(|cache| self.job_keys(job, cache, &layout)).transpose()?;
+        staged.keys = job
+            .spec
+            .cache
+            .as_ref()
+            .map(|cache| self.job_keys(job, cache, &layout))
+            .transpose()?;
         self.show(job, layout, &staged, None)?;
-        self.write_program(job).map_err(|error| error.about("the program"))?;
-        self.unpack_image(job).map_err(|error| error.about("the image"))?;
+        self.write_program(job)
+            .map_err(|error| error.about("the program"))?;
+        self.unpack_image(job)
+            .map_err(|error| error.about("the image"))?;
         Ok(StagedJob { note, ..staged })
     }
 
@@ -207,12 +244,19 @@ impl Stager {
     fn prepare(&mut self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
-        let layout = run.job.has_inputs_for_each().then(|| self.chunk_layout(&run)).transpose()?;
+        let layout = run
+            .job
+            .has_inputs_for_each()
+            .then(|| self.chunk_layout(&run))
+            .transpose()?;
         if let Some(keys) = &run.staged.keys {
             let key = self.chunk_key(&run, keys, layout.as_ref())?;
             let earlier = keys.earlier.get(&key);
             run.keyed = Some(KeyedRun {
-                mark: CacheMark { key, is_reused: earlier.is_some() },
+                mark: CacheMark {
+                    key,
+                    is_reused: earlier.is_some(),
+                },
                 bundle: earlier.copied().flatten(),
             });
             if earlier.is_some() {
@@ -238,7 +282,9 @@ impl Stager {
             }
         }
         if !run.job.spec.command.secrets.is_empty() {
-            run.secrets = self.secrets(&run).map_err(|error| error.about("the secrets"))?;
+            run.secrets = self
+                .secrets(&run)
+                .map_err(|error| error.about("the secrets"))?;
         }
         Ok(run)
     }
@@ -252,7 +298,9 @@ impl Stager {
         base: Option<JobId>,
     ) -> Result<(), InputError> {
         // An input replaces what those above it have at its path.
-        layout.files.sort_by_key(|input| input.path.iter().filter(|byte| **byte == b'/').count());
+        layout
+            .files
+            .sort_by_key(|input| input.path.iter().filter(|byte| **byte == b'/').count());
         for input in &mut layout.files {
             input.modified.get_or_insert(staged.modified);
         }
@@ -267,12 +315,14 @@ impl Stager {
     pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // Operators may read every file.
         let is_of_account = job.user_id.is_some_and(|id| id != USER_ID_FIRST);
-        let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else { return Ok(()) };
+        let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else {
+            return Ok(());
+        };
         let bytes = self.read_tree(input)?;
         if let Some(results) = ArrayResults::decode(&bytes) {
             let results = results.map_err(|error| error.to_string())?;
-            let is_real =
-                job.spec.inputs.uses.contains(&results.job) && masters.segments(results.job, 0)? == results.segments;
+            let is_real = job.spec.inputs.uses.contains(&results.job)
+                && masters.segments(results.job, 0)? == results.segments;
             return if is_real {
                 Ok(())
             } else {
@@ -285,13 +335,24 @@ impl Stager {
     }
 
     pub(super) fn masters(&self) -> Result<&MasterQueries, InputError> {
-        Ok(self.context.masters.as_ref().ok_or("this worker has no masters configured")?)
+        Ok(self
+            .context
+            .masters
+            .as_ref()
+            .ok_or("this worker has no masters configured")?)
     }
 
     /// The user that owns the inputs.
     pub(crate) fn owner(&self, job: &JobDetails) -> u32 {
         let is_separated = self.context.has_sandbox && !job.spec.host.no_sandbox;
-        owner_of_inputs(job, if is_separated { SandboxLevel::Full } else { SandboxLevel::None })
+        owner_of_inputs(
+            job,
+            if is_separated {
+                SandboxLevel::Full
+            } else {
+                SandboxLevel::None
+            },
+        )
     }
 
     /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are fetched when they are
@@ -316,29 +377,51 @@ impl Stager {
             cache.need_for(self.job, file);
             // A tree that was composed here is not stored, and a piece may be a small part of its file.
             let is_stored = input.tree.is_none() && input.file_length != Some(0);
-            let is_whole = is_stored && (input.file_length.is_some() || input.address.piece.is_none());
-            if is_whole && (length <= AWAITED_SIZE_MAX || job.spec.inputs.prefetch) && spend(&mut budget, length) {
+            let is_whole =
+                is_stored && (input.file_length.is_some() || input.address.piece.is_none());
+            if is_whole
+                && (length <= AWAITED_SIZE_MAX || job.spec.inputs.prefetch)
+                && spend(&mut budget, length)
+            {
                 // Request all of them first, so that they are fetched in parallel.
-                let wanted = Wanted { file, hash: input.hash, length: input.file_length };
+                let wanted = Wanted {
+                    file,
+                    hash: input.hash,
+                    length: input.file_length,
+                };
                 self.context.supplier.want(wanted, Fetching::Whole);
             }
         }
         let mut inputs = Vec::with_capacity(files.len());
         for (input, pin) in files.into_iter().zip(&pins) {
-            let kind = self.describe(&input, pin.is_some()).map_err(|error| error.about(input.address))?;
+            let kind = self
+                .describe(&input, pin.is_some())
+                .map_err(|error| error.about(input.address))?;
             if let InputKind::Tree(tree) = &kind {
                 for (file, hash, length) in tree.files() {
                     cache.need_for(self.job, file);
                     if job.spec.inputs.prefetch && spend(&mut budget, length) {
-                        let wanted = Wanted { file, hash: Some(hash), length: Some(length) };
+                        let wanted = Wanted {
+                            file,
+                            hash: Some(hash),
+                            length: Some(length),
+                        };
                         self.context.supplier.want(wanted, Fetching::Whole);
                     }
                 }
             }
-            inputs.push(PublishedInput { path: input.path, kind });
+            inputs.push(PublishedInput {
+                path: input.path,
+                kind,
+            });
         }
-        inputs.extend(directories.into_iter().map(|path| PublishedInput { path, kind: InputKind::Directory }));
-        mount.publish(self.job, self.owner(job), base, inputs).map_err(InputError::temporary)
+        inputs.extend(directories.into_iter().map(|path| PublishedInput {
+            path,
+            kind: InputKind::Directory,
+        }));
+        mount
+            .publish(self.job, self.owner(job), base, inputs)
+            .map_err(InputError::temporary)
     }
 
     /// Describes an input for the mount.
@@ -349,42 +432,82 @@ impl Stager {
             if let Some(listing) = Listing::decode(file, &bytes) {
                 return Ok(InputKind::Listing(Arc::new(listing?)));
             }
-            let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string())?;
+            let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes)))
+                .map_err(|error| error.to_string())?;
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
         let (mode, modified) = (input.mode, input.modified.unwrap_or_default());
         if input.file_length == Some(0) {
-            return Ok(InputKind::File { content: Content::whole(file, hash, 0), mode, modified });
+            return Ok(InputKind::File {
+                content: Content::whole(file, hash, 0),
+                mode,
+                modified,
+            });
         }
         // If no storage node has the file, fail now rather than when a program reads it. A file of unknown length may be
         // of any size.
-        let need = if is_awaited && input.file_length.is_some() { NeededData::Whole } else { NeededData::Length };
+        let need = if is_awaited && input.file_length.is_some() {
+            NeededData::Whole
+        } else {
+            NeededData::Length
+        };
         let file_length = self.fetch(file, hash, input.file_length, need)?;
         let (offset, length) = piece.unwrap_or((0, file_length));
-        if offset.checked_add(length).is_none_or(|end| end > file_length) {
+        if offset
+            .checked_add(length)
+            .is_none_or(|end| end > file_length)
+        {
             return Err(beyond_end(file_length, offset, length));
         }
-        let content = Content { file, hash, file_length, offset, length };
-        Ok(InputKind::File { content, mode, modified })
+        let content = Content {
+            file,
+            hash,
+            file_length,
+            offset,
+            length,
+        };
+        Ok(InputKind::File {
+            content,
+            mode,
+            modified,
+        })
     }
 
     /// Fails for good if this worker could not provide so many bytes even with nothing else to do, and for now if the
     /// space is taken by other runs.
     pub(crate) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
-        let StagingContext { directory, cache, free_bytes_min, .. } = &self.context;
+        let StagingContext {
+            directory,
+            cache,
+            free_bytes_min,
+            ..
+        } = &self.context;
         let free = || free_bytes(directory.root()).saturating_sub(*free_bytes_min);
         if needed <= free() {
             return Ok(());
         }
-        self.context.software.give_way(|path| drop(remove_tree(path)));
+        self.context
+            .software
+            .give_way(|path| drop(remove_tree(path)));
         let held = held_by_tree(directory.root());
-        let room = free_bytes(directory.root()).saturating_add(held).saturating_sub(*free_bytes_min);
+        let room = free_bytes(directory.root())
+            .saturating_add(held)
+            .saturating_sub(*free_bytes_min);
         if needed > room {
             let [needed, room] = [needed, room].map(mebibytes);
-            return Err(format!("{what} {needed} on the disk of this worker, which has room for {room}").into());
+            return Err(format!(
+                "{what} {needed} on the disk of this worker, which has room for {room}"
+            )
+            .into());
         }
         while needed > free() && cache.give_way() {}
-        if needed <= free() { Ok(()) } else { Err(InputError::temporary("other runs use the disk of this worker")) }
+        if needed <= free() {
+            Ok(())
+        } else {
+            Err(InputError::temporary(
+                "other runs use the disk of this worker",
+            ))
+        }
     }
 
     /// Reads a tree, or the listing of an array's results.
@@ -393,7 +516,9 @@ impl Stager {
             return Ok(tree.clone());
         }
         let mut bytes = Vec::new();
-        self.open_whole(input.address.file, input.hash)?.take(SIZE_MAX + 1).read_to_end(&mut bytes)?;
+        self.open_whole(input.address.file, input.hash)?
+            .take(SIZE_MAX + 1)
+            .read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -403,7 +528,10 @@ impl Stager {
         cache.with_all_blocks(file, || {
             if !cache.holds(file, hash) {
                 let length = self.fetch(file, hash, None, NeededData::Length)?;
-                self.check_room("the file needs", length.saturating_sub(cache.store.size_on_disk(file)))?;
+                self.check_room(
+                    "the file needs",
+                    length.saturating_sub(cache.store.size_on_disk(file)),
+                )?;
                 self.fetch(file, hash, None, NeededData::Whole)?;
             }
             cache.open(file, hash).map_err(InputError::temporary)
@@ -422,7 +550,11 @@ impl Stager {
             return Err("this worker has no storage node configured".into());
         }
         let _pin = CachePin::new(&*self.context.cache, file);
-        Ok(self.context.supplier.fetch(Wanted { file, hash, length }, need, self.context.timeout)?)
+        Ok(self.context.supplier.fetch(
+            Wanted { file, hash, length },
+            need,
+            self.context.timeout,
+        )?)
     }
 
     /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the range at once.
@@ -441,7 +573,15 @@ impl Stager {
         let mut buffer = vec![0; length.min(COPY_SIZE) as usize];
         for at in (offset..end).step_by(COPY_SIZE as usize) {
             let bytes = &mut buffer[..(end - at).min(COPY_SIZE) as usize];
-            self.fetch(file, hash, wanted.length, NeededData::Range { offset: at, length: bytes.len() as u64 })?;
+            self.fetch(
+                file,
+                hash,
+                wanted.length,
+                NeededData::Range {
+                    offset: at,
+                    length: bytes.len() as u64,
+                },
+            )?;
             let cached = self.context.cache.store.cached(file, hash, file_length)?;
             cached.read_at(bytes, at).map_err(InputError::temporary)?;
             to.write_all(bytes)?;
@@ -452,19 +592,25 @@ impl Stager {
     /// Unpacks the job's container image, if it uses one.
     fn unpack_image(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.inputs.image.map(|position| position as usize);
-        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
-        let Some((file, input)) = input else { return Ok(()) };
+        let input =
+            position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
+        let Some((file, input)) = input else {
+            return Ok(());
+        };
         if input.piece.is_some() {
             return Err("the image is a piece of a file, not an archive".into());
         }
         let hash = (!input.hash.is_nil()).then_some(input.hash);
-        self.context.images.fetch(self.job, file, || self.open_whole(file, hash))
+        self.context
+            .images
+            .fetch(self.job, file, || self.open_whole(file, hash))
     }
 
     /// Writes a program that came as bytes, in the request or as a stored file, under the name of its first argument.
     fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.inputs.program.map(|position| position as usize);
-        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
+        let input =
+            position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
         if input.is_none() && job.program.is_empty() {
             return Ok(());
         }
@@ -472,14 +618,18 @@ impl Stager {
         fs::create_dir(&directory)?;
         let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
         let Some((file, input)) = input else {
-            return Ok(self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?);
+            return Ok(
+                self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?
+            );
         };
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
         // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
         // first page.
         let mut cached = self.open_whole(file, (!input.hash.is_nil()).then_some(input.hash))?;
         cached.seek(SeekFrom::Start(offset))?;
-        Ok(self.write_file(&to, 0o755, program_time(), |to| io::copy(&mut cached.take(length), to).map(drop))?)
+        Ok(self.write_file(&to, 0o755, program_time(), |to| {
+            io::copy(&mut cached.take(length), to).map(drop)
+        })?)
     }
 }
 
@@ -497,5 +647,6 @@ fn spend(budget: &mut u64, bytes: u64) -> bool {
 }
 
 fn beyond_end(file_length: u64, offset: u64, length: u64) -> InputError {
-    format!("the file has {file_length} bytes, but {length} bytes at offset {offset} are requested").into()
+    format!("the file has {file_length} bytes, but {length} bytes at offset {offset} are requested")
+        .into()
 }

@@ -28,7 +28,10 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(10);
 
 /// Returns the mount point of a volume.
 pub(crate) fn mount_point(directory: &Directory, service: &Service, volume: &Volume) -> PathBuf {
-    directory.volumes().join(format!("{}-{}", service.reservation, volume.workload)).join("data")
+    directory
+        .volumes()
+        .join(format!("{}-{}", service.reservation, volume.workload))
+        .join("data")
 }
 
 /// Creates and mounts the volumes of a container.
@@ -36,7 +39,12 @@ pub(crate) fn provide(directory: &Directory, job: JobId, service: &Service) -> R
     for volume in &service.volumes {
         let at = mount_point(directory, service, volume);
         let made = note_user(&at, job, service.until).and_then(|()| make(&at, volume.size));
-        made.map_err(|why| format!("cannot provide volume {}-{}: {why}", service.reservation, volume.workload))?;
+        made.map_err(|why| {
+            format!(
+                "cannot provide volume {}-{}: {why}",
+                service.reservation, volume.workload
+            )
+        })?;
     }
     Ok(())
 }
@@ -52,7 +60,8 @@ fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), String> {
     if before.contains(&job.to_string()) {
         return Ok(());
     }
-    let written = fs::create_dir_all(at).and_then(|()| fs::write(&users, format!("{before}{job}\n")));
+    let written =
+        fs::create_dir_all(at).and_then(|()| fs::write(&users, format!("{before}{job}\n")));
     written.map_err(|error| format!("{}: {error}", users.display()))
 }
 
@@ -67,11 +76,21 @@ fn make(at: &Path, size: u64) -> Result<(), String> {
         let new = volume.join("disk.new");
         // Allocate the whole file now, so that filling the volume later takes no disk space from others.
         let allocated = File::create(&new).map_err(failed)?;
-        fallocate(&allocated, FallocateFlags::empty(), 0, size).map_err(|errno| failed(errno.into()))?;
-        execute(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", "nodiscard"]).arg(&new))?;
+        fallocate(&allocated, FallocateFlags::empty(), 0, size)
+            .map_err(|errno| failed(errno.into()))?;
+        execute(
+            Command::new("mkfs.ext4")
+                .args(["-q", "-F", "-m", "0", "-E", "nodiscard"])
+                .arg(&new),
+        )?;
         fs::rename(new, &disk).map_err(failed)?;
     }
-    execute(Command::new("mount").args(["-t", "ext4", "-o", "loop,nosuid,nodev"]).arg(&disk).arg(at))?;
+    execute(
+        Command::new("mount")
+            .args(["-t", "ext4", "-o", "loop,nosuid,nodev"])
+            .arg(&disk)
+            .arg(at),
+    )?;
     // Containers expect an empty directory.
     let _ = fs::remove_dir(at.join("lost+found"));
     fs::set_permissions(at, Permissions::from_mode(0o755)).map_err(failed)
@@ -83,9 +102,15 @@ fn is_mounted(at: &Path) -> io::Result<bool> {
 
 fn execute(command: &mut Command) -> Result<(), String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output().map_err(|error| format!("{name}: {error}"))?;
+    let output = command
+        .output()
+        .map_err(|error| format!("{name}: {error}"))?;
     let why = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{name}: {}", why.trim())) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{name}: {}", why.trim()))
+    }
 }
 
 /// Unmounts all volumes. Their files stay for the next start of the worker.
@@ -96,7 +121,11 @@ pub(crate) fn unmount_all(directory: &Directory) {
 }
 
 fn list(directory: &Directory) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(directory.volumes()).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(directory.volumes())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// Starts a thread that deletes the volumes whose reservation has ended.
@@ -105,13 +134,22 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
     let has_ended = move |volume: &Path| {
         let users = fs::read_to_string(volume.join("users")).unwrap_or_default();
         let mut lines = users.lines();
-        let is_over =
-            lines.next().and_then(|until| until.parse().ok()).is_some_and(|until| WallTime(until) < clock.wall());
+        let is_over = lines
+            .next()
+            .and_then(|until| until.parse().ok())
+            .is_some_and(|until| WallTime(until) < clock.wall());
         // A container may exit before its reservation ends, so only a canceled job counts. If the query fails, the
         // volume is kept.
-        let is_canceled = |job: JobId| masters.job(job).is_ok_and(|job| job.state == JobState::Canceled);
-        let is_gone =
-            |job: JobId| masters.job(job).map_or_else(|why| why.contains("no job"), |job| job.state.is_terminal());
+        let is_canceled = |job: JobId| {
+            masters
+                .job(job)
+                .is_ok_and(|job| job.state == JobState::Canceled)
+        };
+        let is_gone = |job: JobId| {
+            masters
+                .job(job)
+                .map_or_else(|why| why.contains("no job"), |job| job.state.is_terminal())
+        };
         let jobs: Vec<JobId> = lines.filter_map(|job| job.parse().ok()).collect();
         jobs.iter().copied().any(is_canceled) || is_over && jobs.into_iter().all(is_gone)
     };
@@ -121,14 +159,24 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
                 let _ = unmount(volume.join("data"), UnmountFlags::DETACH);
                 // Truncate the image: containers started since it was mounted hold a copy of the mount, which would
                 // keep its disk space in use.
-                let _ = File::options().write(true).open(volume.join("disk")).and_then(|disk| disk.set_len(0));
+                let _ = File::options()
+                    .write(true)
+                    .open(volume.join("disk"))
+                    .and_then(|disk| disk.set_len(0));
                 match remove_tree(&volume) {
-                    Ok(()) => tracing::info!(volume = %volume.display(), "deleted a volume that is no longer reserved"),
-                    Err(error) => tracing::warn!(volume = %volume.display(), %error, "cannot delete a volume"),
+                    Ok(()) => {
+                        tracing::info!(volume = %volume.display(), "deleted a volume that is no longer reserved")
+                    }
+                    Err(error) => {
+                        tracing::warn!(volume = %volume.display(), %error, "cannot delete a volume")
+                    }
                 }
             }
             thread::sleep(SWEEP_PAUSE);
         }
     };
-    thread::Builder::new().name("volumes".into()).spawn(look).map(drop)
+    thread::Builder::new()
+        .name("volumes".into())
+        .spawn(look)
+        .map(drop)
 }

@@ -37,7 +37,9 @@ pub(crate) struct WrittenSoftware(Mutex<VecDeque<PathBuf>>);
 impl WrittenSoftware {
     /// Passes all directories to `discard`, unless one is being written. Returns false if there are none.
     pub(crate) fn give_way(&self, mut discard: impl FnMut(&Path)) -> bool {
-        let Ok(mut kept) = self.0.try_lock() else { return false };
+        let Ok(mut kept) = self.0.try_lock() else {
+            return false;
+        };
         let has_some = !kept.is_empty();
         for path in kept.drain(..) {
             discard(&path);
@@ -59,10 +61,14 @@ impl Stager {
             fs::create_dir_all(staged.join("zg"))?;
             if let Some(base) = base {
                 let work = as_path(WORK_PLACE);
-                link_tree(&self.context.directory.staged_files(base).join(work), &staged.join(work))?;
+                link_tree(
+                    &self.context.directory.staged_files(base).join(work),
+                    &staged.join(work),
+                )?;
             }
-            let is_software =
-                |input: &InputFile| input.is_tree && input.tree.is_none() && input.path.starts_with(ROOT_PATH);
+            let is_software = |input: &InputFile| {
+                input.is_tree && input.tree.is_none() && input.path.starts_with(ROOT_PATH)
+            };
             let (software, others): (Vec<&InputFile>, Vec<&InputFile>) =
                 layout.files.iter().partition(|input| is_software(input));
             for input in software {
@@ -82,16 +88,31 @@ impl Stager {
         write().inspect_err(|_| drop(remove_tree(&staged)))
     }
 
-    fn link_software(&self, job: &JobDetails, input: &InputFile, to: &Path) -> Result<(), InputError> {
-        let name = format!("{}-{}-{}", job.user_id.unwrap_or(0), self.owner(job), input.address.file);
+    fn link_software(
+        &self,
+        job: &JobDetails,
+        input: &InputFile,
+        to: &Path,
+    ) -> Result<(), InputError> {
+        let name = format!(
+            "{}-{}-{}",
+            job.user_id.unwrap_or(0),
+            self.owner(job),
+            input.address.file
+        );
         let written = self.context.directory.software().join(name);
         let mut kept = lock(&self.context.software.0);
         if let Some(position) = kept.iter().position(|path| *path == written) {
             kept.remove(position);
         } else {
-            let alone = InputFile { path: b"tree".to_vec(), ..input.clone() };
+            let alone = InputFile {
+                path: b"tree".to_vec(),
+                ..input.clone()
+            };
             fs::create_dir(&written)?;
-            let copied = self.copy_inputs(&[&alone], &written).and_then(|()| Ok(give(&written, self.owner(job))?));
+            let copied = self
+                .copy_inputs(&[&alone], &written)
+                .and_then(|()| Ok(give(&written, self.owner(job))?));
             copied.inspect_err(|_| drop(remove_tree(&written)))?;
         }
         kept.push_back(written.clone());
@@ -110,12 +131,19 @@ impl Stager {
             let tree = tree.map_err(|error| error.about(input.address))?;
             let (length, cached) = match (&tree, input.address.piece) {
                 (Some((tree, _)), _) => {
-                    let lengths = tree.entries().iter().filter(|it| it.place().is_some()).map(|entry| entry.length());
+                    let lengths = tree
+                        .entries()
+                        .iter()
+                        .filter(|it| it.place().is_some())
+                        .map(|entry| entry.length());
                     let cached = tree.files().iter().map(|file| file.length.get()).max();
                     (lengths.fold(0, u64::saturating_add), cached.unwrap_or(0))
                 }
                 (None, Some((_, length))) => (length, 0),
-                (None, None) => (input.file_length.unwrap_or(0), input.file_length.unwrap_or(0)),
+                (None, None) => (
+                    input.file_length.unwrap_or(0),
+                    input.file_length.unwrap_or(0),
+                ),
             };
             (total, largest) = (total.saturating_add(length), largest.max(cached));
             trees.push(tree);
@@ -125,23 +153,34 @@ impl Stager {
         let root = DirectoryHandle::open(staged)?;
         for (input, tree) in files.iter().zip(trees) {
             clear_way(staged, &input.path)?;
-            let written = root.entry(&input.path).map_err(InputError::from).and_then(|to| match tree {
-                Some((tree, listing)) => self.write_tree(&tree, listing.as_ref(), &to, &input.path),
-                None => self.write_input(input, &to),
-            });
+            let written =
+                root.entry(&input.path)
+                    .map_err(InputError::from)
+                    .and_then(|to| match tree {
+                        Some((tree, listing)) => {
+                            self.write_tree(&tree, listing.as_ref(), &to, &input.path)
+                        }
+                        None => self.write_input(input, &to),
+                    });
             written.map_err(|error| error.about(input.address))?;
         }
         Ok(())
     }
 
     /// Reads an input that is a tree. If it is the listing of an array's results, returns the listing too.
-    fn whole_tree(&self, input: &InputFile) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
+    fn whole_tree(
+        &self,
+        input: &InputFile,
+    ) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
         let mut bytes = self.read_tree(input)?;
         let listing = Listing::decode(input.address.file, &bytes).transpose()?;
         if let Some(listing) = &listing {
             bytes = listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?;
         }
-        Ok((Tree::decode(bytes).map_err(|error| error.to_string())?, listing))
+        Ok((
+            Tree::decode(bytes).map_err(|error| error.to_string())?,
+            listing,
+        ))
     }
 
     fn write_tree(
@@ -153,10 +192,16 @@ impl Stager {
     ) -> Result<(), InputError> {
         let open = |stored: &TreeFile| {
             let _pin = CachePin::new(&*self.context.cache, stored.file());
-            listing.map_or(Ok(()), |listing| listing.restore(stored.file(), &self.reader()))?;
-            self.open_whole(stored.file(), Some(stored.hash)).map_err(|error| error.about(stored.file()))
+            listing.map_or(Ok(()), |listing| {
+                listing.restore(stored.file(), &self.reader())
+            })?;
+            self.open_whole(stored.file(), Some(stored.hash))
+                .map_err(|error| error.about(stored.file()))
         };
-        let mut from = CacheReader { gate: &self.context.gate, open };
+        let mut from = CacheReader {
+            gate: &self.context.gate,
+            open,
+        };
         write_tree(tree, &to.create_directory()?, as_path(name), &mut from)
     }
 
@@ -169,7 +214,11 @@ impl Stager {
             let mut from = self.open_whole(input.address.file, input.hash)?;
             return Ok(self.write_file(to, mode, modified, |to| io::copy(&mut from, to).map(drop))?);
         };
-        let wanted = Wanted { file: input.address.file, hash: input.hash, length: input.file_length };
+        let wanted = Wanted {
+            file: input.address.file,
+            hash: input.hash,
+            length: input.file_length,
+        };
         if mode & 0o111 == 0 {
             let mut file = to.create_file(0o600)?;
             self.copy_range(wanted, offset, length, &mut file)?;
@@ -178,7 +227,10 @@ impl Stager {
         // Fetch it first: no slot process can start while an executable file is being written.
         self.context.cache.with_all_blocks(wanted.file, || {
             self.copy_range(wanted, offset, length, &mut io::sink())?;
-            let write = |to: &mut File| self.copy_range(wanted, offset, length, to).map_err(io::Error::other);
+            let write = |to: &mut File| {
+                self.copy_range(wanted, offset, length, to)
+                    .map_err(io::Error::other)
+            };
             Ok(self.write_file(to, mode, modified, write)?)
         })
     }
@@ -235,7 +287,11 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let copy = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() { link_tree(&entry.path(), &copy)? } else { fs::hard_link(entry.path(), copy)? }
+        if entry.file_type()?.is_dir() {
+            link_tree(&entry.path(), &copy)?
+        } else {
+            fs::hard_link(entry.path(), copy)?
+        }
     }
     let metadata = fs::symlink_metadata(from)?;
     let directory = File::open(to)?;
@@ -245,7 +301,12 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
 fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
-    let Some(input) = job.spec.inputs.stdin.and_then(|at| job.spec.inputs.files.get(at as usize)) else {
+    let Some(input) = job
+        .spec
+        .inputs
+        .stdin
+        .and_then(|at| job.spec.inputs.files.get(at as usize))
+    else {
         return Ok(());
     };
     // The path has no link in it: a job's standard input is a file, and the directories above it were made for it.

@@ -46,9 +46,20 @@ impl Shell {
         let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
             return self.finish_collecting(index, None);
         };
-        let order = pack_order(&slot.path, current, current.run.id, scope, &self.directory, self.outputs.limits);
-        if let Err(why) = order.and_then(|order| self.runs.slots.pack(index, order).map_err(|error| error.to_string()))
-        {
+        let order = pack_order(
+            &slot.path,
+            current,
+            current.run.id,
+            scope,
+            &self.directory,
+            self.outputs.limits,
+        );
+        if let Err(why) = order.and_then(|order| {
+            self.runs
+                .slots
+                .pack(index, order)
+                .map_err(|error| error.to_string())
+        }) {
             self.finish_collecting(index, Some(Err(why)));
         }
     }
@@ -57,8 +68,17 @@ impl Shell {
     /// streams are skipped unless output files are saved too.
     pub(crate) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
         let slot = self.runs.slots.at(index);
-        let current = slot.current.as_mut().expect("only a run in a slot is saved");
-        let mut outputs = RunOutputs { is_live: true, ..RunOutputs::new(ChunkRun { id: save, ..current.run.clone() }) };
+        let current = slot
+            .current
+            .as_mut()
+            .expect("only a run in a slot is saved");
+        let mut outputs = RunOutputs {
+            is_live: true,
+            ..RunOutputs::new(ChunkRun {
+                id: save,
+                ..current.run.clone()
+            })
+        };
         // Until the program has started, the spool files contain the output of the previous run.
         if current.has_started {
             let lengths = stream_lengths(&slot.path);
@@ -69,8 +89,14 @@ impl Shell {
                 current.saving = Some((save, lengths));
             }
             if has_files {
-                let order =
-                    pack_order(&slot.path, current, save, PackScope::Save, &self.directory, self.outputs.limits);
+                let order = pack_order(
+                    &slot.path,
+                    current,
+                    save,
+                    PackScope::Save,
+                    &self.directory,
+                    self.outputs.limits,
+                );
                 outputs.pack = Some(self.directory.outbox(save, "pack"));
                 if !order.is_ok_and(|order| self.runs.slots.pack(index, order).is_ok()) {
                     self.pending.push_back(Pending::NotSaved { save });
@@ -86,16 +112,29 @@ impl Shell {
 
     /// Continues with a run or a save whose packer has ended.
     pub(crate) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
-        if self.runs.slots.at(index).current.as_ref().is_some_and(|current| current.run.id == number) {
+        if self
+            .runs
+            .slots
+            .at(index)
+            .current
+            .as_ref()
+            .is_some_and(|current| current.run.id == number)
+        {
             if is_interrupted {
-                self.pending.push_back(Pending::Event(Event::Disturbed { run: number, by: Disturbance::Temporary }));
+                self.pending.push_back(Pending::Event(Event::Disturbed {
+                    run: number,
+                    by: Disturbance::Temporary,
+                }));
             }
             return self.finish_collecting(index, Some(Ok(())));
         }
         match self.outputs.outbox.get(&number) {
             // A save replaces the one before it, so half of one is worse than none.
             Some(_) if is_interrupted => {
-                tracing::warn!(slot = index, "cannot save all files of a running program: its previous save stays");
+                tracing::warn!(
+                    slot = index,
+                    "cannot save all files of a running program: its previous save stays"
+                );
                 self.pending.push_back(Pending::NotSaved { save: number });
             }
             Some(outputs) => self.outputs.uploader.push(outputs.clone()),
@@ -114,7 +153,11 @@ impl Shell {
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if no packer was
     /// needed, and an error if none could be started.
     fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), String>>) {
-        let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX { READ_SIZE_MAX } else { 0 };
+        let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
+            READ_SIZE_MAX
+        } else {
+            0
+        };
         let slot = self.runs.slots.at(index);
         // The packer deletes large files below the overlay, and may leave nothing to clean. The same overlay would
         // still show those files, and the next program would write into them.
@@ -137,7 +180,12 @@ impl Shell {
 
 /// Selects what the packer takes from a slot. Returns `None` if there is nothing to take. `is_untouched` means that the
 /// program left no files in the slot.
-pub(crate) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, take: Take) -> Option<PackScope> {
+pub(crate) fn scope_of(
+    slot: &Path,
+    is_untouched: bool,
+    current: &CurrentRun,
+    take: Take,
+) -> Option<PackScope> {
     let scope = match take {
         _ if current.not_started.is_some() => return None,
         Take::Nothing | Take::Heads => return None,
@@ -148,7 +196,11 @@ pub(crate) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, ta
     // Without permission to look, there may be one.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
-        let directories = if current.foreign_directory.is_some() { &["out"][..] } else { &["out", "work"] };
+        let directories = if current.foreign_directory.is_some() {
+            &["out"][..]
+        } else {
+            &["out", "work"]
+        };
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
@@ -157,7 +209,10 @@ pub(crate) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, ta
 
 /// True unless this directory in `/zg` is empty or gone.
 fn has_something(slot: &Path, name: &str) -> bool {
-    !matches!(directory_state(&slot.join("zg").join(name)), Ok(DirState::Empty | DirState::Absent))
+    !matches!(
+        directory_state(&slot.join("zg").join(name)),
+        Ok(DirState::Empty | DirState::Absent)
+    )
 }
 
 /// The command that packs the files of a run, under the run's number or that of a save.
@@ -175,9 +230,19 @@ pub(crate) fn pack_order(
         Some(foreign) if current.image.is_some() => WorkingDirectory::Container(path(foreign)?),
         Some(foreign) => WorkingDirectory::Machine(path(foreign)?),
     };
-    let has_links = links_inputs(current.level != SandboxLevel::None, current.image.as_deref());
-    let input_links = has_links.then(|| current.run.input_names()).into_iter().flatten().map(c_string);
-    let inputs = current.run.has_inputs().then(|| directory.files(current.run.inputs));
+    let has_links = links_inputs(
+        current.level != SandboxLevel::None,
+        current.image.as_deref(),
+    );
+    let input_links = has_links
+        .then(|| current.run.input_names())
+        .into_iter()
+        .flatten()
+        .map(c_string);
+    let inputs = current
+        .run
+        .has_inputs()
+        .then(|| directory.files(current.run.inputs));
     let (stdout, stderr) = stream_lengths(slot);
     Ok(PackOrder {
         number,
@@ -185,11 +250,29 @@ pub(crate) fn pack_order(
         pack: path(&directory.outbox(number, "pack"))?,
         scope,
         directory: working_directory,
-        patterns: current.run.output_patterns().into_iter().map(c_string).collect::<Result<_, _>>()?,
-        inputs: inputs.map(|files| path(&files.join("zg/work"))).transpose()?,
-        folders: current.run.job.spec.project.folder_paths().map(path).collect::<Result<_, _>>()?,
+        patterns: current
+            .run
+            .output_patterns()
+            .into_iter()
+            .map(c_string)
+            .collect::<Result<_, _>>()?,
+        inputs: inputs
+            .map(|files| path(&files.join("zg/work")))
+            .transpose()?,
+        folders: current
+            .run
+            .job
+            .spec
+            .project
+            .folder_paths()
+            .map(path)
+            .collect::<Result<_, _>>()?,
         input_links: input_links.collect::<Result<_, _>>()?,
-        objects: current.run.object_paths().map(c_string).collect::<Result<_, _>>()?,
+        objects: current
+            .run
+            .object_paths()
+            .map(c_string)
+            .collect::<Result<_, _>>()?,
         objects_time_ns: current.run.objects_time_ns(),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
@@ -208,7 +291,11 @@ pub(crate) fn collect_streams(
     if take == Take::Nothing {
         return outputs;
     }
-    outputs.note = current.not_started.clone().or_else(|| current.overfull.clone()).or_else(|| current.note.clone());
+    outputs.note = current
+        .not_started
+        .clone()
+        .or_else(|| current.overfull.clone())
+        .or_else(|| current.note.clone());
     if current.not_started.is_some() {
         // The spool files still belong to the previous run.
         return outputs;
@@ -217,7 +304,9 @@ pub(crate) fn collect_streams(
         let from = slot.join("spool").join(name);
         match length {
             0 => Ok(Piece::default()),
-            _ if take == Take::Heads || length <= read_size_max => read_head(&from).map(Piece::Bytes),
+            _ if take == Take::Heads || length <= read_size_max => {
+                read_head(&from).map(Piece::Bytes)
+            }
             _ => {
                 let path = directory.outbox(current.run.id, name);
                 fs::rename(from, &path).map(|()| Piece::File { path, length })
@@ -225,9 +314,10 @@ pub(crate) fn collect_streams(
         }
     };
     let lengths = stream_lengths(slot);
-    for (name, length, piece) in
-        [("stdout", lengths.0, &mut outputs.stdout), ("stderr", lengths.1, &mut outputs.stderr)]
-    {
+    for (name, length, piece) in [
+        ("stdout", lengths.0, &mut outputs.stdout),
+        ("stderr", lengths.1, &mut outputs.stderr),
+    ] {
         match take_stream(name, length) {
             Ok(taken) => *piece = taken,
             Err(error) => {
@@ -244,19 +334,33 @@ pub(crate) fn collect_streams(
 fn stream_lengths(slot: &Path) -> (u64, u64) {
     let length = |name: &str| {
         let found = metadata(&slot.join("spool").join(name)).ok().flatten();
-        found.filter(|file| file.is_file()).map_or(0, |file| file.len())
+        found
+            .filter(|file| file.is_file())
+            .map_or(0, |file| file.len())
     };
     (length("stdout"), length("stderr"))
 }
 
 fn stream_in_slot(slot: &Path, name: &str, length: u64) -> Piece {
-    if length == 0 { Piece::default() } else { Piece::File { path: slot.join("spool").join(name), length } }
+    if length == 0 {
+        Piece::default()
+    } else {
+        Piece::File {
+            path: slot.join("spool").join(name),
+            length,
+        }
+    }
 }
 
 /// Reads the first `READ_SIZE_MAX` bytes of a file.
 fn read_head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    File::options().read(true).custom_flags(flags).open(path)?.take(READ_SIZE_MAX).read_to_end(&mut bytes)?;
+    File::options()
+        .read(true)
+        .custom_flags(flags)
+        .open(path)?
+        .take(READ_SIZE_MAX)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -89,13 +89,36 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
     if from.is_empty() || from.raw(1)? != [1] {
         return Ok(None);
     }
-    let WrittenRun { job: id, job_number, chunk, attempt, started_at, outputs, ids } =
-        Record::from_record(from.string()?)?;
+    let WrittenRun {
+        job: id,
+        job_number,
+        chunk,
+        attempt,
+        started_at,
+        outputs,
+        ids,
+    } = Record::from_record(from.string()?)?;
     let take = Some(Take::of_failed(outputs.keep));
-    let spec = JobSpec { outputs, ..JobSpec::default() };
+    let spec = JobSpec {
+        outputs,
+        ..JobSpec::default()
+    };
     let note = Some("the worker stopped while this program was running".to_owned());
-    let run = ChunkRun::new(number, Arc::new(JobDetails::of_spec(id, job_number, spec)), chunk, attempt);
-    Ok(Some((CurrentRun { ids, take, note, ..CurrentRun::new(run, SandboxLevel::None) }, started_at)))
+    let run = ChunkRun::new(
+        number,
+        Arc::new(JobDetails::of_spec(id, job_number, spec)),
+        chunk,
+        attempt,
+    );
+    Ok(Some((
+        CurrentRun {
+            ids,
+            take,
+            note,
+            ..CurrentRun::new(run, SandboxLevel::None)
+        },
+        started_at,
+    )))
 }
 
 /// Returns the runs that the earlier process of this worker left, which are numbered from 1. For each of them, a thread
@@ -107,7 +130,12 @@ pub(crate) fn collect_left(
     done: &Outbox<RunOutputs>,
 ) -> io::Result<Vec<LeftRun>> {
     let mut found = Vec::new();
-    for slot in fs::read_dir(directory.left()).into_iter().flatten().flatten().map(|entry| entry.path()) {
+    for slot in fs::read_dir(directory.left())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+    {
         let recorded = read(&slot, found.len() as u64 + 1).unwrap_or_else(|error| {
             tracing::warn!(slot = %slot.display(), %error, "cannot read the run record of this slot");
             None
@@ -115,7 +143,13 @@ pub(crate) fn collect_left(
         if let Some((CurrentRun { run, .. }, started_at)) = &recorded {
             let (job, chunk, attempt) = (run.job.id, run.chunk, run.attempt);
             tracing::info!(%job, chunk, attempt, "found an earlier run");
-            found.push(LeftRun { job, chunk, attempt, started_at: *started_at, found_at: now });
+            found.push(LeftRun {
+                job,
+                chunk,
+                attempt,
+                started_at: *started_at,
+                found_at: now,
+            });
         }
         let (directory, done) = (directory.clone(), done.clone());
         thread::Builder::new().name("left".into()).spawn(move || {
@@ -131,8 +165,18 @@ pub(crate) fn collect_left(
     Ok(found)
 }
 
-fn collect(slot: &Path, current: &CurrentRun, directory: &Directory, limits: OutputLimits) -> RunOutputs {
-    let scope = scope_of(slot, false, current, current.take.expect("the run has ended"));
+fn collect(
+    slot: &Path,
+    current: &CurrentRun,
+    directory: &Directory,
+    limits: OutputLimits,
+) -> RunOutputs {
+    let scope = scope_of(
+        slot,
+        false,
+        current,
+        current.take.expect("the run has ended"),
+    );
     let packed = scope.map(|scope| {
         let order = pack_order(slot, current, current.run.id, scope, directory, limits)?;
         pack(slot, order).map_err(|error| error.to_string())
@@ -149,8 +193,13 @@ fn collect(slot: &Path, current: &CurrentRun, directory: &Directory, limits: Out
 /// Runs the packer in a slot process without a sandbox, and waits for it.
 fn pack(slot: &Path, order: PackOrder) -> io::Result<()> {
     let directory = c_string(slot.as_os_str().as_bytes()).map_err(io::Error::other)?;
-    let settings =
-        SlotSettings { level: SandboxLevel::None, directory, hidden: Vec::new(), is_foreign: false, group: Vec::new() };
+    let settings = SlotSettings {
+        level: SandboxLevel::None,
+        directory,
+        hidden: Vec::new(),
+        is_foreign: false,
+        group: Vec::new(),
+    };
     let mut link = SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?;
     let number = order.number;
     link.pack(order).map_err(io::Error::other)?;

@@ -47,7 +47,9 @@ impl Piece {
         match self {
             Self::Bytes(bytes) => hasher.update(bytes),
             // Data that is still being appended is not included.
-            Self::File { path, length } => drop(io::copy(&mut File::open(path)?.take(*length), &mut hasher)?),
+            Self::File { path, length } => {
+                drop(io::copy(&mut File::open(path)?.take(*length), &mut hasher)?)
+            }
         }
         Ok(hasher.finish())
     }
@@ -56,7 +58,11 @@ impl Piece {
     fn head(&self, length: u64) -> SourcePart {
         match self {
             Self::Bytes(bytes) => SourcePart::Bytes(bytes[..length as usize].to_vec()),
-            Self::File { path, .. } => SourcePart::File { path: path.clone(), offset: 0, length },
+            Self::File { path, .. } => SourcePart::File {
+                path: path.clone(),
+                offset: 0,
+                length,
+            },
         }
     }
 }
@@ -97,12 +103,21 @@ impl PackedOutputs {
 impl RunOutputs {
     pub(crate) fn new(run: ChunkRun) -> Self {
         let (stdout, stderr) = Default::default();
-        Self { run, stdout, stderr, note: None, pack: None, failure: None, is_live: false }
+        Self {
+            run,
+            stdout,
+            stderr,
+            note: None,
+            pack: None,
+            failure: None,
+            is_live: false,
+        }
     }
 
     /// True if nothing needs to be uploaded.
     pub(crate) fn is_empty(&self) -> bool {
-        let has_streams = self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
+        let has_streams =
+            self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
         !has_streams && self.pack.is_none() && self.failure.is_none()
     }
 
@@ -117,10 +132,12 @@ impl RunOutputs {
 
     /// The files in the outbox that belong to these outputs.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
-        let streams = [&self.stdout, &self.stderr].into_iter().filter_map(|piece| match piece {
-            Piece::File { path, .. } if !self.is_live => Some(path.as_path()),
-            Piece::File { .. } | Piece::Bytes(_) => None,
-        });
+        let streams = [&self.stdout, &self.stderr]
+            .into_iter()
+            .filter_map(|piece| match piece {
+                Piece::File { path, .. } if !self.is_live => Some(path.as_path()),
+                Piece::File { .. } | Piece::Bytes(_) => None,
+            });
         streams.chain(self.pack.as_deref())
     }
 
@@ -128,8 +145,11 @@ impl RunOutputs {
     pub(crate) fn bundle(&self, output_size_max: u64) -> PackedOutputs {
         let size_max = output_size_max;
         let read = || {
-            let manifest =
-                self.pack.as_ref().map(|pack| PackManifest::read(&File::open(pack)?, size_max)).transpose()?;
+            let manifest = self
+                .pack
+                .as_ref()
+                .map(|pack| PackManifest::read(&File::open(pack)?, size_max))
+                .transpose()?;
             io::Result::Ok((manifest.unwrap_or_default(), self.stdout.hash()?))
         };
         match read() {
@@ -149,24 +169,57 @@ impl RunOutputs {
     }
 
     fn without_files(&self, why: String, size_max: u64) -> PackedOutputs {
-        self.assemble(PackManifest { notes: vec![why], is_incomplete: true, ..PackManifest::default() }, None, size_max)
+        self.assemble(
+            PackManifest {
+                notes: vec![why],
+                is_incomplete: true,
+                ..PackManifest::default()
+            },
+            None,
+            size_max,
+        )
     }
 
     /// Builds the bundle. `stdout` is the hash of standard output, or `None` if the index is left out.
-    fn assemble(&self, manifest: PackManifest, stdout: Option<Hash>, size_max: u64) -> PackedOutputs {
-        let PackManifest { files, error_length, notes, notes_omitted, is_incomplete } = manifest;
-        let mut notes: Vec<String> = self.note.iter().chain(&self.failure).cloned().chain(notes).collect();
+    fn assemble(
+        &self,
+        manifest: PackManifest,
+        stdout: Option<Hash>,
+        size_max: u64,
+    ) -> PackedOutputs {
+        let PackManifest {
+            files,
+            error_length,
+            notes,
+            notes_omitted,
+            is_incomplete,
+        } = manifest;
+        let mut notes: Vec<String> = self
+            .note
+            .iter()
+            .chain(&self.failure)
+            .cloned()
+            .chain(notes)
+            .collect();
         if notes_omitted > 0 {
-            notes.push(format!("{notes_omitted} more notes like these are left out"));
+            notes.push(format!(
+                "{notes_omitted} more notes like these are left out"
+            ));
         }
         let mut is_refused = is_incomplete || self.failure.is_some();
         let (stdout_length, stderr_length) = (self.stdout.length(), self.stderr.length());
         // Each stream may use half of the space, and more only if the other does not need its half.
         let stdout_kept = stdout_length.min(size_max - stderr_length.min(size_max / 2));
         let stderr_kept = stderr_length.min(size_max - stdout_kept);
-        for (stream, kept, length) in [("output", stdout_kept, stdout_length), ("error", stderr_kept, stderr_length)] {
+        for (stream, kept, length) in [
+            ("output", stdout_kept, stdout_length),
+            ("error", stderr_kept, stderr_length),
+        ] {
             if kept < length {
-                notes.push(format!("standard {stream} is truncated: {} bytes are lost", length - kept));
+                notes.push(format!(
+                    "standard {stream} is truncated: {} bytes are lost",
+                    length - kept
+                ));
                 is_refused = true;
             }
         }
@@ -174,20 +227,36 @@ impl RunOutputs {
         let stderr_length = stderr_kept + error_length + notes.len() as u64;
         let packed = |offset, length| {
             let path = self.pack.clone().filter(|_| length > 0)?;
-            Some(SourcePart::File { path, offset, length })
+            Some(SourcePart::File {
+                path,
+                offset,
+                length,
+            })
         };
         let mut parts = vec![self.stdout.head(stdout_kept), self.stderr.head(stderr_kept)];
         // The contents of `$ZG_ERROR_FILE` follow standard error.
         parts.extend(packed(0, error_length));
         parts.push(SourcePart::Bytes(notes.into_bytes()));
-        parts.extend(files.iter().filter_map(|PackedFile { entry, offset }| packed(*offset, entry.stored_length())));
+        parts.extend(
+            files
+                .iter()
+                .filter_map(|PackedFile { entry, offset }| packed(*offset, entry.stored_length())),
+        );
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
         let outputs_length = outputs.iter().map(OutputEntry::stored_length).sum();
         let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
         let index = OutputIndex { outputs, stdout };
         let is_compared = is_needed && self.run.job.additions.copy.is_some();
-        let digest = if is_compared { content::hash_bytes(&index.comparable()) } else { Hash::NIL };
-        let index = if is_needed { index.encode() } else { Vec::new() };
+        let digest = if is_compared {
+            content::hash_bytes(&index.comparable())
+        } else {
+            Hash::NIL
+        };
+        let index = if is_needed {
+            index.encode()
+        } else {
+            Vec::new()
+        };
         let bundle = Bundle {
             file: FileId::NIL,
             file_index: 0,
@@ -199,7 +268,11 @@ impl RunOutputs {
             digest,
         };
         parts.insert(0, SourcePart::Bytes(index));
-        PackedOutputs { parts, bundle, is_refused }
+        PackedOutputs {
+            parts,
+            bundle,
+            is_refused,
+        }
     }
 }
 
@@ -217,7 +290,10 @@ mod tests {
 
     fn run_outputs() -> RunOutputs {
         let job = Arc::new(JobDetails::of_spec(JobId([1; 16]), 1, JobSpec::default()));
-        RunOutputs { stdout: Piece::Bytes(b"out".to_vec()), ..RunOutputs::new(ChunkRun::new(1, job, 0, 1)) }
+        RunOutputs {
+            stdout: Piece::Bytes(b"out".to_vec()),
+            ..RunOutputs::new(ChunkRun::new(1, job, 0, 1))
+        }
     }
 
     /// Returns the bundle's bytes after its index, and whether the chunk fails.
@@ -226,7 +302,9 @@ mod tests {
         let (start, length) = (packed.bundle.index_length, packed.length());
         let mut source = Source::new(packed.parts);
         assert_eq!(source.length(), length);
-        let bytes = source.read(start, (length - start) as usize).expect("readable");
+        let bytes = source
+            .read(start, (length - start) as usize)
+            .expect("readable");
         (String::from_utf8(bytes).expect("text"), packed.is_refused)
     }
 
@@ -235,13 +313,28 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let spool = dir.path().join("spool");
         fs::write(&spool, "out0123456789").expect("written");
-        let (stdout, stderr) = (Piece::File { path: spool, length: 13 }, Piece::Bytes(b"err".to_vec()));
-        let outputs = RunOutputs { stdout, stderr, ..run_outputs() };
+        let (stdout, stderr) = (
+            Piece::File {
+                path: spool,
+                length: 13,
+            },
+            Piece::Bytes(b"err".to_vec()),
+        );
+        let outputs = RunOutputs {
+            stdout,
+            stderr,
+            ..run_outputs()
+        };
         assert_eq!(bundled(&outputs, 16), ("out0123456789err".into(), false));
-        assert_eq!(bundled(&outputs, 8), ("out01errzg: standard output is truncated: 8 bytes are lost\n".into(), true));
+        assert_eq!(
+            bundled(&outputs, 8),
+            (
+                "out01errzg: standard output is truncated: 8 bytes are lost\n".into(),
+                true
+            )
+        );
         // Both streams are too long and get half each.
-        let notes =
-            "zg: standard output is truncated: 11 bytes are lost\nzg: standard error is truncated: 1 bytes are lost\n";
+        let notes = "zg: standard output is truncated: 11 bytes are lost\nzg: standard error is truncated: 1 bytes are lost\n";
         assert_eq!(bundled(&outputs, 4), (format!("ouer{notes}"), true));
     }
 
@@ -250,10 +343,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let pack = dir.path().join("pack");
         fs::write(&pack, "the packer was killed here").expect("written");
-        let outputs = RunOutputs { pack: Some(pack), ..run_outputs() };
+        let outputs = RunOutputs {
+            pack: Some(pack),
+            ..run_outputs()
+        };
         assert_eq!(
             bundled(&outputs, 1_000),
-            ("outzg: cannot read the outputs: their list is incomplete\n".into(), true)
+            (
+                "outzg: cannot read the outputs: their list is incomplete\n".into(),
+                true
+            )
         );
     }
 }

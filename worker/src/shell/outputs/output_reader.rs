@@ -48,24 +48,54 @@ impl OutputReader {
     pub(crate) fn start(node: NodeId, bell: &Bell) -> io::Result<Self> {
         let (requests, waiting) = channel::to_helper::<ReadRequest>(REQUESTS_MAX);
         let (done, read) = channel::to_owner(REQUESTS_MAX, bell);
-        thread::Builder::new().name("reader".into()).spawn(move || {
-            for ReadRequest { to, slot, run, path, offset, length, answer } in waiting {
-                let empty = empty(&answer, node);
-                let frame = match read_at(&path, offset, length) {
-                    Ok((written, bytes)) => OutputRead { length: written, ..answer }.frame(node, &bytes),
-                    // The file appears with the first output.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => answer.frame(node, b""),
-                    Err(error) => {
-                        tracing::warn!(slot, run, %error, "cannot read the output of a run");
-                        empty.clone()
+        thread::Builder::new()
+            .name("reader".into())
+            .spawn(move || {
+                for ReadRequest {
+                    to,
+                    slot,
+                    run,
+                    path,
+                    offset,
+                    length,
+                    answer,
+                } in waiting
+                {
+                    let empty = empty(&answer, node);
+                    let frame = match read_at(&path, offset, length) {
+                        Ok((written, bytes)) => OutputRead {
+                            length: written,
+                            ..answer
+                        }
+                        .frame(node, &bytes),
+                        // The file appears with the first output.
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                            answer.frame(node, b"")
+                        }
+                        Err(error) => {
+                            tracing::warn!(slot, run, %error, "cannot read the output of a run");
+                            empty.clone()
+                        }
+                    };
+                    if done
+                        .send(ReadResponse {
+                            to,
+                            slot,
+                            run,
+                            frame,
+                            empty,
+                        })
+                        .is_err()
+                    {
+                        return;
                     }
-                };
-                if done.send(ReadResponse { to, slot, run, frame, empty }).is_err() {
-                    return;
                 }
-            }
-        })?;
-        Ok(Self { node, requests, read })
+            })?;
+        Ok(Self {
+            node,
+            requests,
+            read,
+        })
     }
 
     pub(crate) fn request(&self, requests: ReadRequest) {
@@ -85,7 +115,11 @@ impl OutputReader {
 }
 
 fn empty(answer: &OutputRead, node: NodeId) -> Vec<u8> {
-    OutputRead { request: answer.request, ..OutputRead::DEFAULT }.frame(node, b"")
+    OutputRead {
+        request: answer.request,
+        ..OutputRead::DEFAULT
+    }
+    .frame(node, b"")
 }
 
 /// Returns the length of a spool file and its bytes from `offset` on. A program may replace the file: anything but a
@@ -94,7 +128,11 @@ fn read_at(path: &Path, offset: u64, length: u32) -> io::Result<(u64, Vec<u8>)> 
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).custom_flags(flags).open(path)?;
     let metadata = file.metadata()?;
-    let written = if metadata.is_file() { metadata.len() } else { 0 };
+    let written = if metadata.is_file() {
+        metadata.len()
+    } else {
+        0
+    };
     let mut bytes = vec![0; written.saturating_sub(offset).min(length.into()) as usize];
     let mut read = 0;
     while read < bytes.len() {
@@ -118,11 +156,20 @@ mod tests {
         let path = dir.path().join("stdout");
         std::fs::write(&path, "0123456789").expect("written");
         let read = |offset, length| read_at(&path, offset, length).expect("readable");
-        assert_eq!((read(0, 4), read(4, 100)), ((10, b"0123".to_vec()), (10, b"456789".to_vec())));
-        assert_eq!([10, 11, u64::MAX].map(|offset| read(offset, 4)), [(); 3].map(|()| (10, vec![])));
+        assert_eq!(
+            (read(0, 4), read(4, 100)),
+            ((10, b"0123".to_vec()), (10, b"456789".to_vec()))
+        );
+        assert_eq!(
+            [10, 11, u64::MAX].map(|offset| read(offset, 4)),
+            [(); 3].map(|()| (10, vec![]))
+        );
         let link = dir.path().join("link");
         std::os::unix::fs::symlink("/etc/passwd", &link).expect("created");
         read_at(&link, 0, 4).expect_err("a link is not followed");
-        assert_eq!(read_at(Path::new("/dev/zero"), 0, 4).expect("it opens"), (0, vec![]));
+        assert_eq!(
+            read_at(Path::new("/dev/zero"), 0, 4).expect("it opens"),
+            (0, vec![])
+        );
     }
 }

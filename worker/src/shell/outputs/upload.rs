@@ -85,7 +85,11 @@ impl OutboxDisk {
     fn may_occupy_space(&self, nodes: &[HolderAddress]) -> bool {
         let device = |path: &str| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let own = fs::metadata(&self.root).map(|metadata| metadata.dev()).ok();
-        let is_shared = |node: &HolderAddress| node.endpoint.strip_prefix("ipc://").is_some_and(|it| device(it) == own);
+        let is_shared = |node: &HolderAddress| {
+            node.endpoint
+                .strip_prefix("ipc://")
+                .is_some_and(|it| device(it) == own)
+        };
         free_bytes(&self.root) < self.free_bytes_min || nodes.iter().any(is_shared)
     }
 }
@@ -100,28 +104,44 @@ impl Uploader {
         done: Outbox<Uploaded>,
     ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
         let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
-        thread::Builder::new().name("uploader".into()).spawn(move || {
-            let connections = Connections::new(ourselves, storage);
-            let (slow, postponed) = (BTreeMap::new(), Vec::new());
-            let (clock, retry_at) = (Clock::new(), Instant::default());
-            let mut uploader =
-                Self { connections, output_size_max, disk, cache, clock, slow, postponed, retry_at, done };
-            while let Ok(first) = uploader.next_outputs(&waiting) {
-                let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
-                for outputs in first.into_iter().chain(waiting.try_iter().take(ORDERS_MAX)) {
-                    jobs.entry(outputs.run.job.id).or_default().push(outputs);
+        thread::Builder::new()
+            .name("uploader".into())
+            .spawn(move || {
+                let connections = Connections::new(ourselves, storage);
+                let (slow, postponed) = (BTreeMap::new(), Vec::new());
+                let (clock, retry_at) = (Clock::new(), Instant::default());
+                let mut uploader = Self {
+                    connections,
+                    output_size_max,
+                    disk,
+                    cache,
+                    clock,
+                    slow,
+                    postponed,
+                    retry_at,
+                    done,
+                };
+                while let Ok(first) = uploader.next_outputs(&waiting) {
+                    let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
+                    for outputs in first.into_iter().chain(waiting.try_iter().take(ORDERS_MAX)) {
+                        jobs.entry(outputs.run.job.id).or_default().push(outputs);
+                    }
+                    let stored = jobs
+                        .into_values()
+                        .try_for_each(|of_job| uploader.store(&of_job));
+                    if stored.and_then(|()| uploader.retry()).is_err() {
+                        return;
+                    }
                 }
-                let stored = jobs.into_values().try_for_each(|of_job| uploader.store(&of_job));
-                if stored.and_then(|()| uploader.retry()).is_err() {
-                    return;
-                }
-            }
-        })?;
+            })?;
         Ok(orders)
     }
 
     /// Waits for outputs, or until the next retry is due. An error means that the worker is stopping.
-    fn next_outputs(&self, waiting: &channel::Receiver<Arc<RunOutputs>>) -> Result<Option<Arc<RunOutputs>>, ()> {
+    fn next_outputs(
+        &self,
+        waiting: &channel::Receiver<Arc<RunOutputs>>,
+    ) -> Result<Option<Arc<RunOutputs>>, ()> {
         if self.postponed.is_empty() {
             return waiting.recv().map(Some).map_err(drop);
         }
@@ -149,7 +169,8 @@ impl Uploader {
     /// Uploads outputs of one job, in as few files as the size limit allows. An error means that the worker is
     /// stopping.
     fn store(&mut self, of_job: &[Arc<RunOutputs>]) -> Result<(), ()> {
-        let (live, ended): (Vec<_>, Vec<_>) = of_job.iter().cloned().partition(|outputs| outputs.is_live);
+        let (live, ended): (Vec<_>, Vec<_>) =
+            of_job.iter().cloned().partition(|outputs| outputs.is_live);
         live.iter().try_for_each(|outputs| self.save(outputs))?;
         let mut rest = &ended[..];
         while !rest.is_empty() {
@@ -174,7 +195,14 @@ impl Uploader {
         let uploaded = self.upload_file(file);
         let uploaded = uploaded.unwrap_or_else(|error| {
             tracing::warn!(run, %error, "cannot save the outputs of a running program");
-            Uploaded { file: None, parcels: vec![Parcel { run, bundle: None, is_refused: false }] }
+            Uploaded {
+                file: None,
+                parcels: vec![Parcel {
+                    run,
+                    bundle: None,
+                    is_refused: false,
+                }],
+            }
         });
         self.done.send(uploaded).map_err(drop)
     }
@@ -184,7 +212,9 @@ impl Uploader {
             Ok(uploaded) => self.done.send(uploaded).map_err(drop),
             // One of the outputs is unreadable, still changing, or too large for the free space. Upload each
             // separately, so that the others succeed.
-            Err(_) => together.iter().try_for_each(|outputs| self.store_one(outputs.clone(), 0)),
+            Err(_) => together
+                .iter()
+                .try_for_each(|outputs| self.store_one(outputs.clone(), 0)),
         }
     }
 
@@ -223,29 +253,53 @@ impl Uploader {
         file.add_packed(run, rest);
         self.upload_file(file).unwrap_or_else(|error| {
             tracing::error!(run, %error, "cannot upload standard output and error either");
-            Uploaded { file: None, parcels: vec![Parcel { run, bundle: None, is_refused: true }] }
+            Uploaded {
+                file: None,
+                parcels: vec![Parcel {
+                    run,
+                    bundle: None,
+                    is_refused: true,
+                }],
+            }
         })
     }
 
     fn upload_file(&mut self, file: ResultFile) -> Result<Uploaded, PutError> {
-        let ResultFile { parts, mut parcels, length, is_save } = file;
+        let ResultFile {
+            parts,
+            mut parcels,
+            length,
+            is_save,
+        } = file;
         if length == 0 {
-            return Ok(Uploaded { file: None, parcels });
+            return Ok(Uploaded {
+                file: None,
+                parcels,
+            });
         }
         let mut source = Source::new(parts);
         let (stored, outline) = self.put(&mut source)?;
         // Jobs do not read the streams of others, and the next save replaces this one.
-        let has_files = parcels.iter().filter_map(|parcel| parcel.bundle).any(|bundle| bundle.outputs_length > 0);
+        let has_files = parcels
+            .iter()
+            .filter_map(|parcel| parcel.bundle)
+            .any(|bundle| bundle.outputs_length > 0);
         if has_files
             && !is_save
             && let Err(error) = self.cache.keep_upload(stored.file, &mut source, &outline)
         {
             tracing::debug!(file = %stored.file, %error, "cannot keep an uploaded file in the cache");
         }
-        for bundle in parcels.iter_mut().filter_map(|parcel| parcel.bundle.as_mut()) {
+        for bundle in parcels
+            .iter_mut()
+            .filter_map(|parcel| parcel.bundle.as_mut())
+        {
             bundle.file = stored.file;
         }
-        Ok(Uploaded { file: Some(stored), parcels })
+        Ok(Uploaded {
+            file: Some(stored),
+            parcels,
+        })
     }
 
     /// Tries until the source is stored. Fails only if the source cannot be read or keeps changing, or if all storage
@@ -259,12 +313,21 @@ impl Uploader {
             let mut why = "no storage node is known yet".to_owned();
             let mut full = None;
             let mut full_count = 0;
-            let timeout = if nodes.len() > 1 { TURN_TIMEOUT } else { PUT_TIMEOUT };
+            let timeout = if nodes.len() > 1 {
+                TURN_TIMEOUT
+            } else {
+                PUT_TIMEOUT
+            };
             let now = self.clock.now();
             self.slow.retain(|_, since| now.since(*since) < REST);
             // The hash determines the first node, which spreads load over the nodes.
             let mut order: Vec<usize> = rotated(hash, nodes.len()).collect();
-            order.sort_by_key(|at| (nodes[*at].is_drained, self.slow.contains_key(&nodes[*at].endpoint)));
+            order.sort_by_key(|at| {
+                (
+                    nodes[*at].is_drained,
+                    self.slow.contains_key(&nodes[*at].endpoint),
+                )
+            });
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
                     Ok(holder) => holder.put_hashed(source, hash, FileClass::Result, timeout),
@@ -277,7 +340,12 @@ impl Uploader {
                     Ok(stored) => return Ok((stored, outline)),
                     Err(error @ PutError::Local { .. }) => return Err(error),
                     // The spool file of a save has been reused by the next run. Upload its current content instead.
-                    Err(error @ PutError::Refused { code: ErrorCode::HashMismatch, .. }) => {
+                    Err(
+                        error @ PutError::Refused {
+                            code: ErrorCode::HashMismatch,
+                            ..
+                        },
+                    ) => {
                         changes += 1;
                         if changes > CHANGES_MAX {
                             return Err(error);
@@ -292,7 +360,8 @@ impl Uploader {
                     }
                     Err(error) => {
                         why = format!("{}: {error}", nodes[at].shown());
-                        self.slow.insert(nodes[at].endpoint.clone(), self.clock.now());
+                        self.slow
+                            .insert(nodes[at].endpoint.clone(), self.clock.now());
                     }
                 }
             }
@@ -306,7 +375,13 @@ impl Uploader {
 }
 
 fn is_full(error: &PutError) -> bool {
-    matches!(error, PutError::Refused { code: ErrorCode::DiskFull, .. })
+    matches!(
+        error,
+        PutError::Refused {
+            code: ErrorCode::DiskFull,
+            ..
+        }
+    )
 }
 
 /// Returns the positions `0..count`, rotated by the hash.
@@ -333,9 +408,16 @@ impl ResultFile {
 
     fn add_packed(&mut self, run: u64, packed: PackedOutputs) {
         let length = packed.length();
-        let bundle = (length > 0).then_some(Bundle { offset: self.length, ..packed.bundle });
+        let bundle = (length > 0).then_some(Bundle {
+            offset: self.length,
+            ..packed.bundle
+        });
         self.parts.extend(packed.parts);
         self.length += length;
-        self.parcels.push(Parcel { run, bundle, is_refused: packed.is_refused });
+        self.parcels.push(Parcel {
+            run,
+            bundle,
+            is_refused: packed.is_refused,
+        });
     }
 }

@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use image::cdi::ContainerEdits;
-use image::{BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine};
+use image::{
+    BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine,
+};
 use node::disk::free_bytes;
 use node::remove::remove_tree;
 use serde_json::Value;
@@ -27,13 +29,16 @@ use crate::shell::directory::Directory;
 use crate::shell::inputs::volumes::mount_point;
 use crate::shell::sweep::Sweeper;
 use crate::slot::{
-    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES, WORKER_EXECUTABLE, WORKER_NAME,
-    c_string,
+    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
+    WORKER_EXECUTABLE, WORKER_NAME, c_string,
 };
 use crate::supply::InputError;
 
 /// Limits of an unpacked image.
-const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 256 << 30, entries_max: 4_000_000 };
+const LIMITS: UnpackLimits = UnpackLimits {
+    bytes_max: 256 << 30,
+    entries_max: 4_000_000,
+};
 
 /// Directory of a slot that holds the container of its run.
 pub(crate) const CONTAINER: &str = "container";
@@ -47,8 +52,15 @@ const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 const RUNTIME: &str = "crun";
 /// Arguments for crun, which runs in the container's directory. Its control group support is disabled, because the slot
 /// already has a group.
-const RUNTIME_ARGUMENTS: [&CStr; 7] =
-    [c"crun", c"--cgroup-manager=disabled", c"--root=state", c"--log=log", c"run", c"--bundle=.", c"chunk"];
+const RUNTIME_ARGUMENTS: [&CStr; 7] = [
+    c"crun",
+    c"--cgroup-manager=disabled",
+    c"--root=state",
+    c"--log=log",
+    c"run",
+    c"--bundle=.",
+    c"chunk",
+];
 /// The runtime's state of a running container.
 const STATE: &str = "state/chunk";
 /// Exit code of the runtime if it could not start the program.
@@ -91,8 +103,17 @@ struct ImageEntry {
 }
 
 impl Images {
-    pub(crate) fn new(runtime: Result<ContainerRuntime, String>, directory: PathBuf, free_bytes_min: u64) -> Self {
-        Self { runtime, directory, free_bytes_min, entries: Mutex::default() }
+    pub(crate) fn new(
+        runtime: Result<ContainerRuntime, String>,
+        directory: PathBuf,
+        free_bytes_min: u64,
+    ) -> Self {
+        Self {
+            runtime,
+            directory,
+            free_bytes_min,
+            entries: Mutex::default(),
+        }
     }
 
     /// Unpacks the image unless it is already unpacked, and keeps it until the job is released.
@@ -120,7 +141,11 @@ impl Images {
             if let Err(why) = &image {
                 tracing::warn!(%file, why, "cannot use a container image");
             }
-            *unpacked = Some(Arc::new(UnpackedImage::new(self.runtime.clone(), self.path(file).join("rootfs"), image)));
+            *unpacked = Some(Arc::new(UnpackedImage::new(
+                self.runtime.clone(),
+                self.path(file).join("rootfs"),
+                image,
+            )));
         }
         Ok(())
     }
@@ -142,7 +167,9 @@ impl Images {
                 // Remove it in the background, because that takes time. If it fails, the worker removes the image at
                 // its next start.
                 thread::spawn(move || {
-                    engine.forget(&file).inspect_err(|why| tracing::warn!(why, "cannot remove an image"))
+                    engine
+                        .forget(&file)
+                        .inspect_err(|why| tracing::warn!(why, "cannot remove an image"))
                 });
             } else if !is_needed {
                 discard(&self.path(*file));
@@ -171,7 +198,10 @@ impl Images {
         remove_tree(&new).map_err(in_directory)?;
         // Use at most half of the free space: the other stager may be unpacking too, and programs write files.
         let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
-        let limits = UnpackLimits { bytes_max: LIMITS.bytes_max.min(room), ..LIMITS };
+        let limits = UnpackLimits {
+            bytes_max: LIMITS.bytes_max.min(room),
+            ..LIMITS
+        };
         let unpacked = match image::unpack(archive, &new, limits) {
             Ok(image) => {
                 if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
@@ -182,9 +212,11 @@ impl Images {
                 fs::rename(&new, &path).map_err(in_directory)?;
                 return Ok(Ok(image));
             }
-            Err(ImageError::TooLarge { what: "bytes", .. }) if room < LIMITS.bytes_max => Err(format!(
-                "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
-            )),
+            Err(ImageError::TooLarge { what: "bytes", .. }) if room < LIMITS.bytes_max => {
+                Err(format!(
+                    "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
+                ))
+            }
             Err(error) if error.is_of_machine() => Err(error.to_string()),
             Err(error) => Ok(Err(error.to_string())),
         };
@@ -194,15 +226,31 @@ impl Images {
 }
 
 impl UnpackedImage {
-    fn new(runtime: Result<ContainerRuntime, String>, root: PathBuf, image: Result<Image, String>) -> Self {
+    fn new(
+        runtime: Result<ContainerRuntime, String>,
+        root: PathBuf,
+        image: Result<Image, String>,
+    ) -> Self {
         let mut variables = Vec::new();
         if let Ok(image) = &image {
-            let given = image.environment.iter().filter_map(|variable| variable.split_once('='));
+            let given = image
+                .environment
+                .iter()
+                .filter_map(|variable| variable.split_once('='));
             // The image's own variables come last and override the defaults.
             let default = [("PATH", PATH_DEFAULT), ("HOME", &image.user.home)].into_iter();
-            variables.extend(default.chain(given).map(|(name, value)| (name.into(), value.into())));
+            variables.extend(
+                default
+                    .chain(given)
+                    .map(|(name, value)| (name.into(), value.into())),
+            );
         }
-        Self { runtime, root, image, variables }
+        Self {
+            runtime,
+            root,
+            image,
+            variables,
+        }
     }
 
     /// Creates a container for the program in the slot, and returns the command that runs it.
@@ -220,18 +268,36 @@ impl UnpackedImage {
     ) -> Result<StartProgram, String> {
         let spec = &run.job.spec;
         let runtime = self.runtime.as_ref().map_err(String::clone)?;
-        let image = self.image.as_ref().map_err(|why| format!("cannot use the image: {why}"))?;
+        let image = self
+            .image
+            .as_ref()
+            .map_err(|why| format!("cannot use the image: {why}"))?;
         // With inputs, crun starts with an overlay mounted here; see `slot::container`.
-        let zg =
-            if start.inputs.is_none() || self.has_engine() { slot.join("zg") } else { slot.join(CONTAINER).join("zg") };
+        let zg = if start.inputs.is_none() || self.has_engine() {
+            slot.join("zg")
+        } else {
+            slot.join(CONTAINER).join("zg")
+        };
         let mut mounts = vec![
-            BindMount { source: text(zg)?, path: SLOT.into(), is_writable: true },
-            BindMount { source: text(slot.join("zg/tmp"))?, path: "/tmp".into(), is_writable: true },
+            BindMount {
+                source: text(zg)?,
+                path: SLOT.into(),
+                is_writable: true,
+            },
+            BindMount {
+                source: text(slot.join("zg/tmp"))?,
+                path: "/tmp".into(),
+                is_writable: true,
+            },
         ];
         let mut show = |source: &Option<CString>, below: &str, path: &str| {
             if let Some(source) = source {
                 let source = format!("{}{below}", c_text(source)?);
-                mounts.push(BindMount { source, path: path.into(), is_writable: false });
+                mounts.push(BindMount {
+                    source,
+                    path: path.into(),
+                    is_writable: false,
+                });
             }
             Ok::<(), String>(())
         };
@@ -239,18 +305,35 @@ impl UnpackedImage {
         show(&start.program_directory, "", "/zg/bin")?;
         show(&start.previous, "", "/zg/prev")?;
         let mut volumes = Vec::new();
-        for (service, volume) in
-            run.job.additions.service.iter().flat_map(|service| service.volumes.iter().map(move |it| (service, it)))
+        for (service, volume) in run
+            .job
+            .additions
+            .service
+            .iter()
+            .flat_map(|service| service.volumes.iter().map(move |it| (service, it)))
         {
             let source = mount_point(directory, service, volume);
             let path = text(OsStr::from_bytes(&volume.path))?;
-            mounts.push(BindMount { source: text(&source)?, path, is_writable: true });
+            mounts.push(BindMount {
+                source: text(&source)?,
+                path,
+                is_writable: true,
+            });
             volumes.push(source);
         }
-        let texts = |strings: &[CString]| strings.iter().map(|string| c_text(string)).collect::<Result<Vec<_>, _>>();
+        let texts = |strings: &[CString]| {
+            strings
+                .iter()
+                .map(|string| c_text(string))
+                .collect::<Result<Vec<_>, _>>()
+        };
         let mut arguments = texts(&start.arguments)?;
         if start.program.is_empty() {
-            let own = if arguments.is_empty() { &image.command[..] } else { &[] };
+            let own = if arguments.is_empty() {
+                &image.command[..]
+            } else {
+                &[]
+            };
             arguments.splice(..0, image.entrypoint.iter().chain(own).cloned());
         } else {
             arguments.splice(..arguments.len().min(1), [c_text(&start.program)?]);
@@ -261,20 +344,43 @@ impl UnpackedImage {
         let working_directory = c_text(&start.directory)?;
         // The container runs as the user of the job's account. Only operators' containers run as the image says.
         let ids = start.user.clone().unwrap_or_else(|| {
-            let User { uid, gid, groups, .. } = image.user.clone();
-            Credentials { user: uid, group: gid, groups, is_of_cluster: false }
+            let User {
+                uid, gid, groups, ..
+            } = image.user.clone();
+            Credentials {
+                user: uid,
+                group: gid,
+                groups,
+                is_of_cluster: false,
+            }
         });
-        let user = User { uid: ids.user, gid: ids.group, groups: ids.groups.clone(), home: image.user.home.clone() };
+        let user = User {
+            uid: ids.user,
+            gid: ids.group,
+            groups: ids.groups.clone(),
+            home: image.user.home.clone(),
+        };
         if let Some(known) = &run.user {
-            let contents =
-                ids.added_to(image.user_files.each_ref().map(String::as_str), &String::from_utf8_lossy(&known.name));
+            let contents = ids.added_to(
+                image.user_files.each_ref().map(String::as_str),
+                &String::from_utf8_lossy(&known.name),
+            );
             for (path, content) in USER_FILES.into_iter().zip(contents) {
                 let source = slot.join(Path::new(path).file_name().expect("it has a name"));
-                write_for_all(&source, &content).map_err(|error| format!("{}: {error}", source.display()))?;
-                mounts.push(BindMount { source: text(source)?, path: path.into(), is_writable: false });
+                write_for_all(&source, &content)
+                    .map_err(|error| format!("{}: {error}", source.display()))?;
+                mounts.push(BindMount {
+                    source: text(source)?,
+                    path: path.into(),
+                    is_writable: false,
+                });
             }
         }
-        let start = StartProgram { user: Some(ids), is_runtime: true, ..start };
+        let start = StartProgram {
+            user: Some(ids),
+            is_runtime: true,
+            ..start
+        };
         let container = Container {
             name,
             arguments: &arguments,
@@ -287,12 +393,18 @@ impl UnpackedImage {
         let at = slot.join(CONTAINER);
         let in_directory = |error: io::Error| format!("{}: {error}", at.display());
         let own = OWN.iter().map(|name| slot.join(name));
-        own.chain(volumes).try_for_each(|path| give(&path, &user)).map_err(in_directory)?;
+        own.chain(volumes)
+            .try_for_each(|path| give(&path, &user))
+            .map_err(in_directory)?;
         let path = |path: &Path| c_string(path.as_os_str().as_bytes());
         match runtime {
             ContainerRuntime::Crun(program) => {
-                self.prepare(&at, &directory.mount_points(), &container.config(&at.join("root")))
-                    .map_err(in_directory)?;
+                self.prepare(
+                    &at,
+                    &directory.mount_points(),
+                    &container.config(&at.join("root")),
+                )
+                .map_err(in_directory)?;
                 Ok(StartProgram {
                     program: path(program)?,
                     arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
@@ -303,14 +415,20 @@ impl UnpackedImage {
                 })
             }
             ContainerRuntime::Docker(_)
-                if !spec.outputs.patterns.is_empty() && !Path::new(&working_directory).starts_with(SLOT) =>
+                if !spec.outputs.patterns.is_empty()
+                    && !Path::new(&working_directory).starts_with(SLOT) =>
             {
                 Err(format!(
                     "outputs in {working_directory} are lost with the Docker Engine of this worker: write them to $ZG_OUTPUT_DIR"
                 ))
             }
             ContainerRuntime::Docker(engine) => {
-                let file = self.root.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+                let file = self
+                    .root
+                    .parent()
+                    .and_then(Path::file_name)
+                    .unwrap_or_default()
+                    .to_string_lossy();
                 let has_input = spec.inputs.stdin.is_some();
                 let request = container.request(
                     &engine.image(&file),
@@ -319,13 +437,24 @@ impl UnpackedImage {
                     TASKS_MAX,
                     has_input,
                 );
-                remove_tree(&at).and_then(|()| fs::create_dir(&at)).map_err(in_directory)?;
+                remove_tree(&at)
+                    .and_then(|()| fs::create_dir(&at))
+                    .map_err(in_directory)?;
                 fs::write(at.join(SETTINGS), request).map_err(in_directory)?;
                 let name = engine.container(&slot_name(slot));
                 let command = |what: &str| {
                     let socket = engine.socket.as_os_str().as_bytes();
-                    let words = [WORKER_NAME.as_bytes(), b"container", what.as_bytes(), socket, name.as_bytes()];
-                    words.into_iter().map(c_string).collect::<Result<Vec<_>, _>>()
+                    let words = [
+                        WORKER_NAME.as_bytes(),
+                        b"container",
+                        what.as_bytes(),
+                        socket,
+                        name.as_bytes(),
+                    ];
+                    words
+                        .into_iter()
+                        .map(c_string)
+                        .collect::<Result<Vec<_>, _>>()
                 };
                 Ok(StartProgram {
                     program: c_string(WORKER_EXECUTABLE)?,
@@ -360,11 +489,23 @@ impl UnpackedImage {
                 beside(&at, &words, &variable, has_terminal)
                     .and_then(|settings| fs::write(&process, settings))
                     .map_err(|error| {
-                        format!("cannot write the settings of the command: {}: {error}", process.display())
+                        format!(
+                            "cannot write the settings of the command: {}: {error}",
+                            process.display()
+                        )
                     })?;
                 file = c_string(process.as_os_str().as_bytes())?;
                 let [name, manager, state, log, .., chunk] = RUNTIME_ARGUMENTS;
-                let own = vec![name, manager, state, log, c"exec", c"--process", &file, chunk];
+                let own = vec![
+                    name,
+                    manager,
+                    state,
+                    log,
+                    c"exec",
+                    c"--process",
+                    &file,
+                    chunk,
+                ];
                 words.clear();
                 (c_string(program.as_os_str().as_bytes())?, own, at)
             }
@@ -372,11 +513,18 @@ impl UnpackedImage {
                 host = c_string([b"unix://", engine.socket.as_os_str().as_bytes()].concat())?;
                 container = c_string(engine.container(&slot_name(slot)))?;
                 let streams = if has_terminal { c"-it" } else { c"-i" };
-                let own = vec![c"docker", c"--host", &host, c"exec", streams, c"--env", &variable, &container];
+                let own = vec![
+                    c"docker", c"--host", &host, c"exec", streams, c"--env", &variable, &container,
+                ];
                 (c"docker".into(), own, slot.to_owned())
             }
         };
-        let variables = [c"PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin", c"HOME=/"].map(CString::from).into();
+        let variables = [
+            c"PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
+            c"HOME=/",
+        ]
+        .map(CString::from)
+        .into();
         let directory = c_string(directory.as_os_str().as_bytes())?;
         Ok(StartProgram {
             program,
@@ -412,7 +560,9 @@ impl UnpackedImage {
     /// Removes the slot's container from the Docker Engine, where it may still run after the slot process has died.
     pub(crate) fn remove_container(&self, slot: &Path) -> Result<(), String> {
         match &self.runtime {
-            Ok(ContainerRuntime::Docker(engine)) => engine::remove(&engine.socket, &engine.container(&slot_name(slot))),
+            Ok(ContainerRuntime::Docker(engine)) => {
+                engine::remove(&engine.socket, &engine.container(&slot_name(slot)))
+            }
             Ok(ContainerRuntime::Crun(_)) | Err(_) => Ok(()),
         }
     }
@@ -421,7 +571,8 @@ impl UnpackedImage {
     fn prepare(&self, at: &Path, points: &Path, settings: &[u8]) -> io::Result<()> {
         let leads = |name, to: &Path| fs::read_link(at.join(name)).is_ok_and(|it| it == to);
         // An existing settings file means that an earlier start of this run failed and is being retried.
-        let is_made = leads("lower", &self.root) && leads("points", points) && !at.join(SETTINGS).exists();
+        let is_made =
+            leads("lower", &self.root) && leads("points", points) && !at.join(SETTINGS).exists();
         if !is_made {
             remove_tree(at)?;
             for name in ["", "upper", "work", "root", "zg"] {
@@ -436,7 +587,12 @@ impl UnpackedImage {
 
 /// Returns crun's settings for an additional process in the container at `at`. They are copied from the main program,
 /// with `words` as the arguments and one more environment variable.
-fn beside(at: &Path, words: &[CString], variable: &CStr, has_terminal: bool) -> io::Result<Vec<u8>> {
+fn beside(
+    at: &Path,
+    words: &[CString],
+    variable: &CStr,
+    has_terminal: bool,
+) -> io::Result<Vec<u8>> {
     let mut settings: Value = serde_json::from_slice(&fs::read(at.join(SETTINGS))?)?;
     let mut process = settings["process"].take();
     process["args"] = words.iter().map(|word| word.to_string_lossy()).collect();
@@ -449,7 +605,10 @@ fn beside(at: &Path, words: &[CString], variable: &CStr, has_terminal: bool) -> 
 
 /// Returns the slot's number as text, for naming its container in the Docker Engine.
 fn slot_name(slot: &Path) -> String {
-    slot.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    slot.file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Writes a file that everybody may read, unless it has this content already.
@@ -477,7 +636,11 @@ pub(crate) fn clean(slot: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
     if !at.exists() {
         return Ok(());
     }
-    if reset(&at).is_ok() { Ok(()) } else { sweeper.discard(&at) }
+    if reset(&at).is_ok() {
+        Ok(())
+    } else {
+        sweeper.discard(&at)
+    }
 }
 
 /// Resets an unchanged container directory. Creating directories costs more than everything else that a worker does
@@ -506,13 +669,20 @@ impl ContainerRuntime {
             return Err("this worker runs no containers: it must run as root".into());
         }
         if let Some(socket) = docker_socket {
-            let engine = Engine { socket: socket.to_owned(), owner: format!("ziggurat-{node}") };
+            let engine = Engine {
+                socket: socket.to_owned(),
+                owner: format!("ziggurat-{node}"),
+            };
             // A killed worker may have left containers.
-            engine.sweep().map_err(|why| format!("this worker runs no containers: {why}"))?;
+            engine
+                .sweep()
+                .map_err(|why| format!("this worker runs no containers: {why}"))?;
             return Ok(Self::Docker(engine));
         }
         let search = std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
-        let found = std::env::split_paths(&search).map(|directory| directory.join(RUNTIME)).find(|path| path.is_file());
+        let found = std::env::split_paths(&search)
+            .map(|directory| directory.join(RUNTIME))
+            .find(|path| path.is_file());
         let program = found.ok_or_else(|| {
             format!("this worker runs no containers: install the package {RUNTIME} and restart the worker")
         })?;
@@ -530,10 +700,12 @@ impl ContainerRuntime {
 /// Converts to UTF-8, which the runtime's settings require.
 fn text(string: impl AsRef<OsStr>) -> Result<String, String> {
     let string = string.as_ref();
-    string
-        .to_str()
-        .map(str::to_owned)
-        .ok_or_else(|| format!("'{}' is not UTF-8, which containers require", string.display()))
+    string.to_str().map(str::to_owned).ok_or_else(|| {
+        format!(
+            "'{}' is not UTF-8, which containers require",
+            string.display()
+        )
+    })
 }
 
 fn c_text(string: &CStr) -> Result<String, String> {
@@ -543,27 +715,44 @@ fn c_text(string: &CStr) -> Result<String, String> {
 /// Determines how a container's program ended from the runtime's exit code. A program killed by a signal has exit
 /// code 128 plus the signal number, as with Docker: the runtime does not distinguish it from a program that exits
 /// with that code.
-pub(crate) fn program_end(slot: &Path, code: u8, used: Option<&engine::ContainerUsage>) -> Result<RunEnd, StartError> {
+pub(crate) fn program_end(
+    slot: &Path,
+    code: u8,
+    used: Option<&engine::ContainerUsage>,
+) -> Result<RunEnd, StartError> {
     let is_engine_away = i32::from(code) == engine::AWAY;
     if is_engine_away || i32::from(code) == NOT_STARTED {
         let log = fs::read_to_string(slot.join(CONTAINER).join(LOG)).unwrap_or_default();
         if !log.trim().is_empty() {
-            let is_missing =
-                ["No such file or directory", "no such file", "not found"].iter().any(|it| log.contains(it));
+            let is_missing = ["No such file or directory", "no such file", "not found"]
+                .iter()
+                .any(|it| log.contains(it));
             return Err(StartError {
-                exit_code: if is_missing && !is_engine_away { 127 } else { 126 },
+                exit_code: if is_missing && !is_engine_away {
+                    127
+                } else {
+                    126
+                },
                 errno: if is_engine_away { ENGINE_AWAY } else { 0 },
                 message: format!("cannot run the container: {}", log.trim()),
             });
         }
     }
     let is_out_of_memory = used.is_some_and(|used| used.is_out_of_memory);
-    Ok(if is_out_of_memory { RunEnd::OutOfMemory } else { RunEnd::Code(code) })
+    Ok(if is_out_of_memory {
+        RunEnd::OutOfMemory
+    } else {
+        RunEnd::Code(code)
+    })
 }
 
 /// Deletes the settings of the slot's container, which contain its variables.
 pub(crate) fn remove_settings(slot: &Path) {
-    let files = fs::read_dir(slot.join(CONTAINER)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = fs::read_dir(slot.join(CONTAINER))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     for path in files.filter(|path| path.extension().is_some_and(|end| end == "json")) {
         if let Err(error) = fs::remove_file(&path) {
             tracing::warn!(path = %path.display(), %error, "cannot delete the settings of a container");
@@ -588,9 +777,20 @@ mod tests {
         let runtime = ContainerRuntime::Crun("crun".into());
         let images = Images::new(Ok(runtime), dir.path().to_owned(), 0);
         let (file, jobs) = (FileId([1; 16]), [JobId([1; 16]), JobId([2; 16])]);
-        images.fetch(jobs[0], file, || Ok(File::open(&archive).expect("it exists"))).expect("this machine can read it");
-        images.fetch(jobs[1], file, || panic!("it is read again")).expect("known");
-        let why = images.at(file).expect("known").image.clone().expect_err("it is unusable");
+        images
+            .fetch(jobs[0], file, || {
+                Ok(File::open(&archive).expect("it exists"))
+            })
+            .expect("this machine can read it");
+        images
+            .fetch(jobs[1], file, || panic!("it is read again"))
+            .expect("known");
+        let why = images
+            .at(file)
+            .expect("known")
+            .image
+            .clone()
+            .expect_err("it is unusable");
         assert!(why.contains("docker save"), "{why}");
 
         let released = |job| {
@@ -608,13 +808,33 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let images = Images::new(Err("no crun".into()), dir.path().to_owned(), 0);
         let file = FileId([1; 16]);
-        images.fetch(JobId([1; 16]), file, || panic!("no runtime needs it")).expect("this is not an error");
-        let start = StartProgram { arguments: vec![c"true".into()], ..StartProgram::default() };
+        images
+            .fetch(JobId([1; 16]), file, || panic!("no runtime needs it"))
+            .expect("this is not an error");
+        let start = StartProgram {
+            arguments: vec![c"true".into()],
+            ..StartProgram::default()
+        };
         let unpacked = images.at(file).expect("known");
         let directory = Directory::open(dir.path()).expect("we own it");
-        let run =
-            ChunkRun::new(1, Arc::new(crate::core::JobDetails::of_spec(JobId([1; 16]), 1, Default::default())), 0, 1);
-        let contained = unpacked.contain(start, &run, "1.0.1", dir.path(), &directory, &ContainerEdits::default());
+        let run = ChunkRun::new(
+            1,
+            Arc::new(crate::core::JobDetails::of_spec(
+                JobId([1; 16]),
+                1,
+                Default::default(),
+            )),
+            0,
+            1,
+        );
+        let contained = unpacked.contain(
+            start,
+            &run,
+            "1.0.1",
+            dir.path(),
+            &directory,
+            &ContainerEdits::default(),
+        );
         assert_eq!(contained.expect_err("nothing runs it"), "no crun");
     }
 
@@ -625,9 +845,19 @@ mod tests {
         assert_eq!(ended(1), Ok(RunEnd::Code(1)));
         assert_eq!(ended(139), Ok(RunEnd::Code(139)));
         fs::create_dir(slot.path().join(CONTAINER)).expect("created");
-        fs::write(slot.path().join(CONTAINER).join(LOG), "x: No such file or directory\n").expect("written");
-        assert_eq!(ended(1).map_err(|error| (error.exit_code, error.errno)), Err((127, 0)));
-        assert_eq!(ended(engine::AWAY as u8).map_err(|error| (error.exit_code, error.errno)), Err((126, ENGINE_AWAY)));
+        fs::write(
+            slot.path().join(CONTAINER).join(LOG),
+            "x: No such file or directory\n",
+        )
+        .expect("written");
+        assert_eq!(
+            ended(1).map_err(|error| (error.exit_code, error.errno)),
+            Err((127, 0))
+        );
+        assert_eq!(
+            ended(engine::AWAY as u8).map_err(|error| (error.exit_code, error.errno)),
+            Err((126, ENGINE_AWAY))
+        );
         assert_eq!(ended(3), Ok(RunEnd::Code(3)));
     }
 }

@@ -14,7 +14,12 @@ use crate::config::Config;
 
 pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 /// The files of the driver that every program with a GPU needs.
-const CONTROL_DEVICES: [&str; 4] = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset"];
+const CONTROL_DEVICES: [&str; 4] = [
+    "nvidiactl",
+    "nvidia-uvm",
+    "nvidia-uvm-tools",
+    "nvidia-modeset",
+];
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Gpu {
@@ -43,9 +48,14 @@ impl Gpus {
     /// `CUDA_VISIBLE_DEVICES` lists.
     pub(crate) fn find(config: &Config) -> Result<Self, String> {
         let all = match &config.gpus {
-            Some(listed) => {
-                listed.iter().map(|gpu| Gpu { uuid: gpu.uuid.clone(), minor: gpu.minor, ..Gpu::default() }).collect()
-            }
+            Some(listed) => listed
+                .iter()
+                .map(|gpu| Gpu {
+                    uuid: gpu.uuid.clone(),
+                    minor: gpu.minor,
+                    ..Gpu::default()
+                })
+                .collect(),
             None => ask_driver().unwrap_or_else(|why| {
                 tracing::warn!(why, "nvidia-smi has failed: this worker offers no GPUs");
                 Vec::new()
@@ -55,8 +65,17 @@ impl Gpus {
             Ok(visible) if !all.is_empty() => select(&all, &visible)?,
             Ok(_) | Err(_) => (0..all.len()).collect(),
         };
-        let files = std::fs::read_dir(&config.gpu_device_dir).into_iter().flatten().flatten();
-        let present = files.filter_map(|file| file.file_name().to_str()?.strip_prefix("nvidia")?.parse().ok());
+        let files = std::fs::read_dir(&config.gpu_device_dir)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let present = files.filter_map(|file| {
+            file.file_name()
+                .to_str()?
+                .strip_prefix("nvidia")?
+                .parse()
+                .ok()
+        });
         let minors = present.chain(all.iter().map(|gpu| gpu.minor)).collect();
         Ok(Self {
             all,
@@ -75,12 +94,18 @@ impl Gpus {
     pub(crate) fn model(&self) -> Option<String> {
         let model = &self.all[*self.offered.first()?].model;
         let mut words = model.split(|character: char| !character.is_ascii_alphanumeric());
-        let word = words.find(|word| word.contains(|character: char| character.is_ascii_digit()))?;
-        self.offered.iter().all(|index| self.all[*index].model == *model).then(|| word.to_ascii_lowercase())
+        let word =
+            words.find(|word| word.contains(|character: char| character.is_ascii_digit()))?;
+        self.offered
+            .iter()
+            .all(|index| self.all[*index].model == *model)
+            .then(|| word.to_ascii_lowercase())
     }
 
     fn own<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = &'a Gpu> {
-        positions.iter().map(|position| &self.all[self.offered[*position as usize]])
+        positions
+            .iter()
+            .map(|position| &self.all[self.offered[*position as usize]])
     }
 
     fn file_of(&self, minor: u32) -> PathBuf {
@@ -95,9 +120,16 @@ impl Gpus {
 
     /// The device files that a run with these GPUs must not open.
     pub(crate) fn denied_to<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = PathBuf> {
-        let others = self.minors.iter().filter(|minor| !self.own(positions).any(|own| own.minor == **minor));
-        let control = CONTROL_DEVICES.iter().filter(|_| positions.is_empty() && !self.minors.is_empty());
-        others.map(|minor| self.file_of(*minor)).chain(control.map(|name| self.directory.join(name)))
+        let others = self
+            .minors
+            .iter()
+            .filter(|minor| !self.own(positions).any(|own| own.minor == **minor));
+        let control = CONTROL_DEVICES
+            .iter()
+            .filter(|_| positions.is_empty() && !self.minors.is_empty());
+        others
+            .map(|minor| self.file_of(*minor))
+            .chain(control.map(|name| self.directory.join(name)))
     }
 
     /// What a container needs to use these GPUs. The CDI files are read each time, because a new driver changes them.
@@ -105,12 +137,18 @@ impl Gpus {
         if positions.is_empty() {
             return Ok(ContainerEdits::default());
         }
-        let files: Vec<PathBuf> = self.own(positions).map(|gpu| self.file_of(gpu.minor)).collect();
+        let files: Vec<PathBuf> = self
+            .own(positions)
+            .map(|gpu| self.file_of(gpu.minor))
+            .collect();
         let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
         let specs = DeviceSpecs::read(&self.cdi_directories);
         specs.edits_for(&files).map_err(|missing| {
             let remedy = "run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
-            let missing = format!("no CDI file of this worker describes {}: {remedy}", missing.display());
+            let missing = format!(
+                "no CDI file of this worker describes {}: {remedy}",
+                missing.display()
+            );
             [&[missing], &specs.errors[..]].concat().join("; ")
         })
     }
@@ -119,13 +157,21 @@ impl Gpus {
 /// Lists the GPUs that `nvidia-smi` reports; none if it is not installed.
 fn ask_driver() -> Result<Vec<Gpu>, String> {
     // `--query-gpu` has no field for the minor number.
-    let output = match Command::new("nvidia-smi").arg("-q").stdin(Stdio::null()).output() {
+    let output = match Command::new("nvidia-smi")
+        .arg("-q")
+        .stdin(Stdio::null())
+        .output()
+    {
         Ok(output) => output,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error.to_string()),
     };
     let text = String::from_utf8_lossy(&output.stdout);
-    if output.status.success() { parse_report(&text) } else { Err(format!("{}: {}", output.status, text.trim())) }
+    if output.status.success() {
+        parse_report(&text)
+    } else {
+        Err(format!("{}: {}", output.status, text.trim()))
+    }
 }
 
 /// Reads the output of `nvidia-smi -q`, which has an unindented line `GPU <bus id>` before each device.
@@ -134,10 +180,16 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
     let read = |section: &str| {
         let field = |name: &str| {
             let mut pairs = section.lines().filter_map(|line| line.split_once(':'));
-            pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().to_owned())
+            pairs
+                .find(|(key, _)| key.trim() == name)
+                .map(|(_, value)| value.trim().to_owned())
         };
         let minor = field("Minor Number")?.parse().ok()?;
-        Some(Gpu { uuid: field("GPU UUID")?, minor, model: field("Product Name").unwrap_or_default() })
+        Some(Gpu {
+            uuid: field("GPU UUID")?,
+            minor,
+            model: field("Product Name").unwrap_or_default(),
+        })
     };
     let gpus: Option<Vec<Gpu>> = sections.split("\nGPU ").skip(1).map(read).collect();
     gpus.ok_or_else(|| "a GPU has no UUID or no minor number".to_owned())
@@ -147,11 +199,18 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
 fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
     let mut selected = Vec::new();
     // CUDA takes the devices before the first invalid entry. These two are the usual ways to hide all.
-    for word in visible.split(',').map(str::trim).take_while(|word| !matches!(*word, "" | "-1" | "NoDevFiles")) {
-        let mut named = (0..all.len()).filter(|index| word == index.to_string() || all[*index].uuid.starts_with(word));
+    for word in visible
+        .split(',')
+        .map(str::trim)
+        .take_while(|word| !matches!(*word, "" | "-1" | "NoDevFiles"))
+    {
+        let mut named = (0..all.len())
+            .filter(|index| word == index.to_string() || all[*index].uuid.starts_with(word));
         let Some(index) = named.next().filter(|_| named.next().is_none()) else {
             let count = all.len();
-            return Err(format!("{VISIBLE_DEVICES} has '{word}', which does not name one of the {count} GPUs here"));
+            return Err(format!(
+                "{VISIBLE_DEVICES} has '{word}', which does not name one of the {count} GPUs here"
+            ));
         };
         if !selected.contains(&index) {
             selected.push(index);
@@ -166,7 +225,10 @@ mod tests {
 
     #[test]
     fn the_visible_devices_are_named_by_index_or_by_uuid() {
-        let all = ["GPU-b1", "GPU-a1", "GPU-a2"].map(|uuid| Gpu { uuid: uuid.into(), ..Gpu::default() });
+        let all = ["GPU-b1", "GPU-a1", "GPU-a2"].map(|uuid| Gpu {
+            uuid: uuid.into(),
+            ..Gpu::default()
+        });
         assert_eq!(select(&all, "2, GPU-b,2"), Ok(vec![2, 0]));
         assert_eq!(select(&all, ""), Ok(vec![]));
         assert_eq!(select(&all, "1,-1,0"), Ok(vec![1]));

@@ -50,13 +50,25 @@ impl Shell {
         }
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.inputs.image.map(|position| {
-            self.inputs.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
+            self.inputs
+                .images
+                .at(run.job.inputs[position as usize])
+                .expect("the image of a staged job is unpacked")
         });
-        let level = if run.job.spec.host.no_sandbox || image.is_some() { SandboxLevel::None } else { self.runs.level };
+        let level = if run.job.spec.host.no_sandbox || image.is_some() {
+            SandboxLevel::None
+        } else {
+            self.runs.level
+        };
         let has_sandbox = level != SandboxLevel::None || image.is_some();
-        let zg = if has_sandbox { PathBuf::from(SLOT) } else { slot.path.join("zg") };
+        let zg = if has_sandbox {
+            PathBuf::from(SLOT)
+        } else {
+            slot.path.join("zg")
+        };
         // A wrong path is reported when the program starts.
-        let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
+        let directory =
+            working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
         let is_own = directory == zg.join("work") || run.folder(&zg, image.as_deref()).is_some();
         let foreign_directory = (!is_own).then_some(directory);
         let has_secrets = !run.job.spec.command.secrets.is_empty();
@@ -67,12 +79,22 @@ impl Shell {
             || run.job.spec.cache.is_some()
             || has_secrets;
         let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
-        let order = (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
+        let order =
+            (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();
         let note = run.staged.note.clone();
-        let current = CurrentRun { image, foreign_directory, note, cpus, is_staging, ..CurrentRun::new(run, level) };
+        let current = CurrentRun {
+            image,
+            foreign_directory,
+            note,
+            cpus,
+            is_staging,
+            ..CurrentRun::new(run, level)
+        };
         self.runs.slots.at(index).current = Some(current);
-        let Some(order) = order else { return self.try_start(index) };
+        let Some(order) = order else {
+            return self.try_start(index);
+        };
         self.inputs.run_stager.push(order);
     }
 
@@ -83,7 +105,12 @@ impl Shell {
         inputs: JobId,
         result: Result<ChunkRun, InputError>,
     ) -> Result<(), ShellError> {
-        let Some(slot) = self.runs.slots.slot_of(run).filter(|slot| self.runs.slots.current(*slot).is_staging) else {
+        let Some(slot) = self
+            .runs
+            .slots
+            .slot_of(run)
+            .filter(|slot| self.runs.slots.current(*slot).is_staging)
+        else {
             self.discard(&self.directory.previous(run));
             // The run has ended before its own inputs were published.
             if !self.jobs.contains_key(&inputs) {
@@ -95,7 +122,10 @@ impl Shell {
         self.runs.slots.current(slot).is_staging = false;
         match result {
             Ok(run) => {
-                self.pending.extend(run.keyed.map(|keyed| Pending::Event(Event::Keyed { run: run.id, keyed })));
+                self.pending.extend(
+                    run.keyed
+                        .map(|keyed| Pending::Event(Event::Keyed { run: run.id, keyed })),
+                );
                 let is_reused = run.keyed.is_some_and(|keyed| keyed.mark.is_reused);
                 self.runs.slots.current(slot).run = run;
                 match is_reused {
@@ -105,7 +135,8 @@ impl Shell {
             }
             Err(InputError { why, kind }) => {
                 self.discard(&self.directory.previous(run));
-                self.pending.push_back(Pending::Event(Event::Disturbed { run, by: kind }));
+                self.pending
+                    .push_back(Pending::Event(Event::Disturbed { run, by: kind }));
                 self.give_up(slot, format!("cannot fetch the inputs: {why}"));
             }
         }
@@ -116,10 +147,19 @@ impl Shell {
     pub(crate) fn try_start(&mut self, index: SlotIndex) {
         let current = self.runs.slots.current(index);
         let level = current.level;
-        if let Some(mount) = self.inputs.mount.as_ref().filter(|_| current.run.job.has_inputs()) {
+        if let Some(mount) = self
+            .inputs
+            .mount
+            .as_ref()
+            .filter(|_| current.run.job.has_inputs())
+        {
             current.mount = mount.current();
             if current.mount.is_none() {
-                return self.start_failed(index, StartTrouble::NoMount, "its inputs cannot be mounted".to_owned());
+                return self.start_failed(
+                    index,
+                    StartTrouble::NoMount,
+                    "its inputs cannot be mounted".to_owned(),
+                );
             }
         }
         current.not_started = None;
@@ -127,7 +167,13 @@ impl Shell {
             level,
             mount: current.mount,
             places: current.run.places().filter(|_| level != SandboxLevel::None),
-            account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
+            account: Some(
+                current
+                    .run
+                    .job
+                    .user_id
+                    .unwrap_or_else(|| rustix::process::geteuid().as_raw()),
+            ),
             is_shared: current.run.memory.is_none(),
             is_foreign: current.run.job.is_foreign,
         };
@@ -136,22 +182,41 @@ impl Shell {
             && !needs.is_shared
         {
             self.runs.measure_at = self.now;
-            return self.start_failed(index, StartTrouble::MemoryInUse, format!("its memory is not free: {error}"));
+            return self.start_failed(
+                index,
+                StartTrouble::MemoryInUse,
+                format!("its memory is not free: {error}"),
+            );
         }
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
-            Ok(false) => return self.start_failed(index, StartTrouble::SlotNotReady, NOT_STARTED.to_owned()),
+            Ok(false) => {
+                return self.start_failed(
+                    index,
+                    StartTrouble::SlotNotReady,
+                    NOT_STARTED.to_owned(),
+                );
+            }
             Err(error) => return self.slot_failed(index, &error),
         }
         let job = self.runs.slots.current(index).run.job.clone();
         // The user database may be slow, so it is read once for each job.
-        let user =
-            match self.runs.users.get(&job.id).map_or_else(|| UnixUser::of_job(&job, level), |user| Ok(user.clone())) {
-                Ok(user) => self.runs.users.entry(job.id).or_insert(user).clone(),
-                Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
-            };
+        let user = match self
+            .runs
+            .users
+            .get(&job.id)
+            .map_or_else(|| UnixUser::of_job(&job, level), |user| Ok(user.clone()))
+        {
+            Ok(user) => self.runs.users.entry(job.id).or_insert(user).clone(),
+            Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
+        };
         let slot = self.runs.slots.at(index);
-        slot.current.as_mut().expect("the slot has a run").run.user.clone_from(&user);
+        slot.current
+            .as_mut()
+            .expect("the slot has a run")
+            .run
+            .user
+            .clone_from(&user);
         let user = user.map(|user| (user.ids.user, user.ids.group));
         if let Err(error) = slot.give_to(user) {
             return self.slot_failed(index, &error);
@@ -167,13 +232,20 @@ impl Shell {
             cpus: &current.cpus,
             output_size_max: self.outputs.limits.size_max,
         };
-        let why = match self.runs.environment.start(&current.run, &self.directory, &place, current.image.as_deref()) {
+        let why = match self.runs.environment.start(
+            &current.run,
+            &self.directory,
+            &place,
+            current.image.as_deref(),
+        ) {
             Ok(start) => {
                 let program = start.program.to_string_lossy().into_owned();
                 self.runs.slots.current(index).ids.clone_from(&start.user);
                 match self.runs.slots.start(index, start) {
                     Ok(true) => return,
-                    Ok(false) => format!("cannot run {program}: its arguments and environment are too long"),
+                    Ok(false) => {
+                        format!("cannot run {program}: its arguments and environment are too long")
+                    }
                     Err(error) => format!("cannot run {program}: {error}"),
                 }
             }
@@ -184,7 +256,11 @@ impl Shell {
 
     fn slot_failed(&mut self, index: SlotIndex, error: &io::Error) {
         tracing::error!(slot = index, %error, "the slot is not usable");
-        self.start_failed(index, StartTrouble::SlotNotReady, format!("the slot is not usable: {error}"));
+        self.start_failed(
+            index,
+            StartTrouble::SlotNotReady,
+            format!("the slot is not usable: {error}"),
+        );
     }
 
     /// Reports that the slot's current run cannot be started now. The core decides whether to try again.
@@ -193,7 +269,11 @@ impl Shell {
         current.not_started = Some(why);
         // Close the port: it may lead to a container that never started.
         current.port = None;
-        let event = Event::StartFailed { run: current.run.id, trouble, at: self.clock.wall() };
+        let event = Event::StartFailed {
+            run: current.run.id,
+            trouble,
+            at: self.clock.wall(),
+        };
         self.pending.push_back(Pending::Event(event));
     }
 
@@ -205,7 +285,12 @@ impl Shell {
     fn end_unstarted(&mut self, index: SlotIndex, end: RunEnd, why: String) {
         let current = self.runs.slots.current(index);
         current.not_started = Some(why);
-        let event = Event::Exited { run: current.run.id, end, usage: Usage::default(), at: self.clock.wall() };
+        let event = Event::Exited {
+            run: current.run.id,
+            end,
+            usage: Usage::default(),
+            at: self.clock.wall(),
+        };
         self.pending.push_back(Pending::Event(event));
     }
 
@@ -223,7 +308,11 @@ impl Shell {
         self.runs.slots.at(slot).kill(run);
     }
 
-    pub(crate) fn on_slot_event(&mut self, slot: SlotIndex, event: SlotEvent) -> Result<(), ShellError> {
+    pub(crate) fn on_slot_event(
+        &mut self,
+        slot: SlotIndex,
+        event: SlotEvent,
+    ) -> Result<(), ShellError> {
         match event {
             SlotEvent::Reported(SlotReport::Ready) => Ok(()),
             SlotEvent::Reported(SlotReport::Started { run, pid }) => {
@@ -235,32 +324,64 @@ impl Shell {
                 }
                 Ok(())
             }
-            SlotEvent::Reported(SlotReport::Exited { run, end, usage, memory_peak_bytes }) => {
-                self.on_program_exited(slot, run, end, usage, memory_peak_bytes)
-            }
-            SlotEvent::Reported(SlotReport::Joined { session, exit_code, .. }) => {
+            SlotEvent::Reported(SlotReport::Exited {
+                run,
+                end,
+                usage,
+                memory_peak_bytes,
+            }) => self.on_program_exited(slot, run, end, usage, memory_peak_bytes),
+            SlotEvent::Reported(SlotReport::Joined {
+                session, exit_code, ..
+            }) => {
                 self.runs.sessions.on_joined(session, exit_code);
                 Ok(())
             }
-            SlotEvent::Reported(SlotReport::Failed { run, error }) => self.on_start_failed(slot, run, error),
-            SlotEvent::Reported(SlotReport::Packed { number, is_interrupted }) => {
+            SlotEvent::Reported(SlotReport::Failed { run, error }) => {
+                self.on_start_failed(slot, run, error)
+            }
+            SlotEvent::Reported(SlotReport::Packed {
+                number,
+                is_interrupted,
+            }) => {
                 self.on_packed(slot, number, is_interrupted);
                 self.settle()
             }
             SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
-            SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => self.on_idle_process_ended(slot),
-            SlotEvent::Died { unfinished: _, status, died_before_ready: true, is_out_of_memory: _ } => {
+            SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => {
+                self.on_idle_process_ended(slot)
+            }
+            SlotEvent::Died {
+                unfinished: _,
+                status,
+                died_before_ready: true,
+                is_out_of_memory: _,
+            } => {
                 tracing::error!(slot, %status, "a slot process died before it was ready");
-                self.slot_failed(slot, &io::Error::other("the slot process died before it was ready"));
+                self.slot_failed(
+                    slot,
+                    &io::Error::other("the slot process died before it was ready"),
+                );
                 self.settle()
             }
-            SlotEvent::Died { unfinished, status, died_before_ready: false, is_out_of_memory } => {
+            SlotEvent::Died {
+                unfinished,
+                status,
+                died_before_ready: false,
+                is_out_of_memory,
+            } => {
                 tracing::error!(slot, %status, "a slot process died: its run was killed");
                 for run in unfinished {
                     let state = self.runs.slots.at(slot);
-                    state.leftover_container = state.current.as_ref().and_then(|current| current.image.clone());
+                    state.leftover_container = state
+                        .current
+                        .as_ref()
+                        .and_then(|current| current.image.clone());
                     if let Err(why) = state.remove_leftover_container() {
-                        tracing::warn!(slot, why, "cannot remove a container: trying again before the slot is used");
+                        tracing::warn!(
+                            slot,
+                            why,
+                            "cannot remove a container: trying again before the slot is used"
+                        );
                     }
                     let end = if is_out_of_memory {
                         self.note_out_of_memory(slot, None);
@@ -269,8 +390,10 @@ impl Shell {
                         let current = self.runs.slots.current(slot);
                         // Only a program without a sandbox can kill its slot process.
                         if current.level != SandboxLevel::None || current.image.is_some() {
-                            self.pending
-                                .push_back(Pending::Event(Event::Disturbed { run, by: Disturbance::Temporary }));
+                            self.pending.push_back(Pending::Event(Event::Disturbed {
+                                run,
+                                by: Disturbance::Temporary,
+                            }));
                         }
                         RunEnd::Signal(libc::SIGKILL as u8)
                     };
@@ -291,7 +414,11 @@ impl Shell {
         if !std::mem::take(&mut slot.is_replaced) {
             tracing::error!(slot = index, "a slot process died");
         }
-        if let Some(run) = slot.current.as_ref().filter(|current| current.take.is_some()).map(|current| current.run.id)
+        if let Some(run) = slot
+            .current
+            .as_ref()
+            .filter(|current| current.take.is_some())
+            .map(|current| current.run.id)
         {
             self.on_packed(index, run, true);
             return self.settle();
@@ -311,7 +438,11 @@ impl Shell {
             let path = &self.runs.slots.at(index).path;
             let used = container::usage(path);
             if let Some(used) = &used {
-                usage = Usage { cpu_us: used.cpu_us, max_rss_kib: used.memory_bytes / 1024, ..usage };
+                usage = Usage {
+                    cpu_us: used.cpu_us,
+                    max_rss_kib: used.memory_bytes / 1024,
+                    ..usage
+                };
             }
             if let RunEnd::Code(code) = end {
                 match container::program_end(path, code, used.as_ref()) {
@@ -331,17 +462,31 @@ impl Shell {
             // The run may have failed because it filled the disk.
             self.check_disk()?;
             if self.disk.is_full() {
-                self.step(Event::FailedOnFullDisk { run, usage: &self.disk_usage() })?;
+                self.step(Event::FailedOnFullDisk {
+                    run,
+                    usage: &self.disk_usage(),
+                })?;
             }
         }
         self.exited(run, end, usage)
     }
 
     /// Handles a program that the slot process could not start.
-    fn on_start_failed(&mut self, slot: SlotIndex, run: u64, error: StartError) -> Result<(), ShellError> {
-        let StartError { exit_code, errno, message } = error;
+    fn on_start_failed(
+        &mut self,
+        slot: SlotIndex,
+        run: u64,
+        error: StartError,
+    ) -> Result<(), ShellError> {
+        let StartError {
+            exit_code,
+            errno,
+            message,
+        } = error;
         let trouble = match errno {
-            libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => StartTrouble::NoResources,
+            libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => {
+                StartTrouble::NoResources
+            }
             ENGINE_AWAY => StartTrouble::EngineAway,
             _ => {
                 self.end_unstarted(slot, RunEnd::NotStarted { exit_code }, message);
@@ -356,7 +501,12 @@ impl Shell {
     fn exited(&mut self, run: u64, end: RunEnd, usage: Usage) -> Result<(), ShellError> {
         // A disturbance of the run may be pending.
         self.settle()?;
-        self.step(Event::Exited { run, end, usage, at: self.clock.wall() })
+        self.step(Event::Exited {
+            run,
+            end,
+            usage,
+            at: self.clock.wall(),
+        })
     }
 
     /// Adds a note to standard error that the run was killed for lack of memory. `peak` is its peak memory in bytes, if
@@ -365,10 +515,13 @@ impl Shell {
         let current = self.runs.slots.current(slot);
         let note = match (current.run.memory, peak) {
             (None, _) => {
-                "killed: the memory for chunks without a limit has run out. Reserve some with --mem".to_owned()
+                "killed: the memory for chunks without a limit has run out. Reserve some with --mem"
+                    .to_owned()
             }
             (Some(limit), None) => format!("killed: out of memory (limit: {limit} bytes)"),
-            (Some(limit), Some(peak)) => format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)"),
+            (Some(limit), Some(peak)) => {
+                format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)")
+            }
         };
         tracing::info!(slot, run = current.run.id, note, "out of memory");
         current.note = Some(note);

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use content::PathPattern;
 use wire::job::{
-    ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, STDIN_PATH,
-    TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
+    ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH,
+    ROOT_PATH, STDIN_PATH, TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
 };
 use wire::limit::NAME_SIZE_MAX;
 use wire::resources::thousandths_text;
@@ -25,18 +25,29 @@ use super::user::{UnixUser, own_name};
 use crate::core::{JobDetails, KeyedRun};
 use crate::shell::directory::{Directory, place_of};
 use crate::shell::inputs::stage::StagedJob;
-use crate::slot::{CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string};
+use crate::slot::{
+    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string,
+};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
-const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
+const INHERITED: &[(&str, &str)] = &[
+    ("PATH", "/usr/local/bin:/usr/bin:/bin"),
+    ("HOME", "/"),
+    ("LANG", "C.UTF-8"),
+];
 const RESTARTS: &[u8] = b"%{RESTARTS}";
 
 /// Variables with the name of the user.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
 /// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of their pools.
-const POOL_VARIABLES: [&str; 5] =
-    ["OMP_NUM_THREADS", "PYTHON_CPU_COUNT", "LOKY_MAX_CPU_COUNT", "MC_CORES", "R_PARALLELLY_AVAILABLECORES_FALLBACK"];
+const POOL_VARIABLES: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "PYTHON_CPU_COUNT",
+    "LOKY_MAX_CPU_COUNT",
+    "MC_CORES",
+    "R_PARALLELLY_AVAILABLECORES_FALLBACK",
+];
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
@@ -123,9 +134,13 @@ impl ChunkRun {
     pub(crate) fn has_inputs(&self) -> bool {
         let JobDetails { spec, inputs, .. } = &*self.job;
         let is_visible = |position: usize| {
-            let is_reserved =
-                spec.inputs.files.get(position).is_some_and(|input| input.path.starts_with(RESERVED_PATH));
-            !is_reserved && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
+            let is_reserved = spec
+                .inputs
+                .files
+                .get(position)
+                .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+            !is_reserved
+                && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
         };
         !spec.inputs.results.is_empty()
             || !spec.project.chunk_inputs.is_empty()
@@ -137,14 +152,28 @@ impl ChunkRun {
     pub(crate) fn places(&self) -> Option<Hash> {
         let spec = &self.job.spec;
         let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
-        let paths: Vec<&[u8]> = spec.project.folder.as_deref().into_iter().chain(mounts).collect();
-        (!paths.is_empty()).then(|| content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat()))
+        let paths: Vec<&[u8]> = spec
+            .project
+            .folder
+            .as_deref()
+            .into_iter()
+            .chain(mounts)
+            .collect();
+        (!paths.is_empty()).then(|| {
+            content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
+        })
     }
 
     /// The working directory, if it appears at the path that it has on the user's machine. `zg` is the slot's directory
     /// as the program sees it.
     pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
-        self.job.spec.project.folder.as_deref().filter(|_| zg == Path::new(SLOT) && image.is_none()).map(as_path)
+        self.job
+            .spec
+            .project
+            .folder
+            .as_deref()
+            .filter(|_| zg == Path::new(SLOT) && image.is_none())
+            .map(as_path)
     }
 
     /// The directories to mount in a sandbox, each after those that it lies in.
@@ -152,18 +181,41 @@ impl ChunkRun {
         let project = &self.job.spec.project;
         let path = |path: &Path| c_string(path.as_os_str().as_bytes());
         let (mut inner, mut outer) = (Vec::new(), Vec::new());
-        for mount in project.mounts.iter().filter(|mount| mount.kind != MountKind::Folder) {
-            let inputs = if mount.kind == MountKind::ChunkFiles { self.inputs } else { self.job.id };
-            let (files, source) = (Some(path(&directory.files(inputs))?), c_string([ROOT_PATH, &mount.path].concat())?);
+        for mount in project
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind != MountKind::Folder)
+        {
+            let inputs = if mount.kind == MountKind::ChunkFiles {
+                self.inputs
+            } else {
+                self.job.id
+            };
+            let (files, source) = (
+                Some(path(&directory.files(inputs))?),
+                c_string([ROOT_PATH, &mount.path].concat())?,
+            );
             match project.inner_path(mount) {
                 Some(within) => {
-                    inner.push(ShownDirectory { files, source, at: path(&Path::new(WORK_DIRECTORY).join(within))? });
+                    inner.push(ShownDirectory {
+                        files,
+                        source,
+                        at: path(&Path::new(WORK_DIRECTORY).join(within))?,
+                    });
                 }
-                None => outer.push(ShownDirectory { files, source, at: path(mount.path())? }),
+                None => outer.push(ShownDirectory {
+                    files,
+                    source,
+                    at: path(mount.path())?,
+                }),
             }
         }
         for folder in project.folder_paths() {
-            outer.push(ShownDirectory { files: None, source: c_string(WORK_DIRECTORY)?, at: path(folder)? });
+            outer.push(ShownDirectory {
+                files: None,
+                source: c_string(WORK_DIRECTORY)?,
+                at: path(folder)?,
+            });
         }
         inner.sort_by_key(|shown| shown.at.count_bytes());
         outer.sort_by_key(|shown| shown.at.count_bytes());
@@ -179,50 +231,88 @@ impl ChunkRun {
         }
         let time = at.rfc3339();
         let (seconds, _) = time.split_once('.').expect("it has microseconds");
-        format!("zg: *** JOB {job} ON {} CANCELLED AT {seconds}Z{reason} ***\n", self.node)
+        format!(
+            "zg: *** JOB {job} ON {} CANCELLED AT {seconds}Z{reason} ***\n",
+            self.node
+        )
     }
 
     /// The values that replace columns and placeholders.
     pub(crate) fn values(&self) -> ChunkValues<'_> {
         let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
-        let placeholders =
-            PlaceholderValues { job, chunk, attempt, node: &self.node, cpus: self.cpus_milli.div_ceil(1000) };
-        ChunkValues { row: &self.row, replace: self.job.spec.command.replace.as_deref(), placeholders }
+        let placeholders = PlaceholderValues {
+            job,
+            chunk,
+            attempt,
+            node: &self.node,
+            cpus: self.cpus_milli.div_ceil(1000),
+        };
+        ChunkValues {
+            row: &self.row,
+            replace: self.job.spec.command.replace.as_deref(),
+            placeholders,
+        }
     }
 
     /// The paths in the working directory of the objects that are fetched for this run.
     pub(crate) fn object_paths(&self) -> impl Iterator<Item = &[u8]> {
-        let cells = self.job.spec.project.object_columns.iter().filter_map(|column| self.row.cell(column));
+        let cells = self
+            .job
+            .spec
+            .project
+            .object_columns
+            .iter()
+            .filter_map(|column| self.row.cell(column));
         cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
     }
 
     /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it are no results.
     pub(crate) fn objects_time_ns(&self) -> u64 {
         // Whole seconds, which every file system can store.
-        (self.staged.modified.s.max(0) as u64).saturating_add(1).saturating_mul(1_000_000_000)
+        (self.staged.modified.s.max(0) as u64)
+            .saturating_add(1)
+            .saturating_mul(1_000_000_000)
     }
 
     /// The patterns of `--output`. A value in them matches only itself.
     pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
         let escape = |value: &[u8], _: &[u8]| {
-            let parts =
-                value.utf8_chunks().map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));
+            let parts = value
+                .utf8_chunks()
+                .map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));
             parts.collect::<String>().into_bytes()
         };
-        let values = ChunkValues { replace: None, ..self.values() };
-        self.job.spec.outputs.patterns.iter().map(|pattern| values.escaped(pattern, escape)).collect()
+        let values = ChunkValues {
+            replace: None,
+            ..self.values()
+        };
+        self.job
+            .spec
+            .outputs
+            .patterns
+            .iter()
+            .map(|pattern| values.escaped(pattern, escape))
+            .collect()
     }
 
     /// Replaces the columns and placeholders in a path or variable of the job.
     fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, String> {
-        self.values().with_placeholders(pattern).map_err(|error| error.to_string())
+        self.values()
+            .with_placeholders(pattern)
+            .map_err(|error| error.to_string())
     }
 
     /// Replaces the placeholders in a path of the job, and makes it absolute.
     fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, String> {
         let path = self.expand(pattern)?;
         // A relative path is relative to the directory that the job was submitted from.
-        let submit_dir = self.job.spec.command.submit_dir.as_deref().unwrap_or_default();
+        let submit_dir = self
+            .job
+            .spec
+            .command
+            .submit_dir
+            .as_deref()
+            .unwrap_or_default();
         Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
     }
 }
@@ -255,8 +345,15 @@ impl BaseEnvironment {
             (name.as_bytes().to_vec(), value.into_vec())
         });
         let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
-        let user = user.iter().flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
-        Self { node: node.to_string(), name: name.into(), inherited: inherited.chain(user).collect(), gpus }
+        let user = user
+            .iter()
+            .flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
+        Self {
+            node: node.to_string(),
+            name: name.into(),
+            inherited: inherited.chain(user).collect(),
+            gpus,
+        }
     }
 
     /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
@@ -268,25 +365,45 @@ impl BaseEnvironment {
         image: Option<&UnpackedImage>,
     ) -> Result<StartProgram, String> {
         let (job, spec) = (&run.job, &run.job.spec);
-        let zg = if slot.has_sandbox || image.is_some() { PathBuf::from(SLOT) } else { slot.path.join("zg") };
+        let zg = if slot.has_sandbox || image.is_some() {
+            PathBuf::from(SLOT)
+        } else {
+            slot.path.join("zg")
+        };
         let files = directory.files(run.inputs);
-        let has_own_stdin = spec.project.chunk_inputs.iter().any(|input| input.to.as_deref() == Some(STDIN_PATH));
-        let stdin = match spec.inputs.stdin.and_then(|position| spec.inputs.files.get(position as usize)) {
+        let has_own_stdin = spec
+            .project
+            .chunk_inputs
+            .iter()
+            .any(|input| input.to.as_deref() == Some(STDIN_PATH));
+        let stdin = match spec
+            .inputs
+            .stdin
+            .and_then(|position| spec.inputs.files.get(position as usize))
+        {
             _ if has_own_stdin => Some((files.clone(), STDIN_PATH.to_vec())),
             Some(input) => Some((directory.files(job.id), place_of(&input.path))),
             None => None,
         };
         let has_program_file = !job.program.is_empty() || spec.inputs.program.is_some();
         let program = match has_program_file {
-            true if zg == Path::new(SLOT) => zg.join("bin").join(OsStr::from_bytes(program_name(spec))),
-            true => directory.program(job.id).join(OsStr::from_bytes(program_name(spec))),
+            true if zg == Path::new(SLOT) => {
+                zg.join("bin").join(OsStr::from_bytes(program_name(spec)))
+            }
+            true => directory
+                .program(job.id)
+                .join(OsStr::from_bytes(program_name(spec))),
             false => match spec.project.program.as_deref().map(as_path) {
                 // An image may have a working directory of its own.
                 Some(program) if image.is_some() => Path::new(WORK_DIRECTORY).join(program),
                 program => program.map(Path::to_owned).unwrap_or_default(),
             },
         };
-        let arguments = spec.command.arguments_with(&run.values()).into_iter().map(c_string);
+        let arguments = spec
+            .command
+            .arguments_with(&run.values())
+            .into_iter()
+            .map(c_string);
         let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
         let file_of = |pattern: &Option<Vec<u8>>| match pattern {
             None => Ok(None),
@@ -298,9 +415,15 @@ impl BaseEnvironment {
             arguments: arguments.collect::<Result<_, _>>()?,
             variables: self.variables(run, &zg, directory, image)?,
             directory: path(working_directory(run, &zg, image)?)?,
-            stdin: stdin.as_ref().map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
+            stdin: stdin
+                .as_ref()
+                .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
             stdin_files: stdin.map(|(files, _)| path(files)).transpose()?,
-            shown: if slot.has_sandbox { run.shown_directories(directory)? } else { Vec::new() },
+            shown: if slot.has_sandbox {
+                run.shown_directories(directory)?
+            } else {
+                Vec::new()
+            },
             stdout: path(slot.path.join("spool/stdout"))?,
             stderr: path(slot.path.join("spool/stderr"))?,
             stdout_file: file_of(&spec.host.stdout)?,
@@ -308,9 +431,21 @@ impl BaseEnvironment {
             stdin_file: file_of(&spec.host.stdin)?,
             truncates: spec.host.truncates,
             umask: spec.host.umask,
-            inputs: if run.has_inputs() { Some(path(files.join("zg"))?) } else { None },
-            program_directory: if has_program_file { Some(path(directory.program(job.id))?) } else { None },
-            previous: if run.has_previous { Some(path(directory.previous(run.id))?) } else { None },
+            inputs: if run.has_inputs() {
+                Some(path(files.join("zg"))?)
+            } else {
+                None
+            },
+            program_directory: if has_program_file {
+                Some(path(directory.program(job.id))?)
+            } else {
+                None
+            },
+            previous: if run.has_previous {
+                Some(path(directory.previous(run.id))?)
+            } else {
+                None
+            },
             host_tmp: spec.host.host_tmp,
             changes: slot.changes,
             user: run.user.as_ref().map(|user| user.ids.clone()),
@@ -318,16 +453,30 @@ impl BaseEnvironment {
             output_size_max: slot.output_size_max,
             cpus: slot.cpus.to_vec(),
             cpus_milli: run.cpus_milli,
-            denied_devices: self.gpus.denied_to(&run.gpus).map(path).collect::<Result<_, _>>()?,
+            denied_devices: self
+                .gpus
+                .denied_to(&run.gpus)
+                .map(path)
+                .collect::<Result<_, _>>()?,
             ..StartProgram::default()
         };
         if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
-            let from = if image.is_some() { Path::new("/zg/in").to_owned() } else { files.join("zg/work") };
+            let from = if image.is_some() {
+                Path::new("/zg/in").to_owned()
+            } else {
+                files.join("zg/work")
+            };
             let link = |name: Vec<u8>| {
                 let name = OsStr::from_bytes(&name);
-                let is_at_name = |mount: &&JobMount| spec.project.inner_path(mount) == Some(Path::new(name));
+                let is_at_name =
+                    |mount: &&JobMount| spec.project.inner_path(mount) == Some(Path::new(name));
                 // Without a sandbox, software is the worker's own.
-                let target = spec.project.mounts.iter().find(is_at_name).map_or(from.join(name), |it| it.path().into());
+                let target = spec
+                    .project
+                    .mounts
+                    .iter()
+                    .find(is_at_name)
+                    .map_or(from.join(name), |it| it.path().into());
                 match symlink(target, slot.path.join("zg/work").join(name)) {
                     // The link is left from an earlier, failed start of this run.
                     Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -340,7 +489,14 @@ impl BaseEnvironment {
         if let Some(image) = image {
             // The client displays the same name as `container_id` in a chunk's details.
             let name = format!("{}.{}.{}", job.number, run.chunk, run.attempt);
-            return image.contain(start, run, &name, slot.path, directory, &self.gpus.edits_for(&run.gpus)?);
+            return image.contain(
+                start,
+                run,
+                &name,
+                slot.path,
+                directory,
+                &self.gpus.edits_for(&run.gpus)?,
+            );
         }
         if start.arguments.is_empty() {
             start.arguments.push(NAMELESS.into());
@@ -363,20 +519,45 @@ impl BaseEnvironment {
         streams: SessionStreams,
     ) -> Result<StartProgram, String> {
         let (path, has_sandbox) = slot;
-        let zg = if has_sandbox || image.is_some() { PathBuf::from(SLOT) } else { path.join("zg") };
-        let words = command.words.iter().map(|word| c_string(&**word)).collect::<Result<Vec<_>, _>>()?;
+        let zg = if has_sandbox || image.is_some() {
+            PathBuf::from(SLOT)
+        } else {
+            path.join("zg")
+        };
+        let words = command
+            .words
+            .iter()
+            .map(|word| c_string(&**word))
+            .collect::<Result<Vec<_>, _>>()?;
         let kind = c_string([b"TERM=", &command.terminal[..]].concat())?;
         let [stdout, stderr] = streams.outputs;
-        let start = StartProgram { run: run.id, stdin: streams.input, stdout, stderr, ..StartProgram::default() };
+        let start = StartProgram {
+            run: run.id,
+            stdin: streams.input,
+            stdout,
+            stderr,
+            ..StartProgram::default()
+        };
         if let Some(image) = image {
             return image.join(start, session, words, kind, path);
         }
         let mut variables = self.variables(run, &zg, directory, None)?;
         variables.push(kind);
-        let directory = c_string(working_directory(run, &zg, None)?.into_os_string().into_vec())?;
+        let directory = c_string(
+            working_directory(run, &zg, None)?
+                .into_os_string()
+                .into_vec(),
+        )?;
         let program = words.first().cloned().ok_or("the command is empty")?;
         let user = run.user.as_ref().map(|user| user.ids.clone());
-        Ok(StartProgram { program, arguments: words, variables, directory, user, ..start })
+        Ok(StartProgram {
+            program,
+            arguments: words,
+            variables,
+            directory,
+            user,
+            ..start
+        })
     }
 
     /// Returns the complete environment. `zg` is the slot's directory as the program sees it.
@@ -391,10 +572,19 @@ impl BaseEnvironment {
         let mut variables = Environment::default();
         // Containers do not inherit variables of this machine.
         let inherited = image.map_or(&self.inherited, |image| &image.variables);
-        inherited.iter().for_each(|(name, value)| variables.set(name, value));
+        inherited
+            .iter()
+            .for_each(|(name, value)| variables.set(name, value));
         if let Some(user) = &run.user {
             // The user's home directory on this machine does not exist in a container.
-            variables.set(b"HOME", if image.is_some() { CLUSTER_USER_HOME.as_bytes() } else { &user.home });
+            variables.set(
+                b"HOME",
+                if image.is_some() {
+                    CLUSTER_USER_HOME.as_bytes()
+                } else {
+                    &user.home
+                },
+            );
             for name in USER_VARIABLES {
                 variables.set(name, &user.name);
             }
@@ -406,18 +596,40 @@ impl BaseEnvironment {
         // Otherwise Python holds its output back, and loses it if the chunk is canceled.
         variables.set(b"PYTHONUNBUFFERED", b"1");
         let in_sandbox = zg == Path::new(SLOT);
-        let tmp = if in_sandbox { "/tmp".into() } else { zg.join("tmp") };
+        let tmp = if in_sandbox {
+            "/tmp".into()
+        } else {
+            zg.join("tmp")
+        };
         variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
         // A job can override the variables above, but not those below.
-        spec.command.environment.iter().for_each(|(name, value)| variables.set(name, value));
-        run.secrets.iter().for_each(|(name, value)| variables.set(name.as_bytes(), &value.0));
-        for prefix in spec.project.mounts.iter().rev().filter(|mount| mount.kind == MountKind::Prefix) {
+        spec.command
+            .environment
+            .iter()
+            .for_each(|(name, value)| variables.set(name, value));
+        run.secrets
+            .iter()
+            .for_each(|(name, value)| variables.set(name.as_bytes(), &value.0));
+        for prefix in spec
+            .project
+            .mounts
+            .iter()
+            .rev()
+            .filter(|mount| mount.kind == MountKind::Prefix)
+        {
             variables.search_first(&[&prefix.path[..], b"/bin"].concat());
         }
         let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
-        let inputs =
-            if in_sandbox || !run.has_inputs() { zg.join("in") } else { directory.files(run.inputs).join("zg/work") };
-        let previous = if in_sandbox || !run.has_previous { zg.join("prev") } else { directory.previous(run.id) };
+        let inputs = if in_sandbox || !run.has_inputs() {
+            zg.join("in")
+        } else {
+            directory.files(run.inputs).join("zg/work")
+        };
+        let previous = if in_sandbox || !run.has_previous {
+            zg.join("prev")
+        } else {
+            directory.previous(run.id)
+        };
         let own: [(&str, Vec<u8>); 15] = [
             ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
             ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
@@ -432,7 +644,10 @@ impl BaseEnvironment {
             ("ZG_CPUS", thousandths_text(cpus).into()),
             ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
             ("ZG_NODE_ID", self.node.clone().into()),
-            ("ZG_SUBMIT_DIR", spec.command.submit_dir.clone().unwrap_or_default()),
+            (
+                "ZG_SUBMIT_DIR",
+                spec.command.submit_dir.clone().unwrap_or_default(),
+            ),
             // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
             ("PWD", path(&working_directory(run, zg, image)?)),
         ];
@@ -440,7 +655,9 @@ impl BaseEnvironment {
             variables.set(name.as_bytes(), &value);
         }
         if !spec.shows_chunk_numbers() {
-            variables.0.retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
+            variables
+                .0
+                .retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
         }
         for (name, pattern) in &spec.command.chunk_environment {
             // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
@@ -450,7 +667,10 @@ impl BaseEnvironment {
         }
         if let Some(visible) = self.gpus.visible_to(&run.gpus) {
             variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
-            variables.set(b"ZG_GPUS", thousandths_text(spec.requirements.gpus_milli).as_bytes());
+            variables.set(
+                b"ZG_GPUS",
+                thousandths_text(spec.requirements.gpus_milli).as_bytes(),
+            );
         }
         for (column, cell) in &run.row.0 {
             variables.set(column_variable(column).as_bytes(), cell);
@@ -461,7 +681,11 @@ impl BaseEnvironment {
         if let Some(port) = run.job.container_port() {
             variables.set(b"PORT", port.to_string().as_bytes());
         }
-        variables.0.into_iter().map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat())).collect()
+        variables
+            .0
+            .into_iter()
+            .map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat()))
+            .collect()
     }
 }
 
@@ -474,13 +698,29 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
     } else if columns.is_empty() {
         return Ok(start);
     } else {
-        words.extend([b"with".into(), run.objects_time_ns().to_string().into(), columns.len().to_string().into()]);
+        words.extend([
+            b"with".into(),
+            run.objects_time_ns().to_string().into(),
+            columns.len().to_string().into(),
+        ]);
         let cell = |column: String| run.row.cell(&column).unwrap_or_default().to_vec();
-        words.extend(columns.iter().flat_map(|column| object_columns(column)).map(cell));
+        words.extend(
+            columns
+                .iter()
+                .flat_map(|column| object_columns(column))
+                .map(cell),
+        );
         words.push(start.program.into_bytes());
     }
-    let words = words.into_iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
-    Ok(StartProgram { program: c_string(WORKER_EXECUTABLE)?, arguments: [words, start.arguments].concat(), ..start })
+    let words = words
+        .into_iter()
+        .map(c_string)
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(StartProgram {
+        program: c_string(WORKER_EXECUTABLE)?,
+        arguments: [words, start.arguments].concat(),
+        ..start
+    })
 }
 
 /// True if the inputs are linked into the working directory. Without a sandbox there is no overlay, and a Docker Engine
@@ -490,14 +730,20 @@ pub(crate) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> 
 }
 
 /// Returns the working directory, as the program sees it. `zg` is the slot's directory.
-pub(crate) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Result<PathBuf, String> {
+pub(crate) fn working_directory(
+    run: &ChunkRun,
+    zg: &Path,
+    image: Option<&UnpackedImage>,
+) -> Result<PathBuf, String> {
     if let Some(cwd) = &run.job.spec.host.cwd {
         return run.path_on_machine(cwd);
     }
     if let Some(folder) = run.folder(zg, image) {
         return Ok(folder.to_owned());
     }
-    let of_image = image.and_then(|image| image.image.as_ref().ok()).map(|image| &image.working_directory);
+    let of_image = image
+        .and_then(|image| image.image.as_ref().ok())
+        .map(|image| &image.working_directory);
     let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
     Ok(of_image.map_or_else(|| zg.join("work"), PathBuf::from))
 }
@@ -516,7 +762,9 @@ impl Environment {
 
     /// Makes a directory the first of `PATH`.
     fn search_first(&mut self, directory: &[u8]) {
-        let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else { return };
+        let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
+            return;
+        };
         if search.split(|byte| *byte == b':').next() != Some(directory) {
             *search = [directory, b":", search].concat();
         }
@@ -525,7 +773,11 @@ impl Environment {
 
 /// The file name of a program that comes with its job.
 pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
-    let name = spec.command.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
+    let name = spec
+        .command
+        .arguments
+        .first()
+        .and_then(|word| word.rsplit(|byte| *byte == b'/').next());
     name.filter(|name| !matches!(*name, b"" | b"." | b"..") && name.len() <= NAME_SIZE_MAX)
         .unwrap_or(NAMELESS.to_bytes())
 }
@@ -538,7 +790,10 @@ mod tests {
     use super::*;
 
     fn a_job(spec: JobSpec) -> JobDetails {
-        JobDetails { chunk_count: 3, ..JobDetails::of_spec(JobId([1; 16]), 7, spec) }
+        JobDetails {
+            chunk_count: 3,
+            ..JobDetails::of_spec(JobId([1; 16]), 7, spec)
+        }
     }
 
     fn start_of(job: JobDetails, has_sandbox: bool) -> StartProgram {
@@ -546,15 +801,31 @@ mod tests {
         let directory = Directory::open(root.path()).expect("we own it");
         let environment = BaseEnvironment::new(NodeId([2; 16]), "w1", Arc::default());
         let row = TableRow(vec![(LINE_COLUMN.into(), b"b c".to_vec())]);
-        let run = ChunkRun { node: "w1".into(), row, ..ChunkRun::new(1, Arc::new(job), 1, 2) };
+        let run = ChunkRun {
+            node: "w1".into(),
+            row,
+            ..ChunkRun::new(1, Arc::new(job), 1, 2)
+        };
         let path = Path::new("/slot/0");
-        let slot = SlotPlace { path, has_sandbox, changes: 0, cpus: &[], output_size_max: 1 };
-        environment.start(&run, &directory, &slot, None).expect("it has no NUL")
+        let slot = SlotPlace {
+            path,
+            has_sandbox,
+            changes: 0,
+            cpus: &[],
+            output_size_max: 1,
+        };
+        environment
+            .start(&run, &directory, &slot, None)
+            .expect("it has no NUL")
     }
 
     fn variable(start: &StartProgram, name: &str) -> Option<String> {
         let text = |variable: &CString| variable.to_str().expect("variables are text").to_owned();
-        start.variables.iter().map(text).find_map(|it| it.strip_prefix(&format!("{name}=")).map(str::to_owned))
+        start
+            .variables
+            .iter()
+            .map(text)
+            .find_map(|it| it.strip_prefix(&format!("{name}=")).map(str::to_owned))
     }
 
     #[test]
@@ -563,25 +834,46 @@ mod tests {
             array: ArraySpec::parse("5-9:2").expect("an array"),
             command: Invocation {
                 arguments: vec![b"echo".to_vec(), b"{} %{CHUNK} _".to_vec()],
-                environment: [(b"LANG".to_vec(), b"de".to_vec()), (b"ZG_CHUNK".to_vec(), b"no".to_vec())].into(),
+                environment: [
+                    (b"LANG".to_vec(), b"de".to_vec()),
+                    (b"ZG_CHUNK".to_vec(), b"no".to_vec()),
+                ]
+                .into(),
                 chunk_environment: [(b"TASK".to_vec(), b"%{JOB}_%{CHUNK}@%{NODE}".to_vec())].into(),
                 replace: Some(b"_".to_vec()),
                 ..Invocation::default()
             },
-            limits: ChunkLimits { cpus_milli: 1500, ..ChunkLimits::default() },
+            limits: ChunkLimits {
+                cpus_milli: 1500,
+                ..ChunkLimits::default()
+            },
             ..JobSpec::default()
         };
         let start = start_of(a_job(spec.clone()), true);
         assert_eq!(start.program.as_c_str(), c"echo");
         assert_eq!(start.arguments[1].as_c_str(), c"{} %{CHUNK} b c");
-        let values = ["ZG_CHUNK", "ZG_ENTRY", "ZG_JOB_NUMBER", "ZG_CHUNK_COUNT", "ZG_CPUS", "OMP_NUM_THREADS", "LANG"]
-            .map(|name| variable(&start, name).unwrap_or_default());
+        let values = [
+            "ZG_CHUNK",
+            "ZG_ENTRY",
+            "ZG_JOB_NUMBER",
+            "ZG_CHUNK_COUNT",
+            "ZG_CPUS",
+            "OMP_NUM_THREADS",
+            "LANG",
+        ]
+        .map(|name| variable(&start, name).unwrap_or_default());
         assert_eq!(values, ["7", "b c", "7", "3", "1.5", "1", "de"]);
         assert_eq!(variable(&start, "TASK").as_deref(), Some("7_7@w1"));
-        assert_eq!(variable(&start, "ZG_OUTPUT_DIR").as_deref(), Some("/zg/out"));
+        assert_eq!(
+            variable(&start, "ZG_OUTPUT_DIR").as_deref(),
+            Some("/zg/out")
+        );
         assert_eq!(start.directory.as_c_str(), c"/zg/work");
         let outside = start_of(a_job(spec), false);
-        assert_eq!(variable(&outside, "ZG_OUTPUT_DIR").as_deref(), Some("/slot/0/zg/out"));
+        assert_eq!(
+            variable(&outside, "ZG_OUTPUT_DIR").as_deref(),
+            Some("/slot/0/zg/out")
+        );
         assert_eq!(start.stdin.as_c_str(), c"/dev/null");
     }
 
@@ -599,8 +891,14 @@ mod tests {
     #[test]
     fn a_relative_directory_starts_at_the_submit_directory() {
         let spec = JobSpec {
-            host: HostAccess { cwd: Some(b"a/%{CHUNK}".to_vec()), ..HostAccess::default() },
-            command: Invocation { submit_dir: Some(b"/home/u".to_vec()), ..Invocation::default() },
+            host: HostAccess {
+                cwd: Some(b"a/%{CHUNK}".to_vec()),
+                ..HostAccess::default()
+            },
+            command: Invocation {
+                submit_dir: Some(b"/home/u".to_vec()),
+                ..Invocation::default()
+            },
             ..JobSpec::default()
         };
         let array = ArraySpec::parse("1-3").expect("an array");

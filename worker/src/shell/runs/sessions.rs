@@ -17,7 +17,10 @@ use rustix::io::ioctl_fionbio;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
-use wire::{Duration, Instant, OutputStream, SandboxLevel, SessionCommand, SessionReply, SessionStep, TerminalSize};
+use wire::{
+    Duration, Instant, OutputStream, SandboxLevel, SessionCommand, SessionReply, SessionStep,
+    TerminalSize,
+};
 
 use super::program::SessionStreams;
 use crate::core::SlotIndex;
@@ -85,19 +88,38 @@ impl Shell {
         if !self.runs.sessions.by_number.contains_key(&session) {
             // Only a session's first request has the command. Any other request for an unknown session means that the
             // worker has restarted or the session has timed out.
-            let Some(command) = &step.start else { return not_found };
-            if let Err(why) = self.open_session(slot, run, session, command, step.terminal.is_some()) {
+            let Some(command) = &step.start else {
+                return not_found;
+            };
+            if let Err(why) =
+                self.open_session(slot, run, session, command, step.terminal.is_some())
+            {
                 self.runs.sessions.by_number.remove(&session);
                 // A terminal has only one stream.
                 let is_error = step.stream == OutputStream::Error || step.terminal.is_some();
-                let text = if is_error { format!("zg-worker: {why}\n").into_bytes() } else { Vec::new() };
+                let text = if is_error {
+                    format!("zg-worker: {why}\n").into_bytes()
+                } else {
+                    Vec::new()
+                };
                 return (
-                    SessionReply { is_found: true, has_ended: true, exit_code: 126, ..SessionReply::DEFAULT },
+                    SessionReply {
+                        is_found: true,
+                        has_ended: true,
+                        exit_code: 126,
+                        ..SessionReply::DEFAULT
+                    },
                     text,
                 );
             }
         }
-        let answer = self.runs.sessions.by_number.get_mut(&session).expect("it is open").converse(step, self.now);
+        let answer = self
+            .runs
+            .sessions
+            .by_number
+            .get_mut(&session)
+            .expect("it is open")
+            .converse(step, self.now);
         if step.is_last {
             self.runs.sessions.by_number.remove(&session);
             self.runs.slots.at(slot).leave(run, session);
@@ -127,7 +149,13 @@ impl Shell {
         has_terminal: bool,
     ) -> Result<(), String> {
         let at = self.runs.slots.at(slot);
-        let streams = self.runs.sessions.open(session, has_terminal, (slot, run), &at.path.join("spool"), self.now)?;
+        let streams = self.runs.sessions.open(
+            session,
+            has_terminal,
+            (slot, run),
+            &at.path.join("spool"),
+            self.now,
+        )?;
         let current = at.current.as_ref().expect("the slot has a run");
         let has_sandbox = current.level != SandboxLevel::None;
         let start = self.runs.environment.join(
@@ -158,13 +186,20 @@ impl Sessions {
     ) -> Result<SessionStreams, String> {
         if self.by_number.len() >= SESSIONS_MAX {
             // Drop ended sessions: their clients may never read the remaining output.
-            self.by_number.retain(|_, session| session.exit_code.is_none());
+            self.by_number
+                .retain(|_, session| session.exit_code.is_none());
         }
         if self.by_number.len() >= SESSIONS_MAX {
-            return Err(format!("too many sessions on this worker: the limit is {SESSIONS_MAX}"));
+            return Err(format!(
+                "too many sessions on this worker: the limit is {SESSIONS_MAX}"
+            ));
         }
         let (session, streams) = match has_terminal {
-            false => ShellSession::with_pipes(&directory.join(format!("session-{number}")), (slot, run), now),
+            false => ShellSession::with_pipes(
+                &directory.join(format!("session-{number}")),
+                (slot, run),
+                now,
+            ),
             true => ShellSession::with_terminal((slot, run), now),
         }
         .map_err(|error| format!("cannot open the standard streams of the command: {error}"))?;
@@ -189,13 +224,30 @@ impl ShellSession {
         grantpt(&terminal)?;
         unlockpt(&terminal)?;
         let input = ptsname(&terminal, Vec::new())?;
-        let other = rustix::fs::open(&*input, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
+        let other = rustix::fs::open(
+            &*input,
+            OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
         let terminal = File::from(terminal);
-        let session = Self { other: Some(other), ..Self::new(terminal.try_clone()?, vec![terminal], place, now)? };
-        Ok((session, SessionStreams { input, ..SessionStreams::default() }))
+        let session = Self {
+            other: Some(other),
+            ..Self::new(terminal.try_clone()?, vec![terminal], place, now)?
+        };
+        Ok((
+            session,
+            SessionStreams {
+                input,
+                ..SessionStreams::default()
+            },
+        ))
     }
 
-    fn with_pipes(name: &Path, place: (SlotIndex, u64), now: Instant) -> io::Result<(Self, SessionStreams)> {
+    fn with_pipes(
+        name: &Path,
+        place: (SlotIndex, u64),
+        now: Instant,
+    ) -> io::Result<(Self, SessionStreams)> {
         let pipes = ["in", "out", "err"].map(|stream| name.with_extension(stream));
         let named = NamedPipes(pipes.to_vec());
         // Open for reading and writing, so that the call does not block until the program opens the pipe.
@@ -207,16 +259,35 @@ impl ShellSession {
         }
         // Reopen the outputs read-only: a pipe reports its end only when no process has it open for writing.
         let outputs = vec![File::open(&pipes[1])?, File::open(&pipes[2])?];
-        let path = |path: &Path| CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other);
-        let streams = SessionStreams { input: path(&pipes[0])?, outputs: [path(&pipes[1])?, path(&pipes[2])?] };
-        Ok((Self { pipes: named, ..Self::new(held.swap_remove(0), outputs, place, now)? }, streams))
+        let path =
+            |path: &Path| CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other);
+        let streams = SessionStreams {
+            input: path(&pipes[0])?,
+            outputs: [path(&pipes[1])?, path(&pipes[2])?],
+        };
+        Ok((
+            Self {
+                pipes: named,
+                ..Self::new(held.swap_remove(0), outputs, place, now)?
+            },
+            streams,
+        ))
     }
 
-    fn new(input: File, outputs: Vec<File>, (slot, run): (SlotIndex, u64), now: Instant) -> io::Result<Self> {
+    fn new(
+        input: File,
+        outputs: Vec<File>,
+        (slot, run): (SlotIndex, u64),
+        now: Instant,
+    ) -> io::Result<Self> {
         for file in outputs.iter().chain([&input]) {
             ioctl_fionbio(file, true)?;
         }
-        let output = |file| SessionOutput { file, unread: Vec::new(), position: 0 };
+        let output = |file| SessionOutput {
+            file,
+            unread: Vec::new(),
+            position: 0,
+        };
         Ok(Self {
             slot,
             run,
@@ -259,9 +330,20 @@ impl ShellSession {
 
     fn set_size(&mut self, size: TerminalSize) {
         if self.size.replace(size) != Some(size) {
-            let TerminalSize { rows: ws_row, columns: ws_col } = size;
+            let TerminalSize {
+                rows: ws_row,
+                columns: ws_col,
+            } = size;
             // If this fails, the program assumes a default size.
-            let _ = tcsetwinsize(&self.outputs[0].file, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 });
+            let _ = tcsetwinsize(
+                &self.outputs[0].file,
+                Winsize {
+                    ws_row,
+                    ws_col,
+                    ws_xpixel: 0,
+                    ws_ypixel: 0,
+                },
+            );
         }
     }
 
@@ -270,7 +352,9 @@ impl ShellSession {
     fn take(&mut self, input: &[u8], offset: u64, is_end: bool) {
         let Some(file) = &mut self.input else { return };
         let known = usize::try_from(self.taken.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let Some(mut new) = input.get(known..).filter(|_| offset <= self.taken) else { return };
+        let Some(mut new) = input.get(known..).filter(|_| offset <= self.taken) else {
+            return;
+        };
         while !new.is_empty() {
             match file.write(new) {
                 Ok(written) if written > 0 => {
@@ -294,7 +378,9 @@ impl ShellSession {
 impl SessionOutput {
     /// Discards output before `offset` and reads more. Returns true at the end of the output.
     fn read(&mut self, offset: u64) -> bool {
-        let received = offset.saturating_sub(self.position).min(self.unread.len() as u64);
+        let received = offset
+            .saturating_sub(self.position)
+            .min(self.unread.len() as u64);
         self.unread.drain(..received as usize);
         self.position += received;
         let mut bytes = [0; 4096];
@@ -332,9 +418,15 @@ mod tests {
     fn copy(input: &[u8]) -> Vec<u8> {
         let (mut sessions, now) = (Sessions::default(), Instant(0));
         let directory = tempfile::tempdir().expect("a directory");
-        let streams = sessions.open(1, false, (0, 1), directory.path(), now).expect("two pipes");
+        let streams = sessions
+            .open(1, false, (0, 1), directory.path(), now)
+            .expect("two pipes");
         let open = |path: &CString, reads: bool| {
-            File::options().read(reads).write(!reads).open(path.to_str().expect("text")).expect("it is there")
+            File::options()
+                .read(reads)
+                .write(!reads)
+                .open(path.to_str().expect("text"))
+                .expect("it is there")
         };
         let mut program = Command::new("cat");
         program

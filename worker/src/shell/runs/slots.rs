@@ -31,7 +31,9 @@ use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
 use crate::slot::Group;
-use crate::slot::{Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
+use crate::slot::{
+    Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string,
+};
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
 /// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count: otherwise a single
@@ -105,7 +107,14 @@ pub(crate) struct SlotNeeds {
 impl SlotNeeds {
     /// The needs of a slot that has no run yet.
     pub(crate) fn idle(level: SandboxLevel, mount: Option<u64>) -> Self {
-        Self { level, mount, account: None, places: None, is_shared: true, is_foreign: false }
+        Self {
+            level,
+            mount,
+            account: None,
+            places: None,
+            is_shared: true,
+            is_foreign: false,
+        }
     }
 }
 
@@ -124,10 +133,23 @@ pub(crate) struct SlotPool {
 }
 
 impl SlotPool {
-    pub(crate) fn new(gate: Arc<Mutex<()>>, hidden: &[PathBuf], groups: Groups) -> io::Result<Self> {
-        let hidden = hidden.iter().map(|path| c_path(path)).collect::<io::Result<_>>()?;
+    pub(crate) fn new(
+        gate: Arc<Mutex<()>>,
+        hidden: &[PathBuf],
+        groups: Groups,
+    ) -> io::Result<Self> {
+        let hidden = hidden
+            .iter()
+            .map(|path| c_path(path))
+            .collect::<io::Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        Ok(Self { epoll, slots: BTreeMap::new(), gate, hidden, groups })
+        Ok(Self {
+            epoll,
+            slots: BTreeMap::new(),
+            gate,
+            hidden,
+            groups,
+        })
     }
 
     /// Finds the best sandbox level that works on this machine by trying each in the slot at `index`. The slot process
@@ -138,7 +160,11 @@ impl SlotPool {
         mount: Option<u64>,
         sweeper: &mut Sweeper,
     ) -> io::Result<SandboxLevel> {
-        let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
+        let best = if geteuid().is_root() {
+            SandboxLevel::Full
+        } else {
+            SandboxLevel::User
+        };
         for level in [best, SandboxLevel::None] {
             self.make_ready(index, SlotNeeds::idle(level, mount), sweeper)?;
             let link = self.at(index).link.as_mut().expect("it was just started");
@@ -147,7 +173,9 @@ impl SlotPool {
             }
             self.at(index).link = None;
         }
-        Err(io::Error::other("a slot process exited before it was ready"))
+        Err(io::Error::other(
+            "a slot process exited before it was ready",
+        ))
     }
 
     /// Tries the sandbox for jobs of other accounts in the unused slot at `index`.
@@ -161,8 +189,19 @@ impl SlotPool {
             return Ok(false);
         }
         self.at(index).link = None;
-        self.make_ready(index, SlotNeeds { is_foreign: true, ..SlotNeeds::idle(level, None) }, sweeper)?;
-        self.at(index).link.take().expect("it was just started").wait_until_ready()
+        self.make_ready(
+            index,
+            SlotNeeds {
+                is_foreign: true,
+                ..SlotNeeds::idle(level, None)
+            },
+            sweeper,
+        )?;
+        self.at(index)
+            .link
+            .take()
+            .expect("it was just started")
+            .wait_until_ready()
     }
 
     /// Returns the slot, which may not be ready yet.
@@ -190,7 +229,9 @@ impl SlotPool {
     }
 
     pub(crate) fn at(&mut self, index: SlotIndex) -> &mut Slot {
-        self.slots.get_mut(&index).expect("a slot is opened before it is used")
+        self.slots
+            .get_mut(&index)
+            .expect("a slot is opened before it is used")
     }
 
     /// Returns the run of an occupied slot.
@@ -200,37 +241,67 @@ impl SlotPool {
 
     /// Returns the run of the slot process with this process id.
     pub(crate) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
-        let is_its = |slot: &&mut Slot| slot.link.as_ref().is_some_and(|link| link.pid() == slot_process);
+        let is_its = |slot: &&mut Slot| {
+            slot.link
+                .as_ref()
+                .is_some_and(|link| link.pid() == slot_process)
+        };
         self.slots.values_mut().find(is_its)?.current.as_mut()
     }
 
     /// The run whose own inputs are published under this id.
     pub(crate) fn run_with_own_inputs(&self, inputs: JobId) -> Option<u64> {
-        let mut runs = self.slots.values().filter_map(|slot| Some(&slot.current.as_ref()?.run));
-        runs.find(|run| run.inputs == inputs && run.job.id != inputs).map(|run| run.id)
+        let mut runs = self
+            .slots
+            .values()
+            .filter_map(|slot| Some(&slot.current.as_ref()?.run));
+        runs.find(|run| run.inputs == inputs && run.job.id != inputs)
+            .map(|run| run.id)
     }
 
     /// The process ids of the slot processes whose runs were told to end.
     pub(crate) fn ending(&self) -> Vec<u32> {
-        let is_ending = |slot: &&Slot| slot.current.as_ref().is_some_and(|current| current.is_ending);
-        self.slots.values().filter(is_ending).filter_map(|slot| Some(slot.link.as_ref()?.pid())).collect()
+        let is_ending = |slot: &&Slot| {
+            slot.current
+                .as_ref()
+                .is_some_and(|current| current.is_ending)
+        };
+        self.slots
+            .values()
+            .filter(is_ending)
+            .filter_map(|slot| Some(slot.link.as_ref()?.pid()))
+            .collect()
     }
 
     /// The slot that a run occupies.
     pub(crate) fn slot_of(&self, run: u64) -> Option<SlotIndex> {
-        let has_it = |slot: &Slot| slot.current.as_ref().is_some_and(|current| current.run.id == run);
-        self.slots.iter().find(|(_, slot)| has_it(slot)).map(|(index, _)| *index)
+        let has_it = |slot: &Slot| {
+            slot.current
+                .as_ref()
+                .is_some_and(|current| current.run.id == run)
+        };
+        self.slots
+            .iter()
+            .find(|(_, slot)| has_it(slot))
+            .map(|(index, _)| *index)
     }
 
     /// True while this run's program runs in the slot.
     pub(crate) fn is_running(&self, index: SlotIndex, run: u64) -> bool {
-        let current = self.slots.get(&index).and_then(|slot| slot.current.as_ref());
+        let current = self
+            .slots
+            .get(&index)
+            .and_then(|slot| slot.current.as_ref());
         current.is_some_and(|current| current.run.id == run && current.has_started)
     }
 
     /// Notes that the outputs of a save are stored.
     pub(crate) fn on_saved(&mut self, save: u64) {
-        for current in self.slots.values_mut().filter_map(|slot| slot.current.as_mut()) {
+        for current in self
+            .slots
+            .values_mut()
+            .filter_map(|slot| slot.current.as_mut())
+        {
             if let Some((_, lengths)) = current.saving.filter(|(number, _)| *number == save) {
                 current.saved = lengths;
             }
@@ -249,25 +320,50 @@ impl SlotPool {
 
     /// Limits the shared slots to what the runs have not reserved of `total` bytes. Fails if they use more.
     pub(crate) fn limit_shared(&mut self, total: u64) -> io::Result<()> {
-        let limits = self.slots.values().filter_map(|slot| slot.current.as_ref()?.run.memory);
+        let limits = self
+            .slots
+            .values()
+            .filter_map(|slot| slot.current.as_ref()?.run.memory);
         let processes = self.slots.values().filter(|slot| slot.is_shared).count() as u64 + 1;
-        self.groups.limit_shared(limits.fold(total, u64::saturating_sub).saturating_add(processes * SLOT_MEMORY))
+        self.groups.limit_shared(
+            limits
+                .fold(total, u64::saturating_sub)
+                .saturating_add(processes * SLOT_MEMORY),
+        )
     }
 
     /// What each running program uses, if its control group says so. A Docker Engine runs programs in its own groups.
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
-            let is_here = |current: &&CurrentRun| !current.image.as_ref().is_some_and(|image| image.has_engine());
-            let current = slot.current.as_ref().filter(|current| current.has_started).filter(is_here);
+            let is_here = |current: &&CurrentRun| {
+                !current
+                    .image
+                    .as_ref()
+                    .is_some_and(|image| image.has_engine())
+            };
+            let current = slot
+                .current
+                .as_ref()
+                .filter(|current| current.has_started)
+                .filter(is_here);
             let group = current.and(slot.group.as_ref());
             let read = group.and_then(Group::cpu_time_used).map(|used| (used, now));
             let before = std::mem::replace(&mut slot.cpu_time_read, read);
-            let Some((current, memory)) = current.zip(group.and_then(Group::memory_used)) else { continue };
+            let Some((current, memory)) = current.zip(group.and_then(Group::memory_used)) else {
+                continue;
+            };
             let cpus_milli = read.zip(before).and_then(|((used, _), (used_before, at))| {
-                (used.saturating_sub(used_before) * 1000).checked_div(now.since(at).as_micros() as u64)
+                (used.saturating_sub(used_before) * 1000)
+                    .checked_div(now.since(at).as_micros() as u64)
             });
-            loads.insert(current.run.id, RunLoad { cpus_milli: cpus_milli.unwrap_or(0), memory });
+            loads.insert(
+                current.run.id,
+                RunLoad {
+                    cpus_milli: cpus_milli.unwrap_or(0),
+                    memory,
+                },
+            );
         }
         loads
     }
@@ -276,7 +372,11 @@ impl SlotPool {
     pub(crate) fn run_bytes(&self) -> BTreeMap<u64, u64> {
         let mut bytes = BTreeMap::new();
         for slot in self.slots.values() {
-            if let Some(current) = slot.current.as_ref().filter(|current| current.take.is_none()) {
+            if let Some(current) = slot
+                .current
+                .as_ref()
+                .filter(|current| current.take.is_none())
+            {
                 bytes.insert(current.run.id, slot.held_bytes());
             }
         }
@@ -285,7 +385,12 @@ impl SlotPool {
 
     /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if the previous process
     /// has to exit first; `Died` follows then.
-    pub(crate) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
+    pub(crate) fn make_ready(
+        &mut self,
+        index: SlotIndex,
+        needs: SlotNeeds,
+        sweeper: &mut Sweeper,
+    ) -> io::Result<bool> {
         let has_groups = self.groups.limits_memory();
         let slot = self.at(index);
         let is_in_other_group = has_groups && slot.is_shared != needs.is_shared;
@@ -294,7 +399,9 @@ impl SlotPool {
             .zip(slot.account)
             .is_some_and(|(next, last)| next != last || needs.is_foreign != slot.is_foreign);
         let has_other_places = slot.places.is_some() && slot.places != needs.places;
-        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount || has_other_places || is_in_other_group;
+        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount
+            || has_other_places
+            || is_in_other_group;
         if let Some(link) = &slot.link
             && (is_of_other
                 || slot.is_foreign != needs.is_foreign
@@ -341,15 +448,29 @@ impl SlotPool {
         let slot = self.at(index);
         slot.cpu_time_read = None;
         slot.group.clone_from(&group);
-        let group = group.iter().flat_map(|group| group.directories()).map(|path| c_path(path));
+        let group = group
+            .iter()
+            .flat_map(|group| group.directories())
+            .map(|path| c_path(path));
         let (group, is_foreign) = (group.collect::<io::Result<_>>()?, slot.is_foreign);
-        let settings = SlotSettings { level, directory, hidden: self.hidden.clone(), group, is_foreign };
+        let settings = SlotSettings {
+            level,
+            directory,
+            hidden: self.hidden.clone(),
+            group,
+            is_foreign,
+        };
         let link = {
             let _gate = lock(&self.gate);
             SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
         };
         // Closing the socket of the previous process has removed it from the epoll set.
-        epoll::add(&self.epoll, &link, epoll::EventData::new_u64(index.into()), epoll::EventFlags::IN)?;
+        epoll::add(
+            &self.epoll,
+            &link,
+            epoll::EventData::new_u64(index.into()),
+            epoll::EventFlags::IN,
+        )?;
         self.at(index).link = Some(link);
         Ok(())
     }
@@ -361,13 +482,22 @@ impl SlotPool {
             // It does not know the spool files of this run, so it must not start the next one.
             self.at(index).is_replaced = true;
         }
-        self.at(index).link.as_mut().expect("started above").pack(order).map_err(io::Error::other)?;
+        self.at(index)
+            .link
+            .as_mut()
+            .expect("started above")
+            .pack(order)
+            .map_err(io::Error::other)?;
         self.update_epoll(index)
     }
 
     /// Starts a run in its slot, which is ready. Returns false if the command is too long for any program.
     pub(crate) fn start(&mut self, index: SlotIndex, start: StartProgram) -> io::Result<bool> {
-        let link = self.at(index).link.as_mut().expect("a ready slot has a process");
+        let link = self
+            .at(index)
+            .link
+            .as_mut()
+            .expect("a ready slot has a process");
         let is_started = link.start(start).is_ok();
         if link.wants_write() {
             self.update_epoll(index)?;
@@ -376,40 +506,74 @@ impl SlotPool {
     }
 
     /// Starts a session command alongside the slot's program. Returns false if the command is too long.
-    pub(crate) fn join(&mut self, index: SlotIndex, session: u64, start: StartProgram) -> io::Result<bool> {
-        let is_started = self.at(index).link.as_mut().is_some_and(|link| link.join(session, start).is_ok());
+    pub(crate) fn join(
+        &mut self,
+        index: SlotIndex,
+        session: u64,
+        start: StartProgram,
+    ) -> io::Result<bool> {
+        let is_started = self
+            .at(index)
+            .link
+            .as_mut()
+            .is_some_and(|link| link.join(session, start).is_ok());
         self.update_epoll(index)?;
         Ok(is_started)
     }
 
     /// Updates the epoll entry of a link, so that it reports writability only while commands are queued.
     fn update_epoll(&self, index: SlotIndex) -> io::Result<()> {
-        let Some(link) = &self.slots[&index].link else { return Ok(()) };
-        let write = if link.wants_write() { epoll::EventFlags::OUT } else { epoll::EventFlags::empty() };
+        let Some(link) = &self.slots[&index].link else {
+            return Ok(());
+        };
+        let write = if link.wants_write() {
+            epoll::EventFlags::OUT
+        } else {
+            epoll::EventFlags::empty()
+        };
         let data = epoll::EventData::new_u64(index.into());
-        Ok(epoll::modify(&self.epoll, link, data, epoll::EventFlags::IN | write)?)
+        Ok(epoll::modify(
+            &self.epoll,
+            link,
+            data,
+            epoll::EventFlags::IN | write,
+        )?)
     }
 
     /// Returns all slot events since the last call.
     pub(crate) fn take_events(&mut self) -> io::Result<Vec<(SlotIndex, SlotEvent)>> {
         let mut ready = Vec::with_capacity(READY_MAX);
-        match epoll::wait(&self.epoll, spare_capacity(&mut ready), Some(&Timespec::default())) {
+        match epoll::wait(
+            &self.epoll,
+            spare_capacity(&mut ready),
+            Some(&Timespec::default()),
+        ) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
         let mut events = Vec::new();
         for epoll::Event { flags, data } in ready {
             let index = data.u64() as SlotIndex;
-            let Some(slot) = self.slots.get_mut(&index) else { continue };
+            let Some(slot) = self.slots.get_mut(&index) else {
+                continue;
+            };
             while let Some(event) = slot.link.as_mut().and_then(SlotLink::try_recv) {
                 match &event {
                     SlotEvent::Reported(_) => slot.deaths = 0,
-                    SlotEvent::Died { died_before_ready, .. } => {
+                    SlotEvent::Died {
+                        died_before_ready, ..
+                    } => {
                         // Clear the link now: handling another slot's event may start a run in this slot.
                         slot.link = None;
-                        slot.deaths = if *died_before_ready { slot.deaths + 1 } else { 0 };
+                        slot.deaths = if *died_before_ready {
+                            slot.deaths + 1
+                        } else {
+                            0
+                        };
                         if slot.deaths > DEATHS_MAX {
-                            let why = format!("the process of slot {index} keeps dying before it is ready");
+                            let why = format!(
+                                "the process of slot {index} keeps dying before it is ready"
+                            );
                             return Err(io::Error::other(why));
                         }
                     }
@@ -437,7 +601,10 @@ fn c_path(path: &Path) -> io::Result<CString> {
 impl Drop for SlotPool {
     fn drop(&mut self) {
         // Close all links first, so that the slot processes exit in parallel. Dropping a link waits for its process.
-        self.slots.values().filter_map(|slot| slot.link.as_ref()).for_each(SlotLink::close);
+        self.slots
+            .values()
+            .filter_map(|slot| slot.link.as_ref())
+            .for_each(SlotLink::close);
     }
 }
 
@@ -454,7 +621,11 @@ impl Slot {
 
     /// Records the slot's run on disk, in case the worker is killed.
     fn record(&mut self, at: WallTime) {
-        let Some(current) = self.current.as_mut().filter(|current| current.has_started && !current.is_recorded) else {
+        let Some(current) = self
+            .current
+            .as_mut()
+            .filter(|current| current.has_started && !current.is_recorded)
+        else {
             return;
         };
         current.is_recorded = true;
@@ -464,46 +635,79 @@ impl Slot {
         };
         match record.and_then(|record| record.set(current, at).map(|()| record)) {
             Ok(record) => self.record = Some(record),
-            Err(error) => tracing::warn!(%error, "cannot record a run: its outputs are lost if this worker is killed"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot record a run: its outputs are lost if this worker is killed")
+            }
         }
     }
 
     /// Disk space that the run uses, in bytes.
     fn held_bytes(&self) -> u64 {
-        let device = fs::symlink_metadata(&self.path).ok().map(|directory| directory.dev());
-        let deleted = self.link.as_ref().zip(device).map_or(0, |(link, device)| link.deleted_open_bytes(device));
+        let device = fs::symlink_metadata(&self.path)
+            .ok()
+            .map(|directory| directory.dev());
+        let deleted = self
+            .link
+            .as_ref()
+            .zip(device)
+            .map_or(0, |(link, device)| link.deleted_open_bytes(device));
         held_by_tree(&self.path) + deleted
     }
 
     /// Opens the port of a reserved container on this address of the machine.
     pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), String> {
         let current = self.current.as_mut().expect("the slot has a run");
-        let service = current.run.job.additions.service.as_ref().filter(|_| current.port.is_none());
-        let Some((service, image)) = service.zip(current.image.as_ref()) else { return Ok(()) };
+        let service = current
+            .run
+            .job
+            .additions
+            .service
+            .as_ref()
+            .filter(|_| current.port.is_none());
+        let Some((service, image)) = service.zip(current.image.as_ref()) else {
+            return Ok(());
+        };
         let address = SocketAddr::from((host, service.port as u16));
-        let inside = current.run.job.container_port().expect("it is a reserved container");
+        let inside = current
+            .run
+            .job
+            .container_port()
+            .expect("it is a reserved container");
         let port = Port::open(address, inside, image.process_finder(&self.path));
-        current.port = Some(port.map_err(|error| format!("cannot open the container's port at {address}: {error}"))?);
+        current.port =
+            Some(port.map_err(|error| {
+                format!("cannot open the container's port at {address}: {error}")
+            })?);
         Ok(())
     }
 
     pub(crate) fn remove_leftover_container(&mut self) -> Result<(), String> {
-        self.leftover_container.as_ref().map_or(Ok(()), |image| image.remove_container(&self.path))?;
+        self.leftover_container
+            .as_ref()
+            .map_or(Ok(()), |image| image.remove_container(&self.path))?;
         self.leftover_container = None;
         Ok(())
     }
 
     /// Kills a session command of a run.
     pub(crate) fn leave(&mut self, run: u64, session: u64) {
-        self.link.iter_mut().for_each(|link| link.leave(run, session));
+        self.link
+            .iter_mut()
+            .for_each(|link| link.leave(run, session));
     }
 
     pub(crate) fn signal(&mut self, run: u64, number: u8, target: wire::SignalTarget) {
-        self.link.iter_mut().for_each(|link| link.signal(run, number, target));
+        self.link
+            .iter_mut()
+            .for_each(|link| link.signal(run, number, target));
     }
 
     pub(crate) fn terminate(&mut self, run: u64, reason: &str, at: WallTime) {
-        let notice = self.current.as_ref().map(|current| current.run.stop_notice(reason, at)).unwrap_or_default();
+        let notice = self
+            .current
+            .as_ref()
+            .map(|current| current.run.stop_notice(reason, at))
+            .unwrap_or_default();
         if let Some(link) = self.link_of_ending() {
             link.terminate(run, notice);
         }
@@ -537,7 +741,11 @@ impl Slot {
             return Ok(());
         }
         let zg = self.path.join("zg");
-        for path in ["work", "out", "tmp"].iter().map(|name| zg.join(name)).chain([zg.clone()]) {
+        for path in ["work", "out", "tmp"]
+            .iter()
+            .map(|name| zg.join(name))
+            .chain([zg.clone()])
+        {
             if fs::symlink_metadata(&path)?.uid() != id {
                 lchown(&path, Some(id), Some(group))?;
                 self.changes += 1;
@@ -621,7 +829,12 @@ impl Slot {
             }
         }
         self.changes += u64::from(is_changed);
-        self.clean_state = Snapshot::take(DIRECTORIES.iter().map(|name| zg.join(name)).chain([zg.clone()]));
+        self.clean_state = Snapshot::take(
+            DIRECTORIES
+                .iter()
+                .map(|name| zg.join(name))
+                .chain([zg.clone()]),
+        );
         Ok(())
     }
 }

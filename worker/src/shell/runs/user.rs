@@ -30,28 +30,49 @@ impl UnixUser {
     /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
     /// user.
     pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
-        if job.is_foreign && (job.spec.uses_machine() || level == SandboxLevel::None && job.spec.inputs.image.is_none())
+        if job.is_foreign
+            && (job.spec.uses_machine()
+                || level == SandboxLevel::None && job.spec.inputs.image.is_none())
         {
             return Err("this worker runs the jobs of other accounts only in a sandbox".into());
         }
-        let Some(id) = job.user_id else { return Ok(None) };
+        let Some(id) = job.user_id else {
+            return Ok(None);
+        };
         let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
         if !geteuid().is_root() || has_image && is_operator && !job.is_foreign {
             return Ok(None);
         }
         if level == SandboxLevel::None && !has_image {
             // Other users cannot enter the worker's directory.
-            let why = "this worker runs as root without a sandbox, so it runs only programs of operators";
-            return if is_operator { Ok(None) } else { Err(why.into()) };
+            let why =
+                "this worker runs as root without a sandbox, so it runs only programs of operators";
+            return if is_operator {
+                Ok(None)
+            } else {
+                Err(why.into())
+            };
         }
         let Some(user_name) = &job.user_name else {
-            let ids = Credentials { user: id, group: id, groups: Vec::new(), is_of_cluster: true };
-            return Ok(Some(Self { ids, name: CLUSTER_USER_NAME.into(), home: CLUSTER_USER_HOME.into() }));
+            let ids = Credentials {
+                user: id,
+                group: id,
+                groups: Vec::new(),
+                is_of_cluster: true,
+            };
+            return Ok(Some(Self {
+                ids,
+                name: CLUSTER_USER_NAME.into(),
+                home: CLUSTER_USER_HOME.into(),
+            }));
         };
         let name = bytes_text(user_name);
         match find(user_name) {
             Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
-            Ok(Some(found)) => Err(format!("user {name} has id {} on this worker, not {id}", found.ids.user)),
+            Ok(Some(found)) => Err(format!(
+                "user {name} has id {} on this worker, not {id}",
+                found.ids.user
+            )),
             Ok(None) => Err(format!("there is no user {name} on this worker")),
             Err(error) => Err(format!("cannot look up user {name}: {error}")),
         }
@@ -85,7 +106,13 @@ pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
 pub(crate) fn own_name() -> Option<Vec<u8>> {
     // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
     let own = look_up(|entry, buffer, found| unsafe {
-        libc::getpwuid_r(geteuid().as_raw(), entry, buffer.as_mut_ptr(), buffer.len(), found)
+        libc::getpwuid_r(
+            geteuid().as_raw(),
+            entry,
+            buffer.as_mut_ptr(),
+            buffer.len(),
+            found,
+        )
     });
     Some(own.ok()??.name)
 }
@@ -95,7 +122,13 @@ fn find(name: &[u8]) -> io::Result<Option<UnixUser>> {
     let name = CString::new(name)?;
     // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
     look_up(|entry, buffer, found| unsafe {
-        libc::getpwnam_r(name.as_ptr(), entry, buffer.as_mut_ptr(), buffer.len(), found)
+        libc::getpwnam_r(
+            name.as_ptr(),
+            entry,
+            buffer.as_mut_ptr(),
+            buffer.len(),
+            found,
+        )
     })
 }
 
@@ -105,7 +138,9 @@ fn groups_of(name: &CStr, group: u32) -> Vec<u32> {
     loop {
         let mut count = groups.len() as i32;
         // SAFETY: the list has room for `count` groups.
-        let is_complete = unsafe { libc::getgrouplist(name.as_ptr(), group, groups.as_mut_ptr(), &mut count) } >= 0;
+        let is_complete =
+            unsafe { libc::getgrouplist(name.as_ptr(), group, groups.as_mut_ptr(), &mut count) }
+                >= 0;
         groups.resize(count as usize, 0);
         if is_complete {
             return groups;
@@ -130,11 +165,24 @@ fn look_up(
     // SAFETY: the call has filled the entry, whose texts are in the buffer.
     let (entry, name, home) = unsafe {
         let entry = entry.assume_init();
-        (entry, CStr::from_ptr(entry.pw_name), CStr::from_ptr(entry.pw_dir).to_bytes().to_vec())
+        (
+            entry,
+            CStr::from_ptr(entry.pw_name),
+            CStr::from_ptr(entry.pw_dir).to_bytes().to_vec(),
+        )
     };
     let groups = groups_of(name, entry.pw_gid);
-    let ids = Credentials { user: entry.pw_uid, group: entry.pw_gid, groups, is_of_cluster: false };
-    Ok(Some(UnixUser { ids, name: name.to_bytes().to_vec(), home }))
+    let ids = Credentials {
+        user: entry.pw_uid,
+        group: entry.pw_gid,
+        groups,
+        is_of_cluster: false,
+    };
+    Ok(Some(UnixUser {
+        ids,
+        name: name.to_bytes().to_vec(),
+        home,
+    }))
 }
 
 #[cfg(test)]
@@ -143,8 +191,13 @@ mod tests {
 
     #[test]
     fn users_are_found_by_name() {
-        let root = find(b"root").expect("the database can be read").expect("root exists");
+        let root = find(b"root")
+            .expect("the database can be read")
+            .expect("root exists");
         assert_eq!((root.ids.user, root.ids.group), (0, 0));
-        assert_eq!(find(b"nobody-of-that-name").expect("the database can be read"), None);
+        assert_eq!(
+            find(b"nobody-of-that-name").expect("the database can be read"),
+            None
+        );
     }
 }

@@ -33,9 +33,16 @@ pub(super) struct Area {
 /// How the links of an area are resolved.
 pub(super) enum LinkView {
     /// From the root directory, in which the area has the path `area`. `folders` are other paths of `/zg/work`.
-    Sandbox { area: PathBuf, folders: Vec<PathBuf> },
+    Sandbox {
+        area: PathBuf,
+        folders: Vec<PathBuf>,
+    },
     /// Beneath `base`, in which the area has the path `area`. The program knew `base` as `seen`.
-    Beneath { base: OwnedFd, area: PathBuf, seen: PathBuf },
+    Beneath {
+        base: OwnedFd,
+        area: PathBuf,
+        seen: PathBuf,
+    },
 }
 
 impl Area {
@@ -43,12 +50,21 @@ impl Area {
         if is_disposable {
             allow(&directory, 0o700);
         }
-        Self { directory, is_disposable, links }
+        Self {
+            directory,
+            is_disposable,
+            links,
+        }
     }
 
     /// Opens a name without reading it. An empty name is the area itself.
     fn find(&self, name: &[u8]) -> io::Result<File> {
-        open(&self.directory, path(name), OFlags::PATH | OFlags::NOFOLLOW, BENEATH)
+        open(
+            &self.directory,
+            path(name),
+            OFlags::PATH | OFlags::NOFOLLOW,
+            BENEATH,
+        )
     }
 
     pub(super) fn metadata(&self, name: &[u8]) -> io::Result<Metadata> {
@@ -60,12 +76,21 @@ impl Area {
     }
 
     /// The names in a directory, in no order.
-    pub(super) fn names(&self, name: &[u8]) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
+    pub(super) fn names(
+        &self,
+        name: &[u8],
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
         if self.is_disposable {
             allow(&self.find(name)?, 0o700);
         }
-        let directory = open(&self.directory, path(name), OFlags::RDONLY | OFlags::DIRECTORY, BENEATH)?;
-        let names = rustix::fs::Dir::new(directory)?.map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
+        let directory = open(
+            &self.directory,
+            path(name),
+            OFlags::RDONLY | OFlags::DIRECTORY,
+            BENEATH,
+        )?;
+        let names = rustix::fs::Dir::new(directory)?
+            .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
         Ok(names.filter(|name| !matches!(name.as_deref(), Ok(b"." | b".."))))
     }
 
@@ -80,7 +105,8 @@ impl Area {
     /// Deletes a file and returns it, open for reading and writing. Only for a disposable area.
     pub(super) fn take_file(&self, name: &[u8]) -> io::Result<File> {
         allow(&self.find(name)?, 0o600);
-        let file = open_regular(|flags| open(&self.directory, path(name), flags | OFlags::RDWR, BENEATH))?;
+        let file =
+            open_regular(|flags| open(&self.directory, path(name), flags | OFlags::RDWR, BENEATH))?;
         let parent = self.find(parent_of(name))?;
         let last = path(name).file_name().expect("a file has a name");
         rustix::fs::unlinkat(parent, last, rustix::fs::AtFlags::empty())?;
@@ -95,17 +121,38 @@ impl Area {
     /// The real path of a file. For a file in `/zg` that has other paths too, it is the one in there.
     fn path_of(&self, file: &File) -> Option<PathBuf> {
         let real = real_path(file)?;
-        let LinkView::Sandbox { folders, .. } = &self.links else { return Some(real) };
-        let within = |seen: &Path, own: &str| Some(Path::new(SLOT).join(own).join(real.strip_prefix(seen).ok()?));
+        let LinkView::Sandbox { folders, .. } = &self.links else {
+            return Some(real);
+        };
+        let within = |seen: &Path, own: &str| {
+            Some(
+                Path::new(SLOT)
+                    .join(own)
+                    .join(real.strip_prefix(seen).ok()?),
+            )
+        };
         let in_work = folders.iter().find_map(|folder| within(folder, "work"));
-        let in_tmp = || ["/tmp", "/var/tmp"].iter().find_map(|tmp| within(Path::new(tmp), "tmp"));
+        let in_tmp = || {
+            ["/tmp", "/var/tmp"]
+                .iter()
+                .find_map(|tmp| within(Path::new(tmp), "tmp"))
+        };
         Some(in_work.or_else(in_tmp).unwrap_or(real.clone()))
     }
 
     /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that is a link itself is
     /// not followed.
-    pub(super) fn resolve(&self, link: &[u8], target: &[u8], follows: bool) -> Option<(PathBuf, Metadata)> {
-        let flags = if follows { OFlags::PATH } else { OFlags::PATH | OFlags::NOFOLLOW };
+    pub(super) fn resolve(
+        &self,
+        link: &[u8],
+        target: &[u8],
+        follows: bool,
+    ) -> Option<(PathBuf, Metadata)> {
+        let flags = if follows {
+            OFlags::PATH
+        } else {
+            OFlags::PATH | OFlags::NOFOLLOW
+        };
         let file = self.open_linked(link, target, flags).ok()?;
         Some((self.path_of(&file)?, file.metadata().ok()?))
     }
@@ -116,7 +163,11 @@ impl Area {
             allow(&self.open_linked(link, target, OFlags::PATH)?, 0o400);
         }
         let file = open_regular(|flags| self.open_linked(link, target, flags))?;
-        if self.path_of(&file).as_deref() == Some(real) { Ok(file) } else { Err(io::Error::other("it has changed")) }
+        if self.path_of(&file).as_deref() == Some(real) {
+            Ok(file)
+        } else {
+            Err(io::Error::other("it has changed"))
+        }
     }
 
     /// True if a file with this real path disappears with the run, or is in the area itself.
@@ -131,7 +182,11 @@ impl Area {
 
     /// True if a link leads to something that disappears with the run. `real` is the path that `resolve` returned.
     pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
-        let is_private = |path: &Path| [SLOT, "/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| path.starts_with(own));
+        let is_private = |path: &Path| {
+            [SLOT, "/tmp", "/var/tmp", "/dev/shm"]
+                .iter()
+                .any(|own| path.starts_with(own))
+        };
         match (real, &self.links) {
             (Some(real), _) => self.is_of_run(real) || is_private(real),
             (None, LinkView::Sandbox { .. }) => false,
@@ -143,14 +198,28 @@ impl Area {
     fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
         let (parent, target) = (path(parent_of(link)), path(target));
         match &self.links {
-            LinkView::Sandbox { area, .. } => {
-                open(CWD, &area.join(parent).join(target), flags, ResolveFlags::NO_MAGICLINKS)
-            }
+            LinkView::Sandbox { area, .. } => open(
+                CWD,
+                &area.join(parent).join(target),
+                flags,
+                ResolveFlags::NO_MAGICLINKS,
+            ),
             LinkView::Beneath { base, area, seen } => {
                 // Without a sandbox, the program saw the real path.
-                let in_base = target.strip_prefix(seen).ok().or_else(|| target.strip_prefix(real_path(base)?).ok());
-                let whole = in_base.map_or_else(|| area.join(parent).join(target), |rest| Path::new(".").join(rest));
-                open(base, &whole, flags, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS)
+                let in_base = target
+                    .strip_prefix(seen)
+                    .ok()
+                    .or_else(|| target.strip_prefix(real_path(base)?).ok());
+                let whole = in_base.map_or_else(
+                    || area.join(parent).join(target),
+                    |rest| Path::new(".").join(rest),
+                );
+                open(
+                    base,
+                    &whole,
+                    flags,
+                    ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+                )
             }
         }
     }
@@ -158,15 +227,32 @@ impl Area {
 
 /// Opens a directory beneath another one, without following any link.
 pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
-    Ok(open(base, &Path::new(".").join(name), OFlags::PATH | OFlags::DIRECTORY, BENEATH)?.into())
+    Ok(open(
+        base,
+        &Path::new(".").join(name),
+        OFlags::PATH | OFlags::DIRECTORY,
+        BENEATH,
+    )?
+    .into())
 }
 
 /// Opens a directory as the program would, except for links to the open files of processes.
 pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
-    Ok(open(CWD, name, OFlags::PATH | OFlags::DIRECTORY, ResolveFlags::NO_MAGICLINKS)?.into())
+    Ok(open(
+        CWD,
+        name,
+        OFlags::PATH | OFlags::DIRECTORY,
+        ResolveFlags::NO_MAGICLINKS,
+    )?
+    .into())
 }
 
-fn open(base: impl std::os::fd::AsFd, name: &Path, flags: OFlags, resolve: ResolveFlags) -> io::Result<File> {
+fn open(
+    base: impl std::os::fd::AsFd,
+    name: &Path,
+    flags: OFlags,
+    resolve: ResolveFlags,
+) -> io::Result<File> {
     loop {
         match openat2(&base, name, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
             // A lease is being broken, or a rename elsewhere has disturbed the lookup.
@@ -182,7 +268,11 @@ fn open(base: impl std::os::fd::AsFd, name: &Path, flags: OFlags, resolve: Resol
 /// Opens a file with `open`, which gets the flags. A named pipe in its place is refused instead of awaited.
 fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<File> {
     let file = open(OFlags::NONBLOCK | OFlags::NOCTTY)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("it is not a regular file"))
+    }
 }
 
 /// Gives the owner of a file or directory these permissions. If that fails, so does the access that follows.
@@ -205,7 +295,11 @@ fn descriptor_path(file: &impl AsRawFd) -> String {
 }
 
 pub(super) fn path(name: &[u8]) -> &Path {
-    Path::new(if name.is_empty() { OsStr::new(".") } else { OsStr::from_bytes(name) })
+    Path::new(if name.is_empty() {
+        OsStr::new(".")
+    } else {
+        OsStr::from_bytes(name)
+    })
 }
 
 pub(super) fn parent_of(name: &[u8]) -> &[u8] {
@@ -213,5 +307,9 @@ pub(super) fn parent_of(name: &[u8]) -> &[u8] {
 }
 
 pub(super) fn joined(directory: &[u8], name: &[u8]) -> Vec<u8> {
-    if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() }
+    if directory.is_empty() {
+        name.to_vec()
+    } else {
+        [directory, b"/", name].concat()
+    }
 }

@@ -41,18 +41,38 @@ const ENTRY_SIZE: usize = 96;
 /// Writes the pack with its manifest.
 pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     let mut manifest = PackManifest::default();
-    let mut writer = PackWriter { pack: &files.pack, order, length: 0, listed: 0, buffer: Vec::new() };
+    let mut writer = PackWriter {
+        pack: &files.pack,
+        order,
+        length: 0,
+        listed: 0,
+        buffer: Vec::new(),
+    };
     let is_live = order.scope == PackScope::Save;
     if !is_live {
         allow(&files.slot, 0o700);
         writer.copy_error_file(&slot_area(order, &files, "", true)?, &mut manifest);
     }
     if order.scope != PackScope::ErrorFile {
-        let out = existing(slot_area(order, &files, "out", !is_live), "$ZG_OUTPUT_DIR", &mut manifest);
-        let work = if is_live { Ok(None) } else { working_area(order, &files) };
+        let out = existing(
+            slot_area(order, &files, "out", !is_live),
+            "$ZG_OUTPUT_DIR",
+            &mut manifest,
+        );
+        let work = if is_live {
+            Ok(None)
+        } else {
+            working_area(order, &files)
+        };
         let work = existing(work, "the working directory", &mut manifest).flatten();
         let inputs = input_area(order, &files)?;
-        let (found, shadowed) = find(order, out.as_ref(), work.as_ref(), inputs.as_ref(), &mut manifest);
+        let (found, shadowed) = find(
+            order,
+            out.as_ref(),
+            work.as_ref(),
+            inputs.as_ref(),
+            &mut manifest,
+        );
         writer.copy_outputs(found, &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
     }
@@ -72,7 +92,9 @@ fn existing<T>(opened: io::Result<T>, what: &str, manifest: &mut PackManifest) -
         Ok(area) => return Some(area),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) if matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENOTDIR)) => {
-            manifest.fail(format!("{what} is not kept: it was replaced by a link or a file"));
+            manifest.fail(format!(
+                "{what} is not kept: it was replaced by a link or a file"
+            ));
         }
         Err(error) => manifest.fail(format!("{what} is not kept: {error}")),
     }
@@ -80,21 +102,45 @@ fn existing<T>(opened: io::Result<T>, what: &str, manifest: &mut PackManifest) -
 }
 
 /// The directory with this name in `/zg`.
-fn slot_area(order: &PackOrder, files: &PackFiles, name: &str, is_disposable: bool) -> io::Result<Area> {
+fn slot_area(
+    order: &PackOrder,
+    files: &PackFiles,
+    name: &str,
+    is_disposable: bool,
+) -> io::Result<Area> {
     let links = match files.is_in_sandbox {
         true => {
-            let folders = order.folders.iter().map(|folder| path(folder.as_bytes()).into()).collect();
-            LinkView::Sandbox { area: Path::new(SLOT).join(name), folders }
+            let folders = order
+                .folders
+                .iter()
+                .map(|folder| path(folder.as_bytes()).into())
+                .collect();
+            LinkView::Sandbox {
+                area: Path::new(SLOT).join(name),
+                folders,
+            }
         }
-        false => LinkView::Beneath { base: files.slot.try_clone()?, area: name.into(), seen: SLOT.into() },
+        false => LinkView::Beneath {
+            base: files.slot.try_clone()?,
+            area: name.into(),
+            seen: SLOT.into(),
+        },
     };
-    Ok(Area::new(open_directory(&files.slot, Path::new(name))?, is_disposable, links))
+    Ok(Area::new(
+        open_directory(&files.slot, Path::new(name))?,
+        is_disposable,
+        links,
+    ))
 }
 
 /// Returns `None` if nothing is taken from the working directory.
 fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
     let beneath = |directory: &OwnedFd, seen: &Path| {
-        io::Result::Ok(LinkView::Beneath { base: directory.try_clone()?, area: PathBuf::new(), seen: seen.into() })
+        io::Result::Ok(LinkView::Beneath {
+            base: directory.try_clone()?,
+            area: PathBuf::new(),
+            seen: seen.into(),
+        })
     };
     let area = match (&order.directory, &files.container) {
         (WorkingDirectory::Slot, _) => slot_area(order, files, "work", true)?,
@@ -103,7 +149,10 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
             let seen = path(seen.as_bytes());
             let directory = open_directory_of_machine(seen)?;
             let links = match files.is_in_sandbox {
-                true => LinkView::Sandbox { area: seen.into(), folders: Vec::new() },
+                true => LinkView::Sandbox {
+                    area: seen.into(),
+                    folders: Vec::new(),
+                },
                 false => beneath(&directory, seen)?,
             };
             Area::new(directory, false, links)
@@ -112,7 +161,9 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
             let seen = path(seen.as_bytes());
             let directory = match (seen.strip_prefix(SLOT), changes) {
                 (Ok(in_slot), _) => open_directory(&files.slot, in_slot)?,
-                (Err(_), Some(changes)) => open_directory(changes, seen.strip_prefix("/").unwrap_or(seen))?,
+                (Err(_), Some(changes)) => {
+                    open_directory(changes, seen.strip_prefix("/").unwrap_or(seen))?
+                }
                 (Err(_), None) => return Ok(None),
             };
             let links = beneath(&directory, seen)?;
@@ -124,10 +175,18 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
 
 /// The inputs that the working directory began with.
 fn input_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
-    let Some(inputs) = files.inputs.as_ref().filter(|_| order.directory == WorkingDirectory::Slot) else {
+    let Some(inputs) = files
+        .inputs
+        .as_ref()
+        .filter(|_| order.directory == WorkingDirectory::Slot)
+    else {
         return Ok(None);
     };
-    let links = LinkView::Beneath { base: inputs.try_clone()?, area: PathBuf::new(), seen: "/zg/in".into() };
+    let links = LinkView::Beneath {
+        base: inputs.try_clone()?,
+        area: PathBuf::new(),
+        seen: "/zg/in".into(),
+    };
     Ok(Some(Area::new(inputs.try_clone()?, false, links)))
 }
 
@@ -140,7 +199,10 @@ fn find<'a>(
     manifest: &mut PackManifest,
 ) -> (Vec<FoundOutput<'a>>, Vec<FoundOutput<'a>>) {
     let is_live = order.scope == PackScope::Save;
-    let keeps_caches = order.patterns.iter().any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
+    let keeps_caches = order
+        .patterns
+        .iter()
+        .any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
     let leftovers = Leftovers {
         work,
         inputs,
@@ -148,27 +210,44 @@ fn find<'a>(
         objects: order.objects.clone(),
         objects_time_ns: order.objects_time_ns,
     };
-    let mut finder =
-        Finder { found: BTreeMap::new(), shadowed: Vec::new(), leftovers, manifest, is_live, is_full: false };
+    let mut finder = Finder {
+        found: BTreeMap::new(),
+        shadowed: Vec::new(),
+        leftovers,
+        manifest,
+        is_live,
+        is_full: false,
+    };
     if let Some(out) = out {
         finder.add_all(out, &[]);
     }
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_live) {
-        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes(), &order.input_links));
+        let is_matched = work
+            .is_some_and(|work| finder.add_matches(work, pattern.as_bytes(), &order.input_links));
         if !is_matched && order.scope == PackScope::Results {
-            finder.manifest.fail(format!("no output matches '{}'", bytes_text(pattern.as_bytes())));
+            finder.manifest.fail(format!(
+                "no output matches '{}'",
+                bytes_text(pattern.as_bytes())
+            ));
             is_success = false;
         }
     }
     // If the program failed, or a pattern was mistyped, the other files may be wanted too.
-    if let Some(work) = work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success)) {
+    if let Some(work) =
+        work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success))
+    {
         finder.add_all(work, &order.input_links);
     }
     finder.drop_input_directories();
-    let is_declared = |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
-    let is_required = |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
-    finder.settle_links(&out.into_iter().chain(work).collect::<Vec<_>>(), is_required);
+    let is_declared =
+        |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
+    let is_required =
+        |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
+    finder.settle_links(
+        &out.into_iter().chain(work).collect::<Vec<_>>(),
+        is_required,
+    );
     (finder.found.into_values().collect(), finder.shadowed)
 }
 
@@ -184,12 +263,24 @@ struct PackWriter<'a> {
 
 impl PackWriter<'_> {
     fn copy_error_file(&mut self, slot: &Area, manifest: &mut PackManifest) {
-        let Some(metadata) = slot.metadata(b"error").ok().filter(|metadata| metadata.is_file()) else { return };
+        let Some(metadata) = slot
+            .metadata(b"error")
+            .ok()
+            .filter(|metadata| metadata.is_file())
+        else {
+            return;
+        };
         let length = metadata.len().min(self.order.size_max);
         if length < metadata.len() {
-            manifest.fail(format!("$ZG_ERROR_FILE is truncated: {} bytes are lost", metadata.len() - length));
+            manifest.fail(format!(
+                "$ZG_ERROR_FILE is truncated: {} bytes are lost",
+                metadata.len() - length
+            ));
         }
-        match slot.open_file(b"error").and_then(|file| self.append(&file, length, &[], false)) {
+        match slot
+            .open_file(b"error")
+            .and_then(|file| self.append(&file, length, &[], false))
+        {
             Ok(_) => manifest.error_length = length,
             Err(error) => manifest.leave_out(b"$ZG_ERROR_FILE", error),
         }
@@ -200,17 +291,28 @@ impl PackWriter<'_> {
         for mut output in found {
             let offset = self.length;
             match self.copy(&mut output) {
-                Ok(()) => manifest.files.push(PackedFile { entry: output.entry, offset }),
-                Err(error) if self.order.scope == PackScope::Save && error.kind() == ErrorKind::NotFound => {}
+                Ok(()) => manifest.files.push(PackedFile {
+                    entry: output.entry,
+                    offset,
+                }),
+                Err(error)
+                    if self.order.scope == PackScope::Save
+                        && error.kind() == ErrorKind::NotFound => {}
                 Err(error) => manifest.leave_out(&output.entry.name, error),
             }
         }
-        manifest.files.sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
+        manifest
+            .files
+            .sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
     }
 
     /// Copies the content of an output, if it has any, and completes its entry.
     fn copy(&mut self, output: &mut FoundOutput<'_>) -> io::Result<()> {
-        let FoundOutput { entry, area, linked } = output;
+        let FoundOutput {
+            entry,
+            area,
+            linked,
+        } = output;
         self.list(ENTRY_SIZE + entry.name.len() + entry.target.len())?;
         if entry.kind != EntryKind::File {
             return Ok(());
@@ -222,16 +324,25 @@ impl PackWriter<'_> {
         // A running program may have replaced the file since it was found.
         let metadata = file.metadata()?;
         entry.length = metadata.len();
-        if metadata.blocks().saturating_mul(512).saturating_add(HOLES_SIZE_MIN) <= entry.length {
+        if metadata
+            .blocks()
+            .saturating_mul(512)
+            .saturating_add(HOLES_SIZE_MIN)
+            <= entry.length
+        {
             entry.holes = holes(&file, entry.length)?;
             self.list(entry.holes.len() * 20)?;
         }
         let (length, room) = (entry.stored_length(), self.order.size_max - self.length);
         if length > room {
-            let why = format!("it has {length} bytes, but only {room} are left of the limit for outputs");
+            let why =
+                format!("it has {length} bytes, but only {room} are left of the limit for outputs");
             return Err(io::Error::other(why));
         }
-        let may_take = area.is_disposable && linked.is_none() && metadata.nlink() == 1 && length >= TAKEN_SIZE_MIN;
+        let may_take = area.is_disposable
+            && linked.is_none()
+            && metadata.nlink() == 1
+            && length >= TAKEN_SIZE_MIN;
         entry.hash = match may_take.then(|| area.take_file(&entry.name).ok()).flatten() {
             Some(taken) => self.append(&taken, entry.length, &entry.holes, true)?,
             None => self.append(&file, entry.length, &entry.holes, false)?,
@@ -251,7 +362,13 @@ impl PackWriter<'_> {
 
     /// Appends a file without its holes, and returns the hash of all its `length` bytes. `is_taken` means that the
     /// file is deleted, and gives back its space.
-    fn append(&mut self, file: &File, length: u64, holes: &[(u64, u64)], is_taken: bool) -> io::Result<Hash> {
+    fn append(
+        &mut self,
+        file: &File,
+        length: u64,
+        holes: &[(u64, u64)],
+        is_taken: bool,
+    ) -> io::Result<Hash> {
         let pack = self.pack;
         let free_bytes_min = self.order.free_bytes_min;
         let (mut end, mut released) = (self.length, 0);
@@ -267,13 +384,19 @@ impl PackWriter<'_> {
             if is_taken && length <= 2 * RELEASE_SIZE {
                 return Ok(());
             }
-            if is_taken && (at == released || fallocate(file, punch, released, at - released).is_ok()) {
+            if is_taken
+                && (at == released || fallocate(file, punch, released, at - released).is_ok())
+            {
                 released = at;
                 return Ok(());
             }
             let disk = fstatvfs(pack)?;
             let is_full = disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min;
-            if is_full { Err(io::Error::other("the disk of the worker is full")) } else { Ok(()) }
+            if is_full {
+                Err(io::Error::other("the disk of the worker is full"))
+            } else {
+                Ok(())
+            }
         });
         match hashed {
             Ok(_) => self.length = end,
@@ -290,17 +413,19 @@ impl PackWriter<'_> {
         holes: &[(u64, u64)],
         mut take: impl FnMut(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<Hash> {
-        self.buffer.resize(self.buffer.len().max(length.min(STEP) as usize), 0);
+        self.buffer
+            .resize(self.buffer.len().max(length.min(STEP) as usize), 0);
         let mut hasher = Hasher::default();
         let mut at = 0;
         for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
             while at < hole {
                 check_time()?;
                 let bytes = &mut self.buffer[..(hole - at).min(STEP) as usize];
-                file.read_exact_at(bytes, at).map_err(|error| match error.kind() {
-                    ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
-                    _ => error,
-                })?;
+                file.read_exact_at(bytes, at)
+                    .map_err(|error| match error.kind() {
+                        ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
+                        _ => error,
+                    })?;
                 hasher.update(bytes);
                 take(at, bytes)?;
                 at += bytes.len() as u64;
@@ -320,14 +445,19 @@ impl PackWriter<'_> {
     /// A copy of such a file loses nothing.
     fn compare_shadowed(&mut self, shadowed: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
         for FoundOutput { entry, area, .. } in shadowed {
-            let position =
-                manifest.files.binary_search_by(|it| components(&it.entry.name).cmp(components(&entry.name)));
-            let is_same = position.is_ok_and(|at| self.is_same(area, &entry, &manifest.files[at].entry));
+            let position = manifest
+                .files
+                .binary_search_by(|it| components(&it.entry.name).cmp(components(&entry.name)));
+            let is_same =
+                position.is_ok_and(|at| self.is_same(area, &entry, &manifest.files[at].entry));
             if is_same && entry.kind == EntryKind::Symlink {
                 let name = shown(&entry.name);
-                manifest.note(format!("the link '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"));
+                manifest.note(format!(
+                    "the link '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"
+                ));
             } else if !is_same {
-                let why = "$ZG_OUTPUT_DIR has another file with this name. Rename or delete one of them";
+                let why =
+                    "$ZG_OUTPUT_DIR has another file with this name. Rename or delete one of them";
                 manifest.leave_out(&entry.name, why);
             }
         }
@@ -340,8 +470,9 @@ impl PackWriter<'_> {
             EntryKind::Directory => false,
             // The file in the output directory may be a link to this one, which was replaced by its content.
             EntryKind::File => {
-                let hash =
-                    area.open_file(&entry.name).and_then(|file| self.read(&file, entry.length, &[], |_, _| Ok(())));
+                let hash = area
+                    .open_file(&entry.name)
+                    .and_then(|file| self.read(&file, entry.length, &[], |_, _| Ok(())));
                 hash.is_ok_and(|hash| hash == kept.hash)
             }
         }

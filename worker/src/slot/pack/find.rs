@@ -53,18 +53,30 @@ impl<'a> Finder<'a, '_> {
     }
 
     /// Adds the files that match a pattern. Returns false if there are none.
-    pub(super) fn add_matches(&mut self, area: &'a Area, pattern: &[u8], input_links: &[CString]) -> bool {
+    pub(super) fn add_matches(
+        &mut self,
+        area: &'a Area,
+        pattern: &[u8],
+        input_links: &[CString],
+    ) -> bool {
         let mut names = match matches(area, pattern) {
             Ok(names) => names,
             Err(error) => {
-                self.manifest.fail(format!("--output '{}': {error}", bytes_text(pattern)));
+                self.manifest
+                    .fail(format!("--output '{}': {error}", bytes_text(pattern)));
                 return true;
             }
         };
         names.retain(|name| !is_input_link(area, name, input_links));
-        let is_special = |name: &Vec<u8>| area.metadata(name).is_ok_and(|metadata| kind_of(&metadata).is_none());
+        let is_special = |name: &Vec<u8>| {
+            area.metadata(name)
+                .is_ok_and(|metadata| kind_of(&metadata).is_none())
+        };
         for name in names.extract_if(.., |name| is_special(name)) {
-            self.manifest.note(format!("'{}' is not a regular file and is not kept", shown(&name)));
+            self.manifest.note(format!(
+                "'{}' is not a regular file and is not kept",
+                shown(&name)
+            ));
         }
         let is_matched = !names.is_empty();
         self.add_trees(area, names);
@@ -77,21 +89,29 @@ impl<'a> Finder<'a, '_> {
         let mut names = names;
         loop {
             directories.extend(names.into_iter().filter(|name| self.add(area, name)));
-            let Some(directory) = directories.pop_front().filter(|_| !self.is_full) else { return };
+            let Some(directory) = directories.pop_front().filter(|_| !self.is_full) else {
+                return;
+            };
             names = self.names_in(area, &directory);
         }
     }
 
     /// The sorted paths in a directory. A program may leave millions, so reading stops above the limit.
     fn names_in(&mut self, area: &Area, directory: &[u8]) -> Vec<Vec<u8>> {
-        let read = check_time().and_then(|()| area.names(directory)?.take(OUTPUTS_MAX + 1).collect());
+        let read =
+            check_time().and_then(|()| area.names(directory)?.take(OUTPUTS_MAX + 1).collect());
         let mut names: Vec<Vec<u8>> = read.unwrap_or_else(|error| {
-            self.unreadable(&[path(directory).as_os_str().as_bytes(), b"/"].concat(), &error);
+            self.unreadable(
+                &[path(directory).as_os_str().as_bytes(), b"/"].concat(),
+                &error,
+            );
             Vec::new()
         });
         if names.len() > OUTPUTS_MAX {
             let directory = shown(path(directory).as_os_str().as_bytes());
-            self.manifest.fail(format!("'{directory}/' is not kept completely: it has more than {OUTPUTS_MAX} files"));
+            self.manifest.fail(format!(
+                "'{directory}/' is not kept completely: it has more than {OUTPUTS_MAX} files"
+            ));
         }
         names.sort();
         names.iter().map(|name| joined(directory, name)).collect()
@@ -110,7 +130,11 @@ impl<'a> Finder<'a, '_> {
         }
         let output = match self.describe(area, name) {
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
-            Ok(Some(entry)) => FoundOutput { entry, area, linked: None },
+            Ok(Some(entry)) => FoundOutput {
+                entry,
+                area,
+                linked: None,
+            },
             Ok(None) => return false,
             Err(error) => {
                 self.unreadable(name, &error);
@@ -118,10 +142,15 @@ impl<'a> Finder<'a, '_> {
             }
         };
         let is_directory = output.entry.kind == EntryKind::Directory;
-        let below_file = |parent| self.found.get(parent).is_some_and(|known| known.entry.kind != EntryKind::Directory);
-        let is_below_file = std::iter::successors(Some(parent_of(name)), |parent| Some(parent_of(parent)))
-            .take_while(|parent| !parent.is_empty())
-            .any(below_file);
+        let below_file = |parent| {
+            self.found
+                .get(parent)
+                .is_some_and(|known| known.entry.kind != EntryKind::Directory)
+        };
+        let is_below_file =
+            std::iter::successors(Some(parent_of(name)), |parent| Some(parent_of(parent)))
+                .take_while(|parent| !parent.is_empty())
+                .any(below_file);
         match self.found.get(name) {
             // Two patterns match it, or two directories are merged.
             Some(known) if std::ptr::eq(known.area, area) => {}
@@ -145,29 +174,59 @@ impl<'a> Finder<'a, '_> {
     fn describe(&mut self, area: &Area, name: &[u8]) -> io::Result<Option<OutputEntry>> {
         check_time()?;
         if name.len() >= PATH_SIZE_MAX {
-            return Err(io::Error::other(format!("its path has {} bytes", name.len())));
+            return Err(io::Error::other(format!(
+                "its path has {} bytes",
+                name.len()
+            )));
         }
         let metadata = area.metadata(name)?;
         let Some(kind) = kind_of(&metadata) else {
             if !is_deleted_input(&metadata) {
-                self.manifest.note(format!("'{}' is not a regular file and is not kept", shown(name)));
+                self.manifest.note(format!(
+                    "'{}' is not a regular file and is not kept",
+                    shown(name)
+                ));
             }
             return Ok(None);
         };
         if kind == EntryKind::Directory && components(name).count() > DEPTH_MAX {
-            return Err(io::Error::other(format!("it is nested more than {DEPTH_MAX} directories deep")));
+            return Err(io::Error::other(format!(
+                "it is nested more than {DEPTH_MAX} directories deep"
+            )));
         }
-        let target = if kind == EntryKind::Symlink { area.link_target(name)? } else { Vec::new() };
-        Ok(Some(OutputEntry { target, ..entry(name, kind, &metadata) }))
+        let target = if kind == EntryKind::Symlink {
+            area.link_target(name)?
+        } else {
+            Vec::new()
+        };
+        Ok(Some(OutputEntry {
+            target,
+            ..entry(name, kind, &metadata)
+        }))
     }
 
     /// Removes the directories of the inputs that contain no results.
     pub(super) fn drop_input_directories(&mut self) {
-        let directories = self.found.values().filter(|output| output.entry.kind == EntryKind::Directory);
-        let of_inputs = directories.filter(|output| self.leftovers.is_input_directory(output.area, &output.entry.name));
-        for name in of_inputs.rev().map(|output| output.entry.name.clone()).collect::<Vec<_>>() {
+        let directories = self
+            .found
+            .values()
+            .filter(|output| output.entry.kind == EntryKind::Directory);
+        let of_inputs = directories.filter(|output| {
+            self.leftovers
+                .is_input_directory(output.area, &output.entry.name)
+        });
+        for name in of_inputs
+            .rev()
+            .map(|output| output.entry.name.clone())
+            .collect::<Vec<_>>()
+        {
             let below = [&name[..], b"/"].concat();
-            if !self.found.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below)) {
+            if !self
+                .found
+                .range(below.clone()..)
+                .next()
+                .is_some_and(|(next, _)| next.starts_with(&below))
+            {
                 self.found.remove(&name);
             }
         }
@@ -178,16 +237,30 @@ impl<'a> Finder<'a, '_> {
     /// that disappears with the run.
     pub(super) fn settle_links(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
         let is_link = |output: &&FoundOutput<'_>| output.entry.kind == EntryKind::Symlink;
-        let links: Vec<Vec<u8>> = self.found.values().filter(is_link).map(|link| link.entry.name.clone()).collect();
+        let links: Vec<Vec<u8>> = self
+            .found
+            .values()
+            .filter(is_link)
+            .map(|link| link.entry.name.clone())
+            .collect();
         if links.is_empty() {
             return;
         }
-        let roots: Vec<(&Area, PathBuf)> = areas.iter().filter_map(|area| Some((*area, area.real_path()?))).collect();
+        let roots: Vec<(&Area, PathBuf)> = areas
+            .iter()
+            .filter_map(|area| Some((*area, area.real_path()?)))
+            .collect();
         for name in links {
-            let (area, target) = (self.found[&name].area, self.found[&name].entry.target.clone());
+            let (area, target) = (
+                self.found[&name].area,
+                self.found[&name].entry.target.clone(),
+            );
             let next = area.resolve(&name, &target, false);
             let last = area.resolve(&name, &target, true);
-            let kept = next.iter().chain(&last).find_map(|(real, _)| self.kept_name(real, &roots));
+            let kept = next
+                .iter()
+                .chain(&last)
+                .find_map(|(real, _)| self.kept_name(real, &roots));
             let output = self.found.get_mut(&name).expect("found above");
             match (kept, last) {
                 (Some(kept), _) => output.entry.target = relative(&name, &kept),
@@ -195,13 +268,20 @@ impl<'a> Finder<'a, '_> {
                     output.entry = entry(&name, EntryKind::File, &metadata);
                     output.linked = Some((target, real));
                 }
-                (None, last) if is_required(area) && area.is_fleeting(&target, last.as_ref().map(|it| &*it.0)) => {
+                (None, last)
+                    if is_required(area)
+                        && area.is_fleeting(&target, last.as_ref().map(|it| &*it.0)) =>
+                {
                     let (name, target) = (shown(&name), shown(&target));
-                    self.manifest.fail(format!("'{name}' is a link to '{target}', which is not kept. Move or copy it"));
+                    self.manifest.fail(format!(
+                        "'{name}' is a link to '{target}', which is not kept. Move or copy it"
+                    ));
                 }
                 (None, _) => {
                     let (name, target) = (shown(&name), shown(&target));
-                    self.manifest.note(format!("'{name}' is kept as a link to '{target}', which is not kept"));
+                    self.manifest.note(format!(
+                        "'{name}' is kept as a link to '{target}', which is not kept"
+                    ));
                 }
             }
         }
@@ -211,9 +291,13 @@ impl<'a> Finder<'a, '_> {
     fn kept_name(&self, real: &std::path::Path, roots: &[(&Area, PathBuf)]) -> Option<Vec<u8>> {
         roots.iter().find_map(|(area, root)| {
             let name = real.strip_prefix(root).ok()?.as_os_str().as_bytes();
-            let is_it =
-                |known: &FoundOutput<'_>| std::ptr::eq(known.area, *area) || known.entry.kind == EntryKind::Directory;
-            self.found.get(name).is_some_and(is_it).then(|| name.to_vec())
+            let is_it = |known: &FoundOutput<'_>| {
+                std::ptr::eq(known.area, *area) || known.entry.kind == EntryKind::Directory
+            };
+            self.found
+                .get(name)
+                .is_some_and(is_it)
+                .then(|| name.to_vec())
         })
     }
 }
@@ -229,11 +313,20 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let matcher = PathPattern::new(text).map_err(io::Error::other)?;
     // A pattern without `**` cannot match below its own depth.
     let names: Vec<&str> = text.split('/').collect();
-    let depth_max = if text.contains("**") { DEPTH_MAX } else { names.len() };
+    let depth_max = if text.contains("**") {
+        DEPTH_MAX
+    } else {
+        names.len()
+    };
     // Start in the directory that the pattern names without wildcards: the working directory may be a large home
     // directory.
     let is_literal = |name: &&str| !PathPattern::has_wildcard(name);
-    let start = names[..names.len() - 1].iter().copied().take_while(is_literal).collect::<Vec<_>>().join("/");
+    let start = names[..names.len() - 1]
+        .iter()
+        .copied()
+        .take_while(is_literal)
+        .collect::<Vec<_>>()
+        .join("/");
     if area.is_disposable {
         // Listing a directory restores the permissions that the next one needs.
         for (end, _) in start.match_indices('/') {
@@ -246,18 +339,34 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         let names = match area.names(&directory) {
             Ok(names) => names,
             // As in a shell, wildcards skip the directories of other users.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied && directory != start.as_bytes() => continue,
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => continue,
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied && directory != start.as_bytes() =>
+            {
+                continue;
+            }
+            Err(error)
+                if matches!(
+                    error.raw_os_error(),
+                    Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)
+                ) =>
+            {
+                continue;
+            }
             Err(error) => return Err(error),
         };
         for name in names {
             check_time()?;
             let name = joined(&directory, &name?);
             if matcher.matches(OsStr::from_bytes(&name)) {
-                if !area.metadata(&name).is_ok_and(|metadata| is_deleted_input(&metadata)) {
+                if !area
+                    .metadata(&name)
+                    .is_ok_and(|metadata| is_deleted_input(&metadata))
+                {
                     found.push(name);
                 }
-            } else if components(&name).count() < depth_max && area.metadata(&name).is_ok_and(|it| it.is_dir()) {
+            } else if components(&name).count() < depth_max
+                && area.metadata(&name).is_ok_and(|it| it.is_dir())
+            {
                 waiting.push(name);
             }
         }
@@ -267,7 +376,8 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
 }
 
 fn is_input_link(area: &Area, name: &[u8], input_links: &[CString]) -> bool {
-    input_links.iter().any(|link| link.as_bytes() == name) && area.metadata(name).is_ok_and(|it| it.is_symlink())
+    input_links.iter().any(|link| link.as_bytes() == name)
+        && area.metadata(name).is_ok_and(|it| it.is_symlink())
 }
 
 /// True for a whiteout: the special file with which an overlay records that an input was deleted.
@@ -285,11 +395,16 @@ fn kind_of(metadata: &Metadata) -> Option<EntryKind> {
 }
 
 fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
-    let modified_ns = i128::from(metadata.mtime()) * 1_000_000_000 + i128::from(metadata.mtime_nsec());
+    let modified_ns =
+        i128::from(metadata.mtime()) * 1_000_000_000 + i128::from(metadata.mtime_nsec());
     OutputEntry {
         name: name.to_vec(),
         kind,
-        length: if kind == EntryKind::File { metadata.len() } else { 0 },
+        length: if kind == EntryKind::File {
+            metadata.len()
+        } else {
+            0
+        },
         hash: Hash::NIL,
         mode: metadata.mode() & 0o777,
         modified_ns: modified_ns.clamp(0, u64::MAX.into()) as u64,
@@ -302,9 +417,15 @@ fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
 fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
     let from: Vec<&[u8]> = components(from).collect();
     let to: Vec<&[u8]> = components(to).collect();
-    let shared = from[..from.len() - 1].iter().zip(&to[..to.len() - 1]).take_while(|(one, other)| one == other).count();
+    let shared = from[..from.len() - 1]
+        .iter()
+        .zip(&to[..to.len() - 1])
+        .take_while(|(one, other)| one == other)
+        .count();
     let up = std::iter::repeat_n(&b".."[..], from.len() - 1 - shared);
-    up.chain(to[shared..].iter().copied()).collect::<Vec<_>>().join(&b'/')
+    up.chain(to[shared..].iter().copied())
+        .collect::<Vec<_>>()
+        .join(&b'/')
 }
 
 #[cfg(test)]
@@ -317,7 +438,16 @@ mod tests {
     #[test]
     fn patterns_find_files_in_order_and_stay_inside() {
         let dir = tempfile::tempdir().expect("a directory");
-        for name in ["b.txt", "a.txt", "sub/c.txt", "sub/d.log", "sub/deep/e.txt", "with space", "x.bam", "x.bai"] {
+        for name in [
+            "b.txt",
+            "a.txt",
+            "sub/c.txt",
+            "sub/d.log",
+            "sub/deep/e.txt",
+            "with space",
+            "x.bam",
+            "x.bai",
+        ] {
             let path = dir.path().join(name);
             fs::create_dir_all(path.parent().expect("it has one")).expect("created");
             fs::write(path, "x").expect("written");
@@ -326,19 +456,37 @@ mod tests {
         let area = Area::new(
             File::open(dir.path()).expect("opened").into(),
             false,
-            LinkView::Sandbox { area: dir.path().into(), folders: Vec::new() },
+            LinkView::Sandbox {
+                area: dir.path().into(),
+                folders: Vec::new(),
+            },
         );
         let found = |pattern: &str| -> Vec<String> {
-            matches(&area, pattern.as_bytes()).expect("a pattern").iter().map(|name| bytes_text(name)).collect()
+            matches(&area, pattern.as_bytes())
+                .expect("a pattern")
+                .iter()
+                .map(|name| bytes_text(name))
+                .collect()
         };
         assert_eq!(found("*.txt"), ["a.txt", "b.txt"]);
-        assert_eq!(found("**/*.txt"), ["a.txt", "b.txt", "sub/c.txt", "sub/deep/e.txt"]);
+        assert_eq!(
+            found("**/*.txt"),
+            ["a.txt", "b.txt", "sub/c.txt", "sub/deep/e.txt"]
+        );
         assert_eq!(found("*.{bam,bai}"), ["x.bai", "x.bam"]);
         assert_eq!(found("./*/?.*"), ["sub/c.txt", "sub/d.log"]);
         assert_eq!(found("sub/[a-c].txt"), ["sub/c.txt"]);
         assert_eq!(found("with space"), ["with space"]);
         assert_eq!(found("sub/"), ["sub"]);
-        for nothing in ["*.png", "a.txt/*", "../*", "/etc/*", "link/passwd", "link/*", "[!a-x]*"] {
+        for nothing in [
+            "*.png",
+            "a.txt/*",
+            "../*",
+            "/etc/*",
+            "link/passwd",
+            "link/*",
+            "[!a-x]*",
+        ] {
             assert_eq!(found(nothing), [""; 0], "{nothing}");
         }
         matches(&area, b"{a").expect_err("an open brace");

@@ -34,18 +34,32 @@ impl Leftovers<'_> {
         if !self.is_work(area) {
             return false;
         }
-        let is_cache = !self.keeps_caches && components(name).any(|name| name == PYTHON_CACHE.as_bytes());
-        let is_unchanged = |inputs| kind == EntryKind::File && is_same_file(area, inputs, name).unwrap_or(false);
-        let time_ns = |file: Metadata| i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec());
+        let is_cache =
+            !self.keeps_caches && components(name).any(|name| name == PYTHON_CACHE.as_bytes());
+        let is_unchanged =
+            |inputs| kind == EntryKind::File && is_same_file(area, inputs, name).unwrap_or(false);
+        let time_ns = |file: Metadata| {
+            i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec())
+        };
         let is_object = self.objects.iter().any(|object| object.as_bytes() == name)
-            && area.metadata(name).is_ok_and(|file| time_ns(file) == self.objects_time_ns.into());
+            && area
+                .metadata(name)
+                .is_ok_and(|file| time_ns(file) == self.objects_time_ns.into());
         is_cache || is_object || self.inputs.is_some_and(is_unchanged)
     }
 
     /// True for a directory that the inputs have too, or that was made for an object.
     pub(super) fn is_input_directory(&self, area: &Area, name: &[u8]) -> bool {
-        let is_above = |object: &CString| object.as_bytes().strip_prefix(name).is_some_and(|it| it.starts_with(b"/"));
-        let is_of_inputs = || self.inputs.is_some_and(|inputs| inputs.metadata(name).is_ok_and(|it| it.is_dir()));
+        let is_above = |object: &CString| {
+            object
+                .as_bytes()
+                .strip_prefix(name)
+                .is_some_and(|it| it.starts_with(b"/"))
+        };
+        let is_of_inputs = || {
+            self.inputs
+                .is_some_and(|inputs| inputs.metadata(name).is_ok_and(|it| it.is_dir()))
+        };
         self.is_work(area) && (self.objects.iter().any(is_above) || is_of_inputs())
     }
 
@@ -55,11 +69,17 @@ impl Leftovers<'_> {
 }
 
 fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
-    let describe = |area: &Area| area.metadata(name).map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()));
+    let describe = |area: &Area| {
+        area.metadata(name)
+            .map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()))
+    };
     if describe(work)? != describe(inputs)? {
         return Ok(false);
     }
-    let open = |area: &Area| area.open_file(name).map(|file| BufReader::with_capacity(MIB, file));
+    let open = |area: &Area| {
+        area.open_file(name)
+            .map(|file| BufReader::with_capacity(MIB, file))
+    };
     let (mut left, mut input) = (open(work)?, open(inputs)?);
     loop {
         check_time()?;

@@ -71,13 +71,25 @@ impl PackManifest {
     /// Writes the manifest at the current position of the pack.
     pub(super) fn append_to(self, mut pack: &File) -> io::Result<()> {
         let mut to = Writer::new();
-        to.varint(self.error_length).varint(self.is_incomplete.into()).varint(self.notes_omitted);
+        to.varint(self.error_length)
+            .varint(self.is_incomplete.into())
+            .varint(self.notes_omitted);
         to.varint(self.notes.len() as u64);
         for note in &self.notes {
             to.string(note.as_bytes());
         }
-        let (outputs, offsets): (Vec<_>, Vec<_>) = self.files.into_iter().map(|file| (file.entry, file.offset)).unzip();
-        to.string(&OutputIndex { outputs, stdout: None }.encode());
+        let (outputs, offsets): (Vec<_>, Vec<_>) = self
+            .files
+            .into_iter()
+            .map(|file| (file.entry, file.offset))
+            .unzip();
+        to.string(
+            &OutputIndex {
+                outputs,
+                stdout: None,
+            }
+            .encode(),
+        );
         for offset in offsets {
             to.varint(offset);
         }
@@ -89,10 +101,17 @@ impl PackManifest {
     pub fn read(pack: &File, size_max: u64) -> io::Result<Self> {
         let invalid = || io::Error::other("their list is incomplete");
         let mut length = [0; 8];
-        let end = pack.metadata()?.len().checked_sub(length.len() as u64).ok_or_else(invalid)?;
+        let end = pack
+            .metadata()?
+            .len()
+            .checked_sub(length.len() as u64)
+            .ok_or_else(invalid)?;
         pack.read_exact_at(&mut length, end)?;
         let length = u64::from_le_bytes(length);
-        let start = end.checked_sub(length).filter(|_| length <= MANIFEST_SIZE_MAX as u64).ok_or_else(invalid)?;
+        let start = end
+            .checked_sub(length)
+            .filter(|_| length <= MANIFEST_SIZE_MAX as u64)
+            .ok_or_else(invalid)?;
         let mut bytes = vec![0; length as usize];
         pack.read_exact_at(&mut bytes, start)?;
         let manifest = Self::decode(&bytes).map_err(io::Error::other)?;
@@ -111,10 +130,19 @@ impl PackManifest {
         }
         let mut files = Vec::new();
         for entry in OutputIndex::decode(from.string()?)?.outputs {
-            files.push(PackedFile { entry, offset: from.varint()? });
+            files.push(PackedFile {
+                entry,
+                offset: from.varint()?,
+            });
         }
         from.end()?;
-        Ok(Self { files, error_length, notes, notes_omitted, is_incomplete })
+        Ok(Self {
+            files,
+            error_length,
+            notes,
+            notes_omitted,
+            is_incomplete,
+        })
     }
 
     /// `contents_length` is the number of bytes before the manifest.
@@ -122,7 +150,9 @@ impl PackManifest {
         let mut total = self.error_length;
         for PackedFile { entry, offset } in &self.files {
             let length = entry.stored_length();
-            let is_inside = offset.checked_add(length).is_some_and(|end| end <= contents_length);
+            let is_inside = offset
+                .checked_add(length)
+                .is_some_and(|end| end <= contents_length);
             if !is_inside || entry.kind != EntryKind::File && entry.length != 0 {
                 return Err("their list names bytes that were not copied");
             }
@@ -131,8 +161,14 @@ impl PackManifest {
         if total > contents_length.min(size_max) || self.files.len() > OUTPUTS_MAX {
             return Err("their list exceeds the limits");
         }
-        let is_sorted = self.files.is_sorted_by(|a, b| components(&a.entry.name).lt(components(&b.entry.name)));
-        if is_sorted { Ok(()) } else { Err("their list is not sorted") }
+        let is_sorted = self
+            .files
+            .is_sorted_by(|a, b| components(&a.entry.name).lt(components(&b.entry.name)));
+        if is_sorted {
+            Ok(())
+        } else {
+            Err("their list is not sorted")
+        }
     }
 }
 
@@ -156,7 +192,16 @@ mod tests {
 
     fn a_file(name: &str, offset: u64, length: u64) -> PackedFile {
         let (name, kind, target, holes) = (name.into(), EntryKind::File, Vec::new(), Vec::new());
-        let entry = OutputEntry { name, kind, length, hash: Hash::NIL, mode: 0o644, modified_ns: 0, target, holes };
+        let entry = OutputEntry {
+            name,
+            kind,
+            length,
+            hash: Hash::NIL,
+            mode: 0o644,
+            modified_ns: 0,
+            target,
+            holes,
+        };
         PackedFile { entry, offset }
     }
 
@@ -164,7 +209,12 @@ mod tests {
     fn read_back(files: Vec<PackedFile>, size_max: u64) -> io::Result<PackManifest> {
         let mut pack = tempfile::tempfile().expect("a file");
         pack.write_all(b"0123456789").expect("written");
-        PackManifest { files, ..PackManifest::default() }.append_to(&pack).expect("written");
+        PackManifest {
+            files,
+            ..PackManifest::default()
+        }
+        .append_to(&pack)
+        .expect("written");
         PackManifest::read(&pack, size_max)
     }
 

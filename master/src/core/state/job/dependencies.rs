@@ -46,14 +46,23 @@ impl EndedChunks {
     /// All chunks of the job that have ended so far.
     pub fn of(job: &AcceptedJob) -> Self {
         let state = (!job.is_live()).then(|| job.counts().job_state());
-        let mut ended = Self { job: state, array: job.settings.array.clone(), ..Self::default() };
-        job.ended_sets().for_each(|(state, set)| ended.add(state, set.ranges()));
+        let mut ended = Self {
+            job: state,
+            array: job.settings.array.clone(),
+            ..Self::default()
+        };
+        job.ended_sets()
+            .for_each(|(state, set)| ended.add(state, set.ranges()));
         ended
     }
 
     /// The chunks that ended in one change.
     pub fn in_change(job: &AcceptedJob, changes: &JobChanges) -> Self {
-        let mut ended = Self { job: changes.end_state(), array: job.settings.array.clone(), ..Self::default() };
+        let mut ended = Self {
+            job: changes.end_state(),
+            array: job.settings.array.clone(),
+            ..Self::default()
+        };
         for (state, ranges) in TERMINAL.into_iter().zip(changes.ended()) {
             ended.add(state, ranges.iter().copied());
         }
@@ -67,13 +76,16 @@ impl EndedChunks {
             } else {
                 self.others.push(range)
             }
-            self.canceled.extend((state == ChunkState::Canceled).then_some(range));
+            self.canceled
+                .extend((state == ChunkState::Canceled).then_some(range));
         }
     }
 
     /// How the subject of a dependency has ended. A single chunk ends as a job of that one chunk would.
     fn end_of(&self, on: &Dependency) -> Option<JobState> {
-        let Some(number) = on.chunk else { return self.job };
+        let Some(number) = on.chunk else {
+            return self.job;
+        };
         let chunk = self.array.index(number)?;
         let has_it = |ranges: &[ChunkRange]| ranges.iter().any(|range| range.contains(chunk));
         let ends = [
@@ -81,7 +93,9 @@ impl EndedChunks {
             (&self.canceled, JobState::Canceled),
             (&self.others, JobState::Failed),
         ];
-        ends.into_iter().find(|(ranges, _)| has_it(ranges)).map(|(_, state)| state)
+        ends.into_iter()
+            .find(|(ranges, _)| has_it(ranges))
+            .map(|(_, state)| state)
     }
 }
 
@@ -96,7 +110,10 @@ fn is_met(kind: DependencyKind, state: JobState) -> bool {
 
 impl Dependencies {
     pub fn new(after: &[Dependency], chunk_count: u32) -> Self {
-        let open = |on: &Dependency| OpenDependency { on: *on, waiting: ChunkSet::full(chunk_count) };
+        let open = |on: &Dependency| OpenDependency {
+            on: *on,
+            waiting: ChunkSet::full(chunk_count),
+        };
         Self(after.iter().map(open).collect())
     }
 
@@ -112,7 +129,9 @@ impl Dependencies {
     /// The chunks that wait.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = ChunkSet::new();
-        self.0.iter().for_each(|open| blocked.union_with(&open.waiting));
+        self.0
+            .iter()
+            .for_each(|open| blocked.union_with(&open.waiting));
         blocked
     }
 
@@ -144,8 +163,13 @@ impl Dependencies {
         }
         self.0.retain(|open| !open.waiting.is_empty());
         let mut released: ChunkSet = done.into_iter().collect();
-        settled.unmet.iter().for_each(|range| released.remove(*range));
-        self.0.iter().for_each(|open| released.subtract(&open.waiting));
+        settled
+            .unmet
+            .iter()
+            .for_each(|range| released.remove(*range));
+        self.0
+            .iter()
+            .for_each(|open| released.subtract(&open.waiting));
         settled.released = released.ranges().collect();
         settled
     }
@@ -164,13 +188,18 @@ mod tests {
     }
 
     fn after(dependencies: &[(DependencyKind, u8)]) -> Dependencies {
-        let after: Vec<Dependency> =
-            dependencies.iter().map(|(kind, number)| Dependency::on(*kind, job(*number))).collect();
+        let after: Vec<Dependency> = dependencies
+            .iter()
+            .map(|(kind, number)| Dependency::on(*kind, job(*number)))
+            .collect();
         Dependencies::new(&after, 10)
     }
 
     fn end(state: JobState) -> EndedChunks {
-        EndedChunks { job: Some(state), ..EndedChunks::default() }
+        EndedChunks {
+            job: Some(state),
+            ..EndedChunks::default()
+        }
     }
 
     #[test]
@@ -178,16 +207,31 @@ mod tests {
         use JobState::{Aborted, Canceled, Failed, Finished};
         let cases = [
             (DependencyKind::Ok, vec![Finished]),
-            (DependencyKind::Any, vec![Finished, Failed, Aborted, Canceled]),
+            (
+                DependencyKind::Any,
+                vec![Finished, Failed, Aborted, Canceled],
+            ),
             (DependencyKind::Fail, vec![Failed, Aborted]),
         ];
         for (kind, met) in cases {
             for state in [Finished, Failed, Aborted, Canceled] {
                 let mut waits = after(&[(kind, 1)]);
-                assert_eq!(waits.settle(job(2), &end(state)), Settled::default(), "another job");
+                assert_eq!(
+                    waits.settle(job(2), &end(state)),
+                    Settled::default(),
+                    "another job"
+                );
                 let (all, none) = (vec![r(0, 10)], Vec::new());
-                let (released, unmet) = if met.contains(&state) { (all, none) } else { (none, all) };
-                assert_eq!(waits.settle(job(1), &end(state)), Settled { released, unmet }, "{kind} after {state}");
+                let (released, unmet) = if met.contains(&state) {
+                    (all, none)
+                } else {
+                    (none, all)
+                };
+                assert_eq!(
+                    waits.settle(job(1), &end(state)),
+                    Settled { released, unmet },
+                    "{kind} after {state}"
+                );
                 assert!(waits.is_empty());
             }
         }
@@ -204,30 +248,71 @@ mod tests {
             (DependencyKind::Fail, ChunkState::Canceled, false),
             (DependencyKind::Any, ChunkState::Canceled, true),
         ] {
-            let mut waits = Dependencies::new(&[Dependency { chunk: Some(12), ..Dependency::on(kind, job(1)) }], 10);
+            let mut waits = Dependencies::new(
+                &[Dependency {
+                    chunk: Some(12),
+                    ..Dependency::on(kind, job(1))
+                }],
+                10,
+            );
             let ended = |range: ChunkRange| {
-                let mut ended = EndedChunks { array: array.clone(), ..EndedChunks::default() };
+                let mut ended = EndedChunks {
+                    array: array.clone(),
+                    ..EndedChunks::default()
+                };
                 ended.add(state, [range].into_iter());
                 ended
             };
-            assert_eq!(waits.settle(job(1), &ended(r(0, 2))), Settled::default(), "other chunks");
-            let (released, unmet) = if is_met { (all.clone(), none.clone()) } else { (none.clone(), all.clone()) };
-            assert_eq!(waits.settle(job(1), &ended(r(2, 1))), Settled { released, unmet }, "{kind} after {state}");
+            assert_eq!(
+                waits.settle(job(1), &ended(r(0, 2))),
+                Settled::default(),
+                "other chunks"
+            );
+            let (released, unmet) = if is_met {
+                (all.clone(), none.clone())
+            } else {
+                (none.clone(), all.clone())
+            };
+            assert_eq!(
+                waits.settle(job(1), &ended(r(2, 1))),
+                Settled { released, unmet },
+                "{kind} after {state}"
+            );
         }
     }
 
     #[test]
     fn chunks_start_when_all_dependencies_are_met() {
-        let mut waits = after(&[(DependencyKind::Each, 1), (DependencyKind::Each, 2), (DependencyKind::Any, 3)]);
-        let finished = |ranges: &[ChunkRange]| EndedChunks { finished: ranges.to_vec(), ..EndedChunks::default() };
+        let mut waits = after(&[
+            (DependencyKind::Each, 1),
+            (DependencyKind::Each, 2),
+            (DependencyKind::Any, 3),
+        ]);
+        let finished = |ranges: &[ChunkRange]| EndedChunks {
+            finished: ranges.to_vec(),
+            ..EndedChunks::default()
+        };
         assert_eq!(waits.settle(job(1), &finished(&[r(0, 4)])).released, []);
         assert_eq!(waits.settle(job(3), &end(JobState::Canceled)).released, []);
-        assert_eq!(waits.settle(job(2), &finished(&[r(2, 8)])).released, [r(2, 2)]);
+        assert_eq!(
+            waits.settle(job(2), &finished(&[r(2, 8)])).released,
+            [r(2, 2)]
+        );
         assert!(waits.blocks(0) && !waits.blocks(2) && waits.blocks(4));
         // Repeating the notification changes nothing.
         assert_eq!(waits.settle(job(2), &finished(&[r(2, 8)])).released, []);
-        let others = EndedChunks { others: vec![r(5, 1)], finished: vec![r(4, 1), r(6, 4)], ..EndedChunks::default() };
-        assert_eq!(waits.settle(job(1), &others), Settled { released: vec![r(4, 1), r(6, 4)], unmet: vec![r(5, 1)] });
+        let others = EndedChunks {
+            others: vec![r(5, 1)],
+            finished: vec![r(4, 1), r(6, 4)],
+            ..EndedChunks::default()
+        };
+        assert_eq!(
+            waits.settle(job(1), &others),
+            Settled {
+                released: vec![r(4, 1), r(6, 4)],
+                unmet: vec![r(5, 1)]
+            }
+        );
         assert_eq!(waits.blocked().ranges().collect::<Vec<_>>(), [r(0, 2)]);
     }
 }

@@ -16,9 +16,14 @@ const DECODED: &str = "the message was decoded when the job was accepted";
 impl AcceptedJob {
     fn try_message(&self) -> Result<(SubmitJob, JobBody<'_>), DecodeError> {
         let ToMaster::SubmitJob(fixed, body) = ToMaster::decode(&self.frame)? else {
-            return Err(DecodeError::Body { what: "the message of a job is not submit_job" });
+            return Err(DecodeError::Body {
+                what: "the message of a job is not submit_job",
+            });
         };
-        Ok((fixed, JobBody::decode(body, fixed.program_length, fixed.num_input_files)?))
+        Ok((
+            fixed,
+            JobBody::decode(body, fixed.program_length, fixed.num_input_files)?,
+        ))
     }
 
     fn message(&self) -> (SubmitJob, JobBody<'_>) {
@@ -27,7 +32,10 @@ impl AcceptedJob {
 
     pub(super) fn read_settings(&self) -> Result<JobSettings, DecodeError> {
         let (fixed, body) = self.try_message()?;
-        require(fixed.job_uuid == self.job, "a job has the message of another")?;
+        require(
+            fixed.job_uuid == self.job,
+            "a job has the message of another",
+        )?;
         let (spec, additions) = body.read()?;
         Ok(JobSettings::new(&spec, &additions, fixed.chunk_count))
     }
@@ -40,12 +48,18 @@ impl AcceptedJob {
     /// The input files with their settings. A summary has only the first `INPUTS_KEPT_MAX`.
     pub fn described_inputs(&self) -> Vec<(FileId, Input)> {
         let body = self.message().1;
-        body.inputs.iter().copied().zip(body.submitted_spec().expect(DECODED).inputs.files).collect()
+        body.inputs
+            .iter()
+            .copied()
+            .zip(body.submitted_spec().expect(DECODED).inputs.files)
+            .collect()
     }
 
     /// True if this `submit_job` is a repetition of the accepted one.
     pub fn is_repeated_by(&self, frame: &[u8]) -> bool {
-        self.submit_hash.unwrap_or_else(|| Submit::hash(&self.frame)) == Submit::hash(frame)
+        self.submit_hash
+            .unwrap_or_else(|| Submit::hash(&self.frame))
+            == Submit::hash(frame)
     }
 
     /// Records the submission's hash and clears the dependencies of a job that has ended.
@@ -80,20 +94,46 @@ impl AcceptedJob {
             start: spec.start,
             payment: spec.payment,
             redundancy: spec.redundancy,
-            cache: spec.cache.map(|cache| JobCache { earlier: Vec::new(), is_chosen: cache.is_refresh() }),
+            cache: spec.cache.map(|cache| JobCache {
+                earlier: Vec::new(),
+                is_chosen: cache.is_refresh(),
+            }),
             ..JobSpec::of_command([self.settings.command.clone()])
         };
-        summary.inputs.files = spec.inputs.files.into_iter().take(INPUTS_KEPT_MAX).collect();
+        summary.inputs.files = spec
+            .inputs
+            .files
+            .into_iter()
+            .take(INPUTS_KEPT_MAX)
+            .collect();
         let inputs = &body.inputs[..body.inputs.len().min(INPUTS_KEPT_MAX)];
-        let kept = JobBody { program: &[], inputs, spec: &summary.to_record(), additions: body.additions }.to_bytes();
-        let fixed = SubmitJob { program_length: 0, num_input_files: inputs.len() as u64, ..fixed };
+        let kept = JobBody {
+            program: &[],
+            inputs,
+            spec: &summary.to_record(),
+            additions: body.additions,
+        }
+        .to_bytes();
+        let fixed = SubmitJob {
+            program_length: 0,
+            num_input_files: inputs.len() as u64,
+            ..fixed
+        };
         fixed.frame(fixed.header.sender(), &kept)
     }
 
     /// The `submit_job` message of a job that the masters derive from this one. It has the same spec, byte for byte.
     pub fn frame_with(&self, job: JobId, additions: &JobAdditions) -> Vec<u8> {
         let (fixed, body) = self.message();
-        let body = JobBody { additions: &additions.to_record(), ..body }.to_bytes();
-        SubmitJob { job_uuid: job, ..fixed }.frame(fixed.header.sender(), &body)
+        let body = JobBody {
+            additions: &additions.to_record(),
+            ..body
+        }
+        .to_bytes();
+        SubmitJob {
+            job_uuid: job,
+            ..fixed
+        }
+        .frame(fixed.header.sender(), &body)
     }
 }

@@ -37,12 +37,22 @@ impl Remains {
     }
 
     fn get(&self, chunk: u32, attempt: u32) -> Option<ChunkResult> {
-        Some(self.by_attempt.get(&attempt)?.read(ChunkRange::one(chunk)).first()?.result)
+        Some(
+            self.by_attempt
+                .get(&attempt)?
+                .read(ChunkRange::one(chunk))
+                .first()?
+                .result,
+        )
     }
 
     /// Removes the remains of one attempt. Returns false if there were none.
     fn drop(&mut self, chunk: u32, attempt: u32) -> bool {
-        let Some(runs) = self.by_attempt.get_mut(&attempt).filter(|runs| runs.next(chunk) == Some(chunk)) else {
+        let Some(runs) = self
+            .by_attempt
+            .get_mut(&attempt)
+            .filter(|runs| runs.next(chunk) == Some(chunk))
+        else {
             return false;
         };
         runs.remove(ChunkRange::one(chunk));
@@ -54,27 +64,40 @@ impl Remains {
 
     /// Removes and returns the files that no longer contain any remains.
     fn drop_unused_files(&mut self) -> Vec<FileId> {
-        let used: BTreeSet<FileId> = self.by_attempt.values().flat_map(ResultRuns::files).collect();
-        self.files.extract_if(.., |file| !used.contains(file)).collect()
+        let used: BTreeSet<FileId> = self
+            .by_attempt
+            .values()
+            .flat_map(ResultRuns::files)
+            .collect();
+        self.files
+            .extract_if(.., |file| !used.contains(file))
+            .collect()
     }
 
     /// The remains of the chunks in `range`, by chunk and attempt.
     pub fn read(&self, range: ChunkRange) -> Vec<AcceptedResult> {
-        let mut read: Vec<AcceptedResult> = self.by_attempt.values().flat_map(|runs| runs.read(range)).collect();
+        let mut read: Vec<AcceptedResult> = self
+            .by_attempt
+            .values()
+            .flat_map(|runs| runs.read(range))
+            .collect();
         read.sort_by_key(|remains| (remains.chunk, remains.attempt));
         read
     }
 
     /// Checks remains that were read from a snapshot.
     pub fn restore(&mut self) -> Result<(), DecodeError> {
-        self.by_attempt.values_mut().try_for_each(ResultRuns::restore)
+        self.by_attempt
+            .values_mut()
+            .try_for_each(ResultRuns::restore)
     }
 }
 
 /// True if `new` replaces the known record of the same attempt. The output of a running program is saved periodically,
 /// with the cause `WorkerLost`. A later save or the final record replaces it; the final record is never replaced.
 fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
-    known.cause == Cause::WorkerLost && (new.cause != Cause::WorkerLost || new.finished_at() > known.finished_at())
+    known.cause == Cause::WorkerLost
+        && (new.cause != Cause::WorkerLost || new.finished_at() > known.finished_at())
 }
 
 impl AcceptedJob {
@@ -105,13 +128,21 @@ impl AcceptedJob {
         self.remains.bytes() < BYTES_MAX
             && left.any(|(part, result)| {
                 result.bundle.is_some()
-                    && part.chunks().any(|chunk| self.is_remains(chunk, attempt, is_success, &result))
+                    && part
+                        .chunks()
+                        .any(|chunk| self.is_remains(chunk, attempt, is_success, &result))
             })
     }
 
     /// Keeps the remains of these runs, and drops the partial outputs that were saved while they ran. Call this after
     /// applying their results. Returns the number of changed chunks, and the files that are no longer used.
-    pub fn keep_remains(&mut self, worker: NodeId, attempt: u32, is_success: bool, runs: &[Run]) -> (u64, Vec<FileId>) {
+    pub fn keep_remains(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        is_success: bool,
+        runs: &[Run],
+    ) -> (u64, Vec<FileId>) {
         let (mut kept, mut has_dropped) = (0, false);
         for (part, result) in runs.iter().flat_map(|run| run.within(run.range())) {
             for chunk in part.chunks() {
@@ -128,6 +159,13 @@ impl AcceptedJob {
                 }
             }
         }
-        (kept, if has_dropped { self.remains.drop_unused_files() } else { Vec::new() })
+        (
+            kept,
+            if has_dropped {
+                self.remains.drop_unused_files()
+            } else {
+                Vec::new()
+            },
+        )
     }
 }
