@@ -110,16 +110,13 @@ fn command(program: &str, arguments: &[&str]) -> Command {
 }
 
 /// Cargo with the settings that are fastest for building everything and then running it: not incremental, no debug
-/// information, and one codegen unit, which lets the compiler inline across a whole crate. A warning of clippy
-/// fails the build (see `.cargo/rustc-wrapper`).
+/// information, and one codegen unit, which lets the compiler inline across a whole crate.
 fn cargo(arguments: &str) -> Command {
     let mut cargo = command("cargo", &arguments.split(' ').collect::<Vec<_>>());
     cargo
         .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_PROFILE_DEV_DEBUG", "false");
-    cargo
-        .env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")
-        .env("ZG_LINT", "1");
+    cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
     cargo
 }
 

@@ -10,6 +10,9 @@ pub(crate) fn test() -> Result {
     setup::toolchain()?;
     tidy::tidy()?;
     setup::install(&[setup::LIBZMQ])?;
+    execute(&mut cargo(
+        "clippy --locked --workspace --all-targets -- -D warnings",
+    ))?;
     together(setup::packages, build)?;
     // Build the tests now, because the build of the mutants will hold cargo's lock later.
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
