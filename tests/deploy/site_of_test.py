@@ -1,28 +1,40 @@
-"""What all parts share: a folder with the unpacked tarball, shells, and waiting."""
+"""A machine with the unpacked tarball of `cargo xtask dist`.
 
-import json
-import signal
+It reaches no other machine, so downloads run outside of it, with `run`.
+"""
+
 import subprocess
-import time
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+from lab import Machine, Shell
+from lab.machine import SYSTEM_PATH
+
 NOBODY = 65534
 
 
-class Site:
-    def __init__(self, folder, packages, tools):
-        self.folder, self.packages, self.tools = Path(folder), Path(packages).resolve(), Path(tools).resolve()
+def run(*command, **options):
+    """Runs a command outside of the machine, and returns its output."""
+    return subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True, **options)
+
+
+class Site(Machine):
+    def __init__(self, target):
+        self.packages = target / "dist"
+        # Has uv and pip.
+        self.tools = target / "dist-tools/bin"
         # Downloads that are kept for the next run.
-        self.cache = self.packages.parent / "release-check"
-        self.path = f"{self.folder}/ziggurat/bin:/usr/bin:/usr/sbin:/bin:/sbin"
+        self.cache = target / "deploy-cache"
+        super().__init__("site", parent="/tmp", is_bare=True)
 
     def package(self, pattern):
-        return max(self.packages.glob(pattern), key=lambda path: path.stat().st_mtime)
+        found = list(self.packages.glob(pattern))
+        assert found, f"no {pattern} in {self.packages}: run `cargo xtask dist`"
+        return max(found, key=lambda path: path.stat().st_mtime)
 
     def unpack(self):
         (self.folder / "ziggurat").mkdir()
         run("tar", "xzf", self.package("*.tar.gz"), "--strip-components=1", "-C", self.folder / "ziggurat")
+        self.path = f"{self.folder}/ziggurat/bin:{SYSTEM_PATH}"
 
     def conda(self, name, *packages):
         """Returns an environment with packages of conda-forge."""
@@ -32,61 +44,25 @@ class Site:
             (prefix / "complete").touch()
         return prefix
 
-    def shell(self, name, user=0, prefix=(), **variables):
-        """Returns a shell whose home is a new directory."""
-        home = self.folder / name
-        home.mkdir()
-        run("chown", f"{user}:{user}", home)
-        as_user = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user else []
-        return Shell(home, [*prefix, *as_user], {"HOME": str(home), "PATH": self.path, **variables})
+    def shell(self, home, user="root", kind=None, prefix=(), **variables):
+        """Returns a shell whose bash is started by the command `prefix`."""
+        shell = super().shell(home, user, kind or SiteShell, **variables)
+        shell.interpreter = (*prefix, *shell.interpreter)
+        return shell
 
     def replace_file(self, path, text):
-        """Covers a file of the machine in this mount namespace. Returns the file that is seen there."""
+        """Covers a file on this machine. Returns the file that is seen there."""
         own = self.folder / Path(path).name
         own.write_text(text)
-        run("mount", "--bind", own, path)
+        self.root.ok(f"mount --bind {own} {path}")
         return own
 
 
-class Shell:
-    def __init__(self, home, prefix, variables):
-        self.home, self.prefix, self.variables = home, prefix, variables
+class SiteShell(Shell):
+    """Runs long scripts, and stops each at its first failure."""
 
-    def attempt(self, line):
-        """Returns the exit code, and standard output followed by standard error."""
-        ended = subprocess.run([*self.prefix, "bash", "-ec", line], cwd=self.home, env=self.variables, text=True,
-                               stdin=subprocess.DEVNULL, capture_output=True, timeout=900)
-        return ended.returncode, ended.stdout + (ended.stderr if ended.returncode else "")
-
-    def ok(self, line):
-        code, output = self.attempt(line)
-        assert code == 0, f"{line}\nexit code {code}\n{output}"
-        return output
-
-    def fails(self, line, *words):
-        code, output = self.attempt(line)
-        assert code != 0 and all(word in output for word in words), f"{line}\nexit code {code}\n{output}"
-
-    def start(self, name, line):
-        """Starts a command whose output goes to a log. Signals reach the command itself."""
-        with open(self.home / f"{name}.log", "a") as log:
-            # A shell starts background commands with SIGINT ignored.
-            return subprocess.Popen([*self.prefix, "bash", "-c", f"exec {line}"], cwd=self.home, env=self.variables,
-                                    stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                    preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))
-
-    def log(self, name):
-        return (self.home / f"{name}.log").read_text()
-
-    def json(self, arguments, member):
-        """A member of the answer of zg; an empty list if there is no answer."""
-        code, output = self.attempt(f"zg --json {arguments}")
-        return [] if code else json.loads(output)[member]
-
-    def nodes(self, role=None, state="up"):
-        nodes = self.json("node list", "nodes")
-        return [node for node in nodes
-                if role in (None, node["role"]) and state in (None, node["state"]) and not node["is_learner"]]
+    interpreter = ("bash", "-ec")
+    timeout = 900
 
     def expect_once_each(self, job, count):
         """Checks a job whose chunks print their numbers. Returns how many of them were started again."""
@@ -98,19 +74,3 @@ class Shell:
         return sum(chunk["attempt"] > 1 for chunk in chunks)
 
 
-def run(*command, **options):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
-
-
-def until(what, find, seconds=120):
-    """Returns the first true value of `find`."""
-    deadline = time.monotonic() + seconds
-    while not (found := find()):
-        assert time.monotonic() < deadline, f"waited too long until {what}"
-        time.sleep(0.3)
-    return found
-
-
-def stop(process):
-    process.terminate()
-    assert process.wait(timeout=120) == 0, process.args

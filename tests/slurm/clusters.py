@@ -1,15 +1,13 @@
 """Two clusters that look alike: one node with 32 CPUs, 32,000 MiB, two GPUs, the feature `fast` and two licenses.
 
-Each function returns the variables with which the user reaches the cluster. The processes end with the namespace.
+Each function is a context that yields the shell of the user `nobody`.
 """
 
-import os
-import shutil
-import subprocess
-import time
+from contextlib import contextmanager
 
-USER, USER_ID = "nobody", 65534
-PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
+from lab import Cluster, Machine, until
+
+USER = "nobody"
 
 SLURM = """
 ClusterName=ziggurat
@@ -56,68 +54,59 @@ for n in 0 1; do printf 'GPU 0:%s\\n  Product Name : A100\\n  GPU UUID : GPU-%s\
 """
 
 
-class Shell:
-    def __init__(self, directory, variables, **options):
-        self.directory, self.options = directory, {"cwd": directory, "env": variables, **options}
+@contextmanager
+def real_slurm():
+    with Machine("node", parent="/tmp", is_bare=True) as node:
+        root = node.root
+        settings = str(root.home / "slurm.conf")
+        root.variables["SLURM_CONF"] = settings
+        root.profile = "set -e; "
 
-    def run(self, script):
-        subprocess.run(["bash", "-ec", script], check=True, stdout=subprocess.DEVNULL, **self.options)
+        root.write({
+            "slurm.conf": SLURM.format(root.home),
+            "slurmdbd.conf": ACCOUNTING.format(root.home),
+            "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
+        })
+        root.ok("mkdir state spool; chmod 600 slurmdbd.conf; mknod gpu0 c 1 3; mknod gpu1 c 1 5")
+        # Slurm and Open MPI need an address besides 127.0.0.1.
+        root.ok("ip link add one up type veth peer name two; ip link set two up")
+        root.ok("ip address add 10.77.0.1/24 dev one")
 
-    def start(self, name, line):
-        with open(self.directory / f"{name}.log", "w") as log:
-            subprocess.Popen(["bash", "-c", f"exec {line}"], stdout=log, stderr=log, **self.options)
+        root.ok("mungekey --create --keyfile munge.key")
+        root.start("munge", "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed")
+        until("munge listens", (root.home / "munge.socket").exists)
 
-    def until(self, line):
-        deadline = time.monotonic() + 120
-        while subprocess.run(["bash", "-c", line], capture_output=True, **self.options).returncode:
-            assert time.monotonic() < deadline, f"waited too long until `{line}` in {self.directory}"
-            time.sleep(0.3)
-
-
-def person(folder, path, **variables):
-    home = folder / "home"
-    home.mkdir()
-    os.chown(home, USER_ID, USER_ID)
-    return {"HOME": str(home), "USER": USER, "LANG": "C.UTF-8", "PATH": path, **variables}
+        start_accounting(root)
+        root.start("slurmctld", "slurmctld -D")
+        root.start("slurmd", "slurmd -D")
+        until("the node is idle", lambda: "idle" in root.run("sinfo -h -o %t").output.split())
+        yield node.shell("home", USER, SLURM_CONF=settings)
 
 
-def start_slurm(folder):
-    (folder / "slurm.conf").write_text(SLURM.format(folder))
-    (folder / "slurmdbd.conf").write_text(ACCOUNTING.format(folder))
-    (folder / "gres.conf").write_text(f"Name=gpu File={folder}/gpu[0-1] Flags=nvidia_gpu_env\n")
-    variables = person(folder, PATH, SLURM_CONF=str(folder / "slurm.conf"))
-    root = Shell(folder, variables)
-    root.run("""mkdir state spool; chmod 600 slurmdbd.conf
-        mknod gpu0 c 1 3; mknod gpu1 c 1 5; mungekey --create --keyfile munge.key
-        mariadb-install-db --no-defaults --user=root --datadir=$PWD/database 2> install.log""")
-    root.start("munge", "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed")
-    root.start("database", "mariadbd --no-defaults --user=root --datadir=$PWD/database --socket=$PWD/database.socket "
-                           "--bind-address=127.0.0.1 --skip-grant-tables")
-    root.until("test -e munge.socket && mariadb-admin --socket=database.socket ping")
+def start_accounting(root):
+    options = "--no-defaults --user=root --datadir=$PWD/database"
+    root.ok(f"mariadb-install-db {options}")
+    root.start("database", f"mariadbd {options} --socket=$PWD/db.socket --bind-address=127.0.0.1 --skip-grant-tables", "ready for connections")
+
     root.start("slurmdbd", "slurmdbd -D")
-    root.until("sacctmgr -i add cluster ziggurat")
-    root.run(f"sacctmgr -i add qos high; sacctmgr -i add account {USER},lab qos=normal,high; "
-             f"sacctmgr -i add user {USER} account={USER},lab defaultaccount={USER}")
-    root.start("slurmctld", "slurmctld -D")
-    root.start("slurmd", "slurmd -D")
-    root.until("sinfo --noheader --format %t | grep -x idle")
-    return variables
+    until("slurmdbd answers", lambda: root.run("sacctmgr -i add cluster ziggurat").code == 0)
+    root.ok("sacctmgr -i add qos high")
+    root.ok(f"sacctmgr -i add account {USER},lab qos=normal,high")
+    root.ok(f"sacctmgr -i add user {USER} account={USER},lab defaultaccount={USER}")
 
 
-def start_ziggurat(folder, programs):
-    (folder / "bin").mkdir()
-    for program in programs.glob("zg*"):
-        if program.is_file() and os.access(program, os.X_OK):
-            shutil.copy(program, folder / "bin")
-    (folder / "bin/nvidia-smi").write_text(NVIDIA_SMI)
-    (folder / "bin/nvidia-smi").chmod(0o755)
-    variables = person(folder, f"{folder}/home/slurm:{folder}/bin:{PATH}")
-    root = Shell(folder, {"HOME": str(folder), "PATH": f"{folder}/bin:{PATH}"})
-    root.start("server", "zg server init --dir server --address 127.0.0.1")
-    root.until("grep ready: server.log")
-    root.run(f"zg invite worker; zg user add {USER}; zg user set-unix-user {USER} {USER}:{USER_ID}; chown {USER} {USER}.invitation")
-    root.start("worker", "zg join worker.invitation --dir worker --name node --cpus 32 --mem 32000M "
-                         "--label fast=yes --resource matlab=2")
-    Shell(folder / "home", variables, user=USER_ID, group=USER_ID, extra_groups=[]).run(f"zg login ../{USER}.invitation; zg slurm slurm")
-    root.until("zg run -- true")
-    return variables
+@contextmanager
+def ziggurat(programs):
+    with Cluster(programs, workers=0) as cluster:
+        # Slurm's commands expect a shared home.
+        node = cluster.add_machine("node", sees=[cluster.laptop])
+        node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
+        cluster.join(node, "--cpus 32 --mem 32000M --label fast=yes --resource matlab=2")
+
+        # The answers were recorded on one machine.
+        cluster.laptop.root.ok("hostname node")
+        user = cluster.login(USER)
+        cluster.operator.ok(f"zg user set-unix-user {USER} {USER}:{user.user_id}")
+        user.ok("zg slurm ~/slurm")
+        user.variables["PATH"] = f"{user.home}/slurm:{user.variables['PATH']}"
+        yield user

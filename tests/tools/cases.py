@@ -1,6 +1,6 @@
 """A small computation with each tool, in most cases the sum of the squares of 0 to 9.
 
-`run.py` calls this file as an ordinary user. Several of the tools use Slurm's commands.
+`test_tools.py` calls this file as an ordinary user. Several of the tools use Slurm's commands.
 """
 
 import os
@@ -119,12 +119,14 @@ def snakemake_plugin():
     os.chdir("workflow")
     Path("../offset.txt").write_text("0")
     command = ["snakemake", "--executor", "ziggurat", "--jobs", "unlimited"]
+
     said = subprocess.run([*command, "--keep-going"], capture_output=True, text=True)
     print(said.stderr)
     assert said.returncode == 1 and "failed. See: zg job logs" in said.stderr
     assert Path("logs/broken.log").read_text() == "why it broke\n" and not Path("broken.txt").exists()
     assert [job["chunks"]["total"] for job in Client().jobs(all=True) if job["name"] == "square"] == [4]
     assert os.access("made/tool.sh", os.X_OK) and Path("made/empty").is_dir() and not Path("large.bin").exists()
+
     again = subprocess.run([*command, "sum.txt"], capture_output=True, text=True, check=True)
     assert "Nothing to be done" in again.stderr, again.stderr
     return int(Path("sum.txt").read_text())

@@ -46,9 +46,11 @@ def openapi_python_client():
     number = str(submit_job.sync(client=client, body=request).number)
     job = ended(lambda: get_job.sync(number, client=client))
     assert job.state == "finished" and job.spec.command == COMMAND, job
+
     chunks = list_chunks.sync(number, client=client, limit=10)
     assert download_file.sync(chunks[0].outputs[0].file, client=client).payload.read() == CONTENT
     assert get_job.sync("999999", client=client).error.code == "unknown_job"
+
     # Every read without a required parameter has a typed result.
     modules = [importlib.import_module(it.name) for it in pkgutil.walk_packages(api.__path__, f"{api.__name__}.") if not it.ispkg]
     for module in modules:
@@ -71,12 +73,14 @@ def openapi_generator():
     number = str(jobs.submit_job(generated.JobRequest(command=COMMAND, array="0-9", input=[f"{file.id}:squares"])).number)
     job = ended(lambda: jobs.get_job(number))
     assert job.state == "finished" and job.spec.command == COMMAND, job
+
     chunks = jobs.list_chunks(number, limit=10)
     assert files.download_file(chunks[0].outputs[0].file) == CONTENT
     try:
         assert not jobs.get_job("999999")
     except generated.ApiException as error:
         assert error.status == 404 and "unknown_job" in error.body, error
+
     # Every read without a required parameter passes the validation of its result.
     for group in [files, jobs, generated.ClusterApi(client), generated.TasksApi(client), generated.LedgerApi(client), generated.MesosApi(client)]:
         for name, method in inspect.getmembers(group, inspect.ismethod):

@@ -35,7 +35,7 @@ def jobs_of(futures):
 
 
 # A lambda is pickled whole, so the workers do not import this file.
-process = lambda *_: (os.environ["ZG_JOB_NUMBER"], os.environ["ZG_CHUNK"])
+process = lambda *_: (os.environ["ZG_JOB_NUMBER"], os.environ["ZG_CHUNK"])  # noqa: E731
 
 
 @pytest.fixture(autouse=True)
@@ -131,6 +131,7 @@ def test_a_canceled_call_never_runs():
 @pytest.mark.parametrize(
     "options, cause",
     [({"initializer": lambda: 1 / 0}, "ZeroDivisionError"), ({"cpu": 2}, "cpu"), ({"python": "/no/python"}, "/no/python"), ({"input": ["none"]}, "none")],
+    ids=["initializer", "option", "python", "input"],
 )
 def test_any_other_error_breaks_the_executor(options, cause):
     executor = Executor(**options)
@@ -192,6 +193,7 @@ WAIT = "list(executor.map(time.sleep, [1000] * 1000))"
         ("with executor: executor.submit(time.sleep, 1000); input()", None),
         (WAIT, signal.SIGKILL),
     ],
+    ids=["with-map", "with-submit", "submit", "map", "sigterm", "sighup", "exception", "sigkill"],
 )
 def test_work_ends_with_its_program(body, number):
     def live():

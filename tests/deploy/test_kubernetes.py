@@ -1,6 +1,6 @@
 """Applies examples/kubernetes to a real Kubernetes node, and gets further workers from it with `zg alloc`.
 
-The node has neither cluster DNS nor a storage class. This script answers for the servers' names, and makes their volumes.
+The node has neither cluster DNS nor a storage class. This test answers for the servers' names, and makes their volumes.
 """
 
 import json
@@ -8,11 +8,18 @@ import re
 import shutil
 import socket
 import threading
+import tomllib
+from contextlib import contextmanager
 
-from site_of_test import REPOSITORY, run, stop, until
+import pytest
+
+from lab import REPOSITORY, stop, until
+
+pytestmark = pytest.mark.packages
 
 NODE = "10.99.0.1"
-ALLOC = "zg alloc kubernetes --image ziggurat:0.2.0-dev --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
+VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+ALLOC = f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
 
 
 def prepare(site):
@@ -24,49 +31,68 @@ def start_node(site):
     root.variables["PATH"] += f":{prepare(site)}/bin"
     shutil.copy(REPOSITORY / "tests/deploy/kubernetes-node.sh", root.home)
     root.start("node", f"bash kubernetes-node.sh {site.package('*-image.tar')} {NODE}")
-    until("the node is ready", lambda: " Ready " in root.attempt("kubectl get nodes")[1])
-    until("pods can be made", lambda: root.attempt("kubectl get serviceaccount default")[0] == 0)
+    until("the node is ready", lambda: " Ready " in root.run("kubectl get nodes").output)
+    until("pods can be made", lambda: root.run("kubectl get serviceaccount default").code == 0)
     return root
 
 
+@contextmanager
 def serve_names(root):
     """Answers DNS queries for POD.ziggurat.default.svc with the address of the pod."""
-    addresses, server = {}, socket.socket(type=socket.SOCK_DGRAM)
+    addresses = {}
+    is_over = threading.Event()
+    with root.machine.network():
+        server = socket.socket(type=socket.SOCK_DGRAM)
+    server.settimeout(1)
     server.bind((NODE, 53))
 
     def follow():
-        while True:
-            _, listed = root.attempt("sleep 1; kubectl get pods -o custom-columns=:.metadata.name,:.status.podIP")
+        while not is_over.wait(1):
+            listed = root.run("kubectl get pods -o custom-columns=:.metadata.name,:.status.podIP").output
             addresses.update(re.findall(r"^(\S+) +([0-9.]+)$", listed, re.M))
 
     def answer():
-        while True:
-            query, client = server.recvfrom(512)
+        while not is_over.is_set():
+            try:
+                query, client = server.recvfrom(512)
+            except TimeoutError:
+                continue
+
             end = query.index(0, 12) + 5
             pod, is_ipv4 = query[13:13 + query[12]].decode(), query[end - 4:end - 2] == b"\0\1"
             record = b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4" + socket.inet_aton(addresses[pod]) if is_ipv4 and pod in addresses else b""
             server.sendto(query[:2] + b"\x81\x80\0\1\0" + bytes([bool(record), 0, 0, 0, 0]) + query[12:end] + record, client)
 
-    for work in [follow, answer]:
-        threading.Thread(target=work, daemon=True).start()
+    threads = [threading.Thread(target=work) for work in [follow, answer]]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        for thread in threads:
+            thread.join()
+        server.close()
 
 
-def check(site):
-    run("ip", "address", "add", f"{NODE}/32", "dev", "lo")
+def test_kubernetes_runs_a_cluster_and_allocates_workers(site):
+    site.root.ok(f"ip address add {NODE}/32 dev lo")
     site.replace_file("/etc/resolv.conf", f"nameserver {NODE}\n")
     root = start_node(site)
-    serve_names(root)
+
     for number in range(3):
         spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"],
                 "hostPath": {"path": f"{site.folder}/volume{number}", "type": "DirectoryOrCreate"}}
         volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"v{number}"}, "spec": spec}
         root.ok(f"echo '{json.dumps(volume)}' | kubectl create --filename -")
-    try:
-        deployment(root)
-        allocations(root)
-    finally:
-        root.attempt("kubectl get pods -o wide >pods.txt; kubectl logs --prefix --tail=200 --selector app.kubernetes.io/name >logs.txt")
-        root.attempt("kubectl delete statefulsets,deployments,pods --all --timeout 100s")
+
+    with serve_names(root):
+        try:
+            deployment(root)
+            allocations(root)
+        finally:
+            root.run("kubectl get pods -o wide >../logs/pods.log; kubectl logs --prefix --tail=200 --selector app.kubernetes.io/name >../logs/containers.log")
+            root.run("kubectl delete statefulsets,deployments,pods --all --timeout 100s")
 
 
 def deployment(root):
@@ -104,12 +130,14 @@ def allocations(root):
     allocator.kill()
     allocator = root.start("alloc", ALLOC)
     until("it has found its workers", lambda: root.log("alloc").count("ready:") == 2 and "runs the worker" in root.log("alloc").split("ready:")[2])
+
     deleted = pod_of(until("a pod runs chunks", busy)[0])
     root.ok(f"kubectl delete pod {deleted}")
     killed = until("another pod runs chunks", lambda: [pod for pod in map(pod_of, busy()) if pod != deleted])[0]
     ask = f"kubectl get pod {killed} -o jsonpath='{{.status.containerStatuses[0].containerID}}'"
     container = until("Kubernetes knows its container", lambda: root.ok(ask))
     root.ok(f"ctr --address c.sock --namespace k8s.io tasks kill --signal KILL {container.split('//')[1]}")
+
     repeated = root.expect_once_each("work", 2000)
     until("no pod is left", lambda: not pods())
     stop(allocator)

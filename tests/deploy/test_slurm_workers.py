@@ -1,9 +1,11 @@
 """An ordinary user gets workers from a real Slurm, whose allocations time out, are canceled and are killed."""
 
-import os
-import signal
 
-from site_of_test import NOBODY, run, stop, until
+import pytest
+
+from lab import stop, until
+
+pytestmark = pytest.mark.packages
 
 SETTINGS = """
 ClusterName=test
@@ -30,21 +32,22 @@ ALLOC = "zg alloc slurm --cpus 4 --mem 1G --time 1m --max 4 --idle 10s --interva
 
 def start_slurm(site):
     # Slurm finds no address unless the machine has one besides 127.0.0.1.
-    run("sh", "-ec", "hostname node; ip address add 10.77.0.1/32 dev lo")
+    site.root.ok("hostname node; ip address add 10.77.0.1/32 dev lo")
     settings = site.folder / "slurm.conf"
     root = site.shell("slurm", SLURM_CONF=str(settings))
     settings.write_text(SETTINGS.format(root.home))
+
     root.ok("mkdir state spool; mungekey --create --keyfile munge.key")
     root.start("munge", "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed")
     until("munge listens", (root.home / "munge.socket").exists)
     root.start("slurmctld", "slurmctld -D")
     root.start("slurmd", "slurmd -D")
-    until("the node is idle", lambda: root.attempt("sinfo --noheader --format %t")[1] == "idle\n")
+    until("the node is idle", lambda: root.run("sinfo --noheader --format %t").output == "idle\n")
     return settings
 
 
-def check(site):
-    user = site.shell("user", NOBODY, SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.folder / "user/tmp"))
+def test_workers_come_and_go_in_slurm(site):
+    user = site.shell("user", "nobody", SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.folder / "user/tmp"))
     user.ok("mkdir tmp")
     server = user.start("server", "zg server init --dir server")
     until("the server is ready", lambda: "ready:" in user.log("server"))
@@ -52,6 +55,7 @@ def check(site):
     with open(user.home / "server/master/settings.toml", "a") as settings:
         settings.write("[timings]\nguest_silence_ms = 20000\n")
     user.start("server", "zg server run --dir server")
+
     workers_by_hand(user)
     allocations(user)
 
@@ -99,10 +103,12 @@ def allocations(user):
 
     disturb(lambda node: user.ok(f"scancel {node['name'].removeprefix('node-')}"))
     disturb(lambda node: user.ok(f"scancel --full --signal=KILL {node['name'].removeprefix('node-')}"))
-    disturb(lambda node: os.kill(node["pid"], signal.SIGKILL))
+    disturb(lambda node: user.ok(f"kill -KILL {node['pid']}"))
+
     repeated = user.expect_once_each("work", 2000)
     until("no node or allocation is left", lambda: not queue(user) and not user.nodes("worker", None))
     stop(allocator)
+
     logs = user.log("alloc")
     assert repeated > 0 and "without a worker" not in logs, logs
     assert [key["role"] for key in user.json("key list", "keys")].count("worker") == 0

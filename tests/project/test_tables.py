@@ -2,7 +2,8 @@
 
 import csv
 import io
-import sys
+
+import pytest
 
 # Examples of GNU parallel's tutorial, and the same in our syntax.
 TUTORIAL = [
@@ -37,25 +38,29 @@ TUTORIAL = [
 ]
 
 
-def the_tutorial_of_gnu_parallel(ann):
+@pytest.mark.parametrize("theirs, ours", TUTORIAL, ids=[theirs for theirs, _ in TUTORIAL])
+def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
     odd = "a  b\nit's; \"x\" $(false) `false` *\n\n\\n {line} %{CHUNK}\n"
     ann.write({"abc-file": "A\nB\nC\n", "def-file": "D\nE\nF\n", "tsv-file.tsv": "f1\tf2\nA\tB\nC\tD\n", "odd-file": odd})
-    for theirs, ours in TUTORIAL:
-        expected = ann.ok(f"parallel --will-cite -k {theirs}")
-        assert expected
-        ann.ok(f"zg run -k {ours}", expected)
+
+    expected = ann.ok(f"parallel --will-cite -k {theirs}")
+    assert expected
+    ann.ok(f"zg run -k {ours}", expected)
 
 
-def each_chunk_gets_only_its_own_files(ann):
+def test_each_chunk_gets_only_its_own_files(ann):
     names = ["it's; x.avi", "$(touch hacked).avi", "[a]*.avi", "new\nline.avi", "-n.avi", *(f"{number}.avi" for number in range(200))]
     ann.write({f"clips/{name}": name for name in names} | {"convert.sh": '#!/bin/sh\nls clips/*.avi -dq | wc -l; rev "$1" > "$2"\n', "clips/empty.avi": ""})
+
     convert = "zg run --each-file 'clips/*.avi' --output {file.dir}/{file.stem}.mp4 --get . --merge --shell './convert.sh {file} {file.dir}/{file.stem}.mp4'"
     ann.ok(convert, "1\n" * 206)
     ann.ok("sed -i s/rev/cat/ convert.sh")
     ann.ok(convert)
     assert all((ann.folder / "clips" / name).with_suffix(".mp4").read_text() == name for name in names)
+
     ann.fails("zg run --param n=1-2 --get m --merge --shell 'echo {n} > same; echo > {n}'", "1/same and 2/same differ")
     ann.ok("test ! -e m")
+
     ann.write({"../far/a/1.txt": "1\n", "../far/b/2.txt": "2\n", "sets/x/deep/f": "x\n", "sets/y/f": "y\n"})
     for files in ["~/far/*/*.txt", "../far/*/*.txt", '"$PWD"/clips/1?.avi']:
         ann.ok(f"ls {files} | zg run -k --each-line - -I {{}} --input {{}} -- wc -c {{}}", ann.ok(f"for f in {files}; do wc -c \"$f\"; done"))
@@ -65,7 +70,7 @@ def each_chunk_gets_only_its_own_files(ann):
     ann.fails("zg run --param s=x,z --input 'sets/{s}' -- true", "no file sets/z")
 
 
-def mistakes_with_columns_are_named(ann):
+def test_mistakes_with_columns_are_named(ann):
     ann.notes("zg run --param x=1 -- echo {}", "{} is not replaced", "{x}")
     ann.notes("zg run --param x=1 -- bash -ec 'echo {x}'", "--shell")
     ann.fails("zg run --param x=1 --shell 'echo \"{x}\"'", "inside quotes")
@@ -74,32 +79,32 @@ def mistakes_with_columns_are_named(ann):
     ann.ok("zg run --param x=5 --env 'E={x}%' -- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}", "{x} ${x} {y} 5% 5\n")
 
 
-def fix_the_script_and_go_on(ann):
+def test_fix_the_script_and_go_on(ann):
     ann.write({"work.sh": '#!/bin/sh\n[ $(($1 % 100)) = 7 ] && echo "bad $1" >&2 && exit 3\necho "$1 old" | tee o\n', "rows": "".join(f"{number} {'x' * 99}\n" for number in range(1, 301))})
     command = "--each-line rows --shell 'set -- $ZG_PARAM_line; ./work.sh $1'"
     ann.fails(f"zg run --name first {command}", "3 of 300 chunks did not finish", "failed with exit code 3")
     ann.fails("zg job wait first", "bad 7", "(7 xxx")
+
     ann.ok("sed -i '2d; s/old/new/' work.sh")
     ann.fails("zg job resubmit first.failed --wait", "--resume", "3 failed")
     ann.ok("zg job ls last | wc -l", "297\n")
     ann.fails(f"sed s/^150/0/ rows | zg run --resume {command.replace('rows', '-')}", "row 150 is '150 x", "now it is '0 x")
     ann.fails("zg run --resume --each-line rows -- true", "its command was", "--resume=")
+
     expected = "".join(f"{number} {'new' if number % 100 == 7 else 'old'}\n" for number in range(1, 301))
     ann.ok(f"zg run --resume -k --name whole {command}", expected)
     ann.ok("zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | tail -3 | head -2 | paste -sd,)")
     ann.ok("zg run --input job:whole -- sh -c 'cat whole/*/o'", expected)
+
     rows = list(csv.DictReader(io.StringIO(ann.ok("zg job table whole"))))
     assert [row["last_line"] for row in rows] == expected.splitlines()
     assert all(row["line"].startswith(f"{row['chunk']} ") and row["state"] == "finished" for row in rows)
     assert "7 xxx" in ann.ok("zg chunk list whole.7")
 
 
-def a_resumed_job_names_the_inputs_that_have_changed(ann):
+def test_a_resumed_job_names_the_inputs_that_have_changed(ann):
     ann.write({"in/a": "1\n", "in/b": "bad\n"})
     command = "-k --each-file 'in/*' -- grep '[0-9]' {file}"
     ann.fails(f"zg run {command}")
     ann.write({"in/a": "100\n", "in/b": "2\n"})
     assert ann.notes(f"zg run --resume {command}", "were made before in/a changed") == "1\n2\n"
-
-
-CASES = [case for name, case in list(vars(sys.modules[__name__]).items()) if name.count("_") > 1 and callable(case)]

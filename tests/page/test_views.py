@@ -1,23 +1,23 @@
 """Looks at each view of the web page as a user and as an operator, at the width of a phone and of a desktop.
 
-usage: page_views.py URL OPERATOR_TOKEN USER_TOKEN
-
-The cluster has two workers with two CPUs each, and worker1 has a GPU and the label site=north. The user is ann, whose
-login is in the directory `ann`. The variable ZG holds the path of zg.
+These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet.
 """
 
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
+import shlex
 from types import SimpleNamespace
 
-from page import Person, zg
+import pytest
+from ziggurat.wave import ARGUMENTS
 
-PHONE, DESKTOP = 390, 1280
+from lab import DevCluster, Host, Person
+from visitor import Visitor
+
+# In pixels.
+WIDTHS = {"phone": 390, "desktop": 1280}
+WORKER1 = "labels = { site = 'north' }\ngpus = [{ uuid = 'GPU-a', minor = 0 }]"
 SWEEP = "echo loss; test {lr}/{seed} != 0.1/7 || { echo the loss is NaN >&2; exit 3; }"
-# Stands in for runner.py, whose client needs cloudpickle. It reports a failed call in the same way.
+# Stands in for runner.py, and reports a failed call in the same way.
 RUNNER = """
 import os, sys
 def main():
@@ -26,16 +26,11 @@ def main():
 """
 
 
-class Viewer(Person):
+class Viewer(Visitor):
     """Reads the page with scripts, because asking the driver about each of hundreds of elements is slow."""
 
     def text(self):
         return " ".join(self.browser.execute_script("return document.body.innerText").split())
-
-    def texts(self, selector):
-        """The texts of the visible elements that match."""
-        script = "return [...document.querySelectorAll(arguments[0])].filter((it) => it.checkVisibility())"
-        return [" ".join(text.split()) for text in self.browser.execute_script(f"{script}.map((it) => it.innerText)", selector)]
 
     def click(self, selector, text):
         self.until(text, lambda: text in self.texts(selector))
@@ -43,12 +38,6 @@ class Viewer(Person):
         # The bars at the top and the bottom of the page could cover it.
         self.browser.execute_script("arguments[0].scrollIntoView({ block: 'center' })", element)
         element.click()
-
-    def sign_in(self, url, token, name):
-        self.name, self.is_operator = name, name == "operator"
-        self.browser.get("about:blank")
-        self.browser.get(f"{url}/#token={token}")
-        self.until(name, lambda: self.texts("#caller") == [name])
 
     def resize(self, width):
         metrics = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
@@ -71,47 +60,75 @@ class Viewer(Person):
         return set(self.texts("main button, main .button"))
 
 
-def ann(*words):
-    return zg("--cluster", "ann", *words)
+@pytest.fixture(scope="module")
+def dev(programs):
+    with Host("views", programs) as host:
+        dev = DevCluster(host, "--workers 2 --cpus 2")
+        dev.configure("worker1", WORKER1)
+        yield dev
 
 
-def submit(by, *words):
-    return int(by("submit", *words).split()[1])
+@pytest.fixture(scope="module")
+def ann(dev):
+    return dev.login("ann", dev.operator.machine.shell("ann", kind=Person))
 
 
-def make_work():
-    """Returns the numbers of jobs that have ended, run or wait, and stay so."""
+def submit(shell, arguments):
+    return int(shell.ok(f"zg -q submit {arguments}"))
+
+
+@pytest.fixture(scope="module")
+def made(dev, ann):
+    """The numbers of jobs that have ended, run or wait, and stay so."""
+    operator = dev.operator
     made = SimpleNamespace()
-    made.sweep = submit(ann, "--name", "sweep", "--param", "lr=0.1,0.01,1e-3", "--param", "seed=1-70", "--shell", SWEEP)
+    made.sweep = submit(ann, f"--name sweep --param lr=0.1,0.01,1e-3 --param seed=1-70 --shell '{SWEEP}'")
 
-    wave = (Path(__file__).parents[2] / "python/src/ziggurat/wave.py").read_text()
-    arguments = eval(re.search("^ARGUMENTS = (.*)", wave, re.M)[1], {"DIRECTORY": ".ziggurat"})
-    Path("zg_runner.py").write_text(RUNNER)
-    runner = ["--input", "zg_runner.py:.ziggurat/code/zg_runner.py"]
-    made.python = submit(ann, "--name", "invert", "--array", "1-2", *runner, "--", "/usr/bin/python3", *arguments)
+    ann.write({"zg_runner.py": RUNNER})
+    options = "--name invert --array 1-2 --input zg_runner.py:.ziggurat/code/zg_runner.py"
+    made.python = submit(ann, f"{options} -- /usr/bin/python3 {shlex.join(ARGUMENTS)}")
 
-    sbatch = Path(zg("slurm", "bin").strip()) / "sbatch"
-    options = ["--parsable", "--array=4-5", "--output=out-%A-%3a.txt", "--wrap=echo hi"]
-    made.slurm = int(subprocess.run([sbatch, *options], check=True, stdout=subprocess.PIPE).stdout)
+    operator.ok("zg slurm bin")
+    options = "--parsable --array=4-5 --output=out-%A-%3a.txt"
+    made.slurm = int(operator.ok(f"bin/sbatch {options} --wrap='echo hi'"))
     for number in (made.sweep, made.python, made.slurm):
-        subprocess.run([os.environ["ZG"], "job", "wait", f"{number}"], capture_output=True)
+        operator.run(f"zg job wait {number}")
 
-    north = ["--require", "site=north", "--cpus", "2"]
-    made.busy = submit(ann, "--name", "busy", *north, "--mem", "64M", "--time-limit", "1h", "--", "sleep", "1000")
-    made.next = submit(ann, "--name", "next", *north, "--", "true")
-    made.private = submit(zg, "--name", "secret", "--hold", "--", "true")
-    made.shared = submit(zg, "--name", "shared", "--hold", "--", "true")
-    zg("job", "share", f"{made.shared}", "ann")
-    zg("user", "limit", "ann", "--weight", "3")
+    north = "--require site=north --cpus 2"
+    made.busy = submit(ann, f"--name busy {north} --mem 64M --time-limit 1h -- sleep 3000")
+    made.next = submit(ann, f"--name next {north} -- true")
+    made.private = submit(operator, "--name secret --hold -- true")
+    made.shared = submit(operator, "--name shared --hold -- true")
+    operator.ok(f"zg job share {made.shared} ann && zg user limit ann --weight 3")
 
     # These files are no images, but the tasks exist nevertheless.
-    for by, name in ((zg, "operator"), (ann, "ann")):
-        Path(f"{name}.csv").write_text(name)
-        by("task", "register", f"file:{by('file', 'put', f'{name}.csv').split()[0]}", "--name", f"of-{name}")
+    for shell, name in ((operator, "operator"), (ann, "ann")):
+        shell.write({f"{name}.csv": name})
+        file = shell.ok(f"zg file put {name}.csv").split()[0]
+        shell.ok(f"zg task register file:{file} --name of-{name}")
     return made
 
 
-def sees_whose_jobs_there_are_and_why_they_wait(person, made):
+@pytest.fixture(scope="module")
+def viewer(dev, made):
+    viewer = Viewer(dev.operator.machine)
+    with viewer.browser:
+        yield viewer
+
+
+@pytest.fixture(params=["ann-phone", "ann-desktop", "operator-phone", "operator-desktop"])
+def person(request, viewer, dev, ann):
+    name, device = request.param.split("-")
+    token = dev.token if name == "operator" else ann.ok("zg token new").strip()
+    viewer.resize(WIDTHS["desktop"])
+    viewer.sign_in(dev.url, token, name)
+    viewer.resize(WIDTHS[device])
+
+    yield viewer
+    assert viewer.complaints() == []
+
+
+def test_sees_whose_jobs_there_are_and_why_they_wait(person, made):
     for view in ("jobs", ""):
         person.opens(view)
         person.has_row(f"^{made.next} next true ann waiting the workers are busy")
@@ -121,7 +138,7 @@ def sees_whose_jobs_there_are_and_why_they_wait(person, made):
     person.until("reason", lambda: "Waiting: the workers are busy" in "".join(person.texts("main > :nth-child(2)")))
 
 
-def sees_what_a_job_asks_for_and_uses(person, made):
+def test_sees_what_a_job_asks_for_and_uses(person, made):
     person.opens(f"jobs/{made.busy}", "Owner ann", "Each chunk asks for 2 CPUs, 64 MiB, at most 1 h, site=north", "running")
     assert {"Submit again", "Hold", "Cancel"} <= person.buttons()
     person.opens(f"jobs/{made.shared}", "Owner operator", "Waiting: it is held")
@@ -129,12 +146,13 @@ def sees_what_a_job_asks_for_and_uses(person, made):
     assert person.buttons() & changes == (changes if person.is_operator else set())
 
 
-def sees_shares_and_what_is_free(person):
-    for view in ("", "usage"):
+def test_sees_shares_and_what_is_free(person):
+    for view in ("usage", ""):
         person.opens(view, "Shares")
         person.has_row("^ann 50 % 3 2 64 MiB 1 1$")
         # Only operators see the weights of others.
         person.has_row("^operator 0 % 1 0 0 2$" if person.is_operator else "^operator 0 % 0 0 2$")
+
     person.opens("nodes")
     person.has_row("^worker1 up 1 0 of 2 .* 1 of 1 site=north")
     person.has_row("^worker2 up 0 2 of 2")
@@ -152,14 +170,17 @@ def dots(person):
     return person.browser.execute_script("return document.querySelectorAll('.scatter circle').length")
 
 
-def sees_a_sweep(person, made):
+def test_sees_a_sweep(person, made):
     person.opens(f"jobs/{made.sweep}", "1 chunk failed with exit 3 Chunk 7: the loss is NaN", "CPU hours", "210 chunks")
     assert (len(sweep_rows(person)), dots(person)) == (100, 210)
     assert sweep_rows(person)[70] == ["71", "0.01", "1"]
     assert person.texts(".scatter span") == ["lr (logarithmic)"]
 
 
-def sorts_and_filters_the_sweep(person):
+# This takes long, so each person does it at one of the widths.
+@pytest.mark.parametrize("person", ["ann-phone", "operator-desktop"], indirect=True)
+def test_sorts_and_filters_the_sweep(person, made):
+    person.opens(f"jobs/{made.sweep}", "210 chunks")
     person.click("th button", "lr")
     assert sweep_rows(person)[0] == ["141", "1e-3", "1"], "numbers are sorted by their size, and over all chunks"
     person.click(".pages button", "Show more")
@@ -178,23 +199,24 @@ def sorts_and_filters_the_sweep(person):
         assert dots(person) == 4 and person.browser.find_elements("css selector", "[aria-label='Memory against seed']")
 
 
-def sees_errors_and_output(person, made):
+def test_sees_errors_and_output(person, made, dev):
     person.opens(f"jobs/{made.sweep}/7", "Failed: It exited with code 3.", "lr=0.1, seed=7")
     person.until("error", lambda: person.texts("pre") == ["the loss is NaN"])
     person.opens(f"jobs/{made.python}", "Failed calls Chunk 2: 1 of 9 calls failed: ZeroDivisionError Traceback")
     assert "Calls of the Python function invert" in person.text() and "zg_runner" not in person.text()
     if person.is_operator:
-        file = Path.cwd() / f"out-{made.slurm}-005.txt"
+        file = dev.operator.folder / f"out-{made.slurm}-005.txt"
         assert file.read_text() == "hi\n"
         person.opens(f"jobs/{made.slurm}/5", f"Standard output goes to the file {file}")
 
 
-def sees_files_by_name_and_changes_only_own_tasks(person):
+def test_sees_files_by_name_and_changes_only_own_tasks(person):
     person.opens("files")
     named = person.texts("tbody a[download]")
     assert named == (["ann.csv", "operator.csv"] if person.is_operator else ["ann.csv"]), named
     person.opens("files/all")
     assert len(person.texts("tbody a[download]")) > len(named)
+
     person.opens("tasks", "of-ann", "Register")
     for number, owner in ((1, "operator"), (2, "ann")):
         person.opens(f"tasks/{number}", f"of-{owner}")
@@ -204,44 +226,19 @@ def sees_files_by_name_and_changes_only_own_tasks(person):
     person.opens("run", "Submit")
 
 
-def cancels_the_job_of_another_account(person, made):
-    person.opens(f"jobs/{made.next}", "Owner ann")
+@pytest.mark.parametrize("person", ["operator-desktop"], indirect=True)
+def test_cancels_the_job_of_another_account(person, ann):
+    waiting = submit(ann, "--require site=north --cpus 2 -- true")
+    person.opens(f"jobs/{waiting}", "Owner ann")
     person.press("button", "Cancel")
     person.press("button", "Cancel job")
     person.sees("1 canceled")
 
 
-def changes_nothing_with_a_token_for_reading(person, made):
+@pytest.mark.parametrize("person", ["ann-desktop"], indirect=True)
+def test_changes_nothing_with_a_token_for_reading(person, made, dev, ann):
+    person.sign_in(dev.url, ann.ok("zg token new read").strip(), "ann, read only")
     assert not person.texts("#run")
     for view in (f"jobs/{made.busy}", "files", "tasks", "tasks/2", "run"):
         person.opens(view)
         assert person.buttons() <= {"Copy", "Copy address", "stdout", "stderr"}, (view, person.buttons())
-
-
-def main(url, operator_token, user_token):
-    made = make_work()
-    person = Viewer(Path.cwd() / "browser")
-    try:
-        for name, token in (("ann", user_token), ("operator", operator_token)):
-            person.sign_in(url, token, name)
-            for width in (PHONE, DESKTOP):
-                print(f"as {name}, {width} pixels wide", file=sys.stderr)
-                person.resize(width)
-                sees_whose_jobs_there_are_and_why_they_wait(person, made)
-                sees_what_a_job_asks_for_and_uses(person, made)
-                sees_shares_and_what_is_free(person)
-                sees_a_sweep(person, made)
-                # This takes long, so each person does it at one of the widths.
-                if person.is_operator == (width == DESKTOP):
-                    sorts_and_filters_the_sweep(person)
-                sees_errors_and_output(person, made)
-                sees_files_by_name_and_changes_only_own_tasks(person)
-        cancels_the_job_of_another_account(person, made)
-        person.sign_in(url, ann("token", "new", "read").strip(), "ann, read only")
-        changes_nothing_with_a_token_for_reading(person, made)
-        assert not (complaints := person.complaints()), complaints
-    finally:
-        person.browser.quit()
-
-
-main(*sys.argv[1:])

@@ -3,36 +3,34 @@
 Elements are found by the role and name that a screen reader announces, so a button without a name fails here, as does
 every error in the browser's console.
 
-usage: page.py URL TOKEN IMAGE FOLDER GATEWAY
-
-IMAGE is the archive of a container image, or empty where no containers run. FOLDER holds the browser's profile.
-GATEWAY is the gateway's pid; the last step kills it. The variable ZG holds the path of zg, for submitting jobs.
+These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet. The first two expect a cluster without jobs.
 """
 
-import os
 import re
-import signal
-import subprocess
-import sys
-import time
-from pathlib import Path
 
-from selenium.common.exceptions import StaleElementReferenceException
-from selenium.webdriver import Chrome, ChromeOptions
-from selenium.webdriver.chrome.service import Service
+import pytest
 
-PATIENCE = 30
-TAGS = {"button": "button", "link": "a", "field": "input, textarea", "dialog": "dialog[open]", "table": "table"}
-FLAGS = [
-    "headless=new",
-    "disable-gpu",
-    "disable-quic",
-    "no-first-run",
-    "disable-background-networking",
-    "disable-component-update",
-    "disable-sync",
-    "window-size=1440,900",
+from lab import REPOSITORY, DevCluster, Host, require_root
+from visitor import Visitor
+
+# A graph of three jobs.
+MAP = """
+name = "map"
+job = [
+    { name = "split", command = ["true"] },
+    { name = "part", command = ["true"], array = "1-4", after = ["split"] },
+    { name = "join", command = ["true"], after = ["part"] },
 ]
+"""
+MAKE_IMAGE = """set -e
+mkdir -p ~/image/root/bin; cd ~/image
+cp /bin/busybox root/bin; ln -s busybox root/bin/sh; ln -s busybox root/bin/sleep
+tar -cf layer.tar -C root .
+hash=$(sha256sum layer.tar | cut -d ' ' -f 1)
+echo '{"os": "linux", "config": {}, "rootfs": {"diff_ids": ["sha256:'$hash'"]}}' > config.json
+echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' > manifest.json
+tar -cf ../image.tar config.json layer.tar manifest.json
+"""
 
 # Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs that the gateway reports.
 SLOW_NETWORK = """
@@ -58,78 +56,47 @@ SLOW_NETWORK = """
 """
 
 
-class Person:
-    def __init__(self, folder):
-        options = ChromeOptions()
-        options.binary_location = "/usr/bin/chromium"
-        # Chromium's sandbox does not work as root.
-        sandbox = ["no-sandbox"] if os.geteuid() == 0 else []
-        for flag in [*FLAGS, *sandbox, f"user-data-dir={folder}"]:
-            options.add_argument(f"--{flag}")
-        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        self.browser = Chrome(service=Service("/usr/bin/chromedriver"), options=options)
-
-    def until(self, what, look):
-        """Repeats `look` until it returns something."""
-        end = time.monotonic() + PATIENCE
-        while time.monotonic() < end:
-            try:
-                if seen := look():
-                    return seen
-            except StaleElementReferenceException:
-                pass  # The page was updated meanwhile.
-            time.sleep(0.05)
-        raise AssertionError(f"there is no {what} at {self.browser.current_url}:\n{self.text()}")
-
-    def text(self):
-        return self.browser.find_element("css selector", "body").text
-
-    def find(self, role, name):
-        named = lambda: [it for it in self.browser.find_elements("css selector", TAGS[role]) if it.accessible_name == name]
-        return self.until(f"{role} '{name}'", named)[0]
-
-    def press(self, role, name):
-        self.until(f"{role} '{name}' that stays", lambda: self.find(role, name).click() or True)
-
-    def click(self, selector):
-        found = lambda: self.browser.find_elements("css selector", selector)
-        self.until(selector, lambda: any(it.click() or True for it in found()))
-
-    def fill(self, **fields):
-        for name, text in fields.items():
-            field = self.find("field", name.replace("_", " "))
-            field.clear()
-            field.send_keys(text)
-
-    def sees(self, *texts):
-        """Waits until the page shows all of these texts at the same time."""
-        self.until(" and ".join(texts), lambda: all(text in self.text() for text in texts))
-
-    def rows(self, table):
-        return [row.text for row in self.find("table", table).find_elements("css selector", "tbody tr")]
-
-    def complaints(self):
-        return [f"{entry['level']}: {entry['message']}" for entry in self.browser.get_log("browser")]
+@pytest.fixture(scope="module")
+def dev(programs):
+    with Host("page", programs) as host:
+        dev = DevCluster(host, "--workers 2 --cpus 2")
+        # Keep the gateway from asking a registry for images that do not exist.
+        dev.configure("gateway1", "registries = []")
+        yield dev
 
 
-def zg(*words):
-    return subprocess.run([os.environ["ZG"], *words], check=True, stdout=subprocess.PIPE, text=True).stdout
+@pytest.fixture(scope="module")
+def visitor(dev):
+    visitor = Visitor(dev.operator.machine)
+    with visitor.browser:
+        yield visitor
 
 
-def signs_in(person, url, token):
-    person.browser.get(url)
-    person.find("dialog", "Access token")
-    person.fill(Token=token)
-    person.press("button", "Sign in")
-    person.sees("Workers", "worker2", "No jobs yet")
+@pytest.fixture
+def person(visitor, dev):
+    """The operator, who looks at the overview."""
+    visitor.sign_in(dev.url, dev.token, "operator")
+    yield visitor
+    assert visitor.complaints() == []
+
+
+def test_signs_in(visitor, dev):
+    visitor.browser.get(dev.url)
+    visitor.find("dialog", "Access token")
+    visitor.fill(Token=dev.token)
+    visitor.press("button", "Sign in")
+    visitor.sees("Workers", "worker2", "No jobs yet")
     # The browser logs the first request, which had no token, as refused.
-    refused = person.complaints()
+    refused = visitor.complaints()
     assert refused and all("401" in complaint for complaint in refused), refused
 
 
-def runs_an_image(person, image):
+def test_runs_an_image(person, dev):
+    require_root()
+    dev.operator.ok(MAKE_IMAGE)
+
     person.press("link", "Files")
-    person.find("field", "Upload files").send_keys(image)
+    person.find("field", "Upload files").send_keys(str(dev.operator.home / "image.tar"))
     person.sees("image.tar", "Copy address")
     address = person.browser.find_element("css selector", "[aria-live] code").text
 
@@ -155,14 +122,14 @@ def runs_an_image(person, image):
     person.press("link", "1")
 
 
-def submits_a_job_and_follows_its_output(person):
+def test_submits_a_job_and_follows_its_output(person):
     person.press("link", "Run")
     person.fill(Command="sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'", Name="talk")
     person.press("button", "Submit")
     person.sees("talk", "line 1\nline 2\nline 3", "finished")
 
 
-def looks_at_what_a_job_made(person):
+def test_looks_at_what_a_job_made(person):
     person.press("link", "Run")
     picture = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><rect width="40" height="30"/></svg>'
     table = 'name,said\\nalice,"well, yes"\\n'
@@ -175,13 +142,17 @@ def looks_at_what_a_job_made(person):
     assert person.until("table", lambda: person.rows("table.csv")) == ["alice well, yes"]
 
 
-def reads_the_log_of_each_attempt(person):
+def submit_a_job_that_fails_once(person):
     person.press("link", "Run")
     person.click("details summary")
     script = "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; test $ZG_ATTEMPT = 2"
     person.fill(Command=f'sh -c "{script}"', Retries="1")
     person.press("button", "Submit")
     person.sees("finished", "\n100%\nred\ntry 2")
+
+
+def test_reads_the_log_of_each_attempt(person):
+    submit_a_job_that_fails_once(person)
     red = lambda: [it.text for it in person.browser.find_elements("css selector", "pre .colour1")]
     assert person.until("coloured text", red) == ["red"]
     person.click("select option[value='1']")
@@ -191,11 +162,13 @@ def reads_the_log_of_each_attempt(person):
     person.until("filtered log", lambda: log.text == "try 1")
 
 
-def submits_a_job_again_with_a_change(person):
+def test_submits_a_job_again_with_a_change(person):
+    submit_a_job_that_fails_once(person)
     person.press("link", "Submit again")
     person.until("the retries", lambda: person.find("field", "Retries").get_attribute("value") == "1")
     command = person.find("field", "Command").get_attribute("value")
     assert command.startswith("sh -c '") and "$ZG_ATTEMPT" in command, command
+
     person.fill(Command="sh -c 'echo $MODE; exit $ZG_CHUNK'", Environment="MODE=fast", Other_fields='{"priority": 5')
     person.press("button", "Submit")  # The browser refuses this: a brace is missing.
     person.fill(Other_fields='{"priority": 5}')
@@ -204,17 +177,21 @@ def submits_a_job_again_with_a_change(person):
     person.sees("fast", "finished")
 
 
-def looks_at_a_graph(person):
-    zg("submit", "--file", "map.toml")
+def test_looks_at_a_graph(person, dev):
+    dev.operator.write({"map.toml": MAP})
+    dev.operator.ok("zg submit --file map.toml")
+
     person.press("link", "Jobs")
     person.until("finished graph", lambda: any("graph of 3 jobs operator finished" in row for row in person.rows("Jobs, newest first")))
     row = next(row for row in person.rows("Jobs, newest first") if "graph of 3 jobs" in row)
     number = int(row.split()[0])
     assert not any("join" in row for row in person.rows("Jobs, newest first"))
+
     person.find("field", "Search jobs").send_keys("join")
     person.until("job of the graph", lambda: any("join" in row for row in person.rows("Jobs, newest first")))
     person.click("select option[value='failed']")
     person.sees("No matching jobs.")
+
     person.press("link", "Jobs")
     person.press("link", f"{number}")
     person.sees(f"Graph {number}", "finished")
@@ -225,31 +202,36 @@ def looks_at_a_graph(person):
     person.sees("Part of graph", "Starts after", f"success of {number + 1}")
 
 
-def sees_a_job_end_while_a_response_is_under_way(person):
+@pytest.mark.parametrize(
+    "name, view, withheld, shown",
+    [
+        ("slow0", "jobs/{}", "result/", "\nfinished\n"),
+        ("slow1", "jobs/{}/0", "/chunks", "\nfinished\n"),
+        ("slow2", "jobs", "/jobs", "slow2.* finished"),
+        ("slow3", "", "/jobs", "slow3.* finished"),
+    ],
+    ids=["job", "chunk", "jobs", "overview"],
+)
+def test_sees_a_job_end_while_a_response_is_under_way(person, dev, name, view, withheld, shown):
     browser = person.browser
-    in_a_list = lambda name: re.search(f"{name}.* finished", person.text())
-    on_its_page = lambda name: "\nfinished\n" in person.text()
-    cases = [
-        ("jobs/{}", "result/", on_its_page),
-        ("jobs/{}/0", "/chunks", on_its_page),
-        ("jobs", "/jobs", in_a_list),
-        ("", "/jobs", in_a_list),
-    ]
-    for case, (view, withheld, is_shown) in enumerate(cases):
-        name = f"slow{case}"
-        number = int(zg("submit", "--hold", "--name", name, "--", "true").split()[1])
-        browser.execute_async_script(SLOW_NETWORK, withheld)
-        browser.execute_script(f"location.hash = '#/{view.format(number)}'")
-        person.until("response", lambda: browser.execute_script("return withheld"))
-        zg("job", "release", f"{number}")
-        has_ended = f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
-        person.until("event", lambda: browser.execute_script(has_ended))
-        browser.execute_script("deliver()")
-        person.until("view", lambda: not browser.find_elements("css selector", "main[aria-busy]"))
-        person.until(f"end of {name}", lambda: is_shown(name))
+    person.press("link", "Run")
+    person.find("field", "Command")
+    number = int(dev.operator.ok(f"zg -q submit --hold --name {name} -- true"))
+
+    browser.execute_async_script(SLOW_NETWORK, withheld)
+    browser.execute_script(f"location.hash = '#/{view.format(number)}'")
+    person.until("response", lambda: browser.execute_script("return withheld"))
+
+    dev.operator.ok(f"zg job release {number}")
+    has_ended = f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
+    person.until("event", lambda: browser.execute_script(has_ended))
+
+    browser.execute_script("deliver()")
+    person.until("view", lambda: not browser.find_elements("css selector", "main[aria-busy]"))
+    person.until(f"end of {name}", lambda: re.search(shown, person.text()))
 
 
-def sees_the_last_minutes_after_a_reload(person):
+def test_sees_the_last_minutes_after_a_reload(person):
     person.press("link", "Ziggurat")
     samples = "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
     person.until("plot", lambda: person.browser.execute_script(samples) > 6)
@@ -264,7 +246,7 @@ def sees_the_last_minutes_after_a_reload(person):
     assert all("api/v1/events" in complaint for complaint in person.complaints())
 
 
-def cancels_a_job(person):
+def test_cancels_a_job(person):
     person.press("link", "Run")
     person.fill(Command="sleep 1000", Array="1-40")
     person.press("button", "Submit")
@@ -276,7 +258,7 @@ def cancels_a_job(person):
     person.sees("40 canceled")
 
 
-def opens_every_view(person):
+def test_opens_every_view(person):
     for name in ["Jobs", "Files", "Tasks", "Ledger"]:
         person.press("link", name)
         person.until(f"view {name}", lambda: person.browser.title == f"{name} · Ziggurat")
@@ -284,44 +266,23 @@ def opens_every_view(person):
     for name in ["Protocols", "Workers for sale", "Agreements", "Reservations"]:
         person.press("link", name)
         person.sees(f"No {name.lower()} yet")
+
     # The other views are not in the menu. Their modules must at least load.
-    names = [path.name for path in (Path(__file__).parents[2] / "crates/gateway/src/page").glob("*.js")]
+    names = [path.name for path in (REPOSITORY / "crates/gateway/src/page").glob("*.js")]
     assert "nodes.js" in names
     load = "return Promise.all(arguments[0].map((name) => import(new URL(name, document.querySelector('script[src]').src))))"
     person.browser.execute_script(f"{load}.then(() => null)", names)
 
 
-def sees_that_the_gateway_is_down_and_later_the_result(person, gateway):
+def test_sees_that_the_gateway_is_down_and_later_the_result(person, dev):
     person.press("link", "Run")
     person.fill(Command="sleep 3", Array="1-2")
     person.press("button", "Submit")
     person.sees("2 running")
-    os.kill(int(gateway), signal.SIGKILL)
+
+    dev.kill("gateway1")
     person.sees("The gateway is not responding. Reconnecting…")
     person.sees("2 finished")
     person.until("end of trouble", lambda: "is not responding" not in person.text())
-
-
-def main(url, token, image, folder, gateway):
-    person = Person(folder)
-    try:
-        signs_in(person, url, token)
-        if image:
-            runs_an_image(person, image)
-        submits_a_job_and_follows_its_output(person)
-        looks_at_what_a_job_made(person)
-        reads_the_log_of_each_attempt(person)
-        submits_a_job_again_with_a_change(person)
-        looks_at_a_graph(person)
-        sees_a_job_end_while_a_response_is_under_way(person)
-        sees_the_last_minutes_after_a_reload(person)
-        opens_every_view(person)
-        cancels_a_job(person)
-        assert not (complaints := person.complaints()), complaints
-        sees_that_the_gateway_is_down_and_later_the_result(person, gateway)
-    finally:
-        person.browser.quit()
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+    # The browser logs the connections that have failed meanwhile.
+    person.complaints()

@@ -3,11 +3,15 @@
 import hashlib
 import json
 import os
-import signal
 import sys
 import time
 
-from site_of_test import run, until
+import pytest
+
+from lab import DevCluster, until
+from site_of_test import run
+
+pytestmark = pytest.mark.packages
 
 S3 = "http://127.0.0.1:8333"
 KEY, SECRET = "ann", "the-secret-of-ann"
@@ -45,7 +49,7 @@ class SeaweedFS:
     def start(self):
         self.servers = [self.shell.start("weed", "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 -master.volumeSizeLimitMB=100 -s3 -s3.config=users.json")]
         probe = "rclone -q --retries 1 --low-level-retries 1 mkdir s3:bucket && echo x | rclone -q rcat s3:bucket/probe"
-        until("S3 answers", lambda: self.shell.attempt(probe)[0] == 0)
+        until("S3 answers", lambda: self.shell.run(probe).code == 0)
 
     def upload(self, directory, prefix):
         self.shell.ok(f"rclone -q copy --checksum {directory} s3:bucket/{prefix}")
@@ -64,11 +68,13 @@ class Hdfs:
         for server in ["hdfs", "datanode"]:
             (home / f"conf/webapps/{server}/WEB-INF").mkdir(parents=True)
             (home / f"conf/webapps/{server}/WEB-INF/web.xml").write_text('<web-app version="2.4" xmlns="http://java.sun.com/xml/ns/j2ee"/>')
+
         settings = {"fs.defaultFS": HDFS, "hadoop.tmp.dir": home / "data", "dfs.replication": 1, "dfs.webhdfs.enabled": "false",
                     "dfs.permissions.enabled": "false", "dfs.namenode.safemode.extension": 0, "dfs.heartbeat.interval": 1}
         properties = "".join(f"<property><name>{name}</name><value>{value}</value></property>" for name, value in settings.items())
         for name in ["core-site.xml", "hdfs-site.xml"]:
             (home / "conf" / name).write_text(f"<configuration>{properties}</configuration>")
+
         opens = " ".join(f"--add-opens {package}=ALL-UNNAMED" for package in OPENED)
         self.java = f"java -Xmx256m {opens} -cp '{home}/conf:{site.cache}/{SPARK}/deps/jars/*' org.apache.hadoop"
         self.shell.ok(f"{self.java}.hdfs.server.namenode.NameNode -format -nonInteractive")
@@ -76,7 +82,7 @@ class Hdfs:
 
     def start(self):
         self.servers = [self.shell.start(name, f"{self.java}.hdfs.server.{name}") for name in ["namenode.NameNode", "datanode.DataNode"]]
-        until("HDFS answers", lambda: self.shell.attempt(f"{self.java}.fs.FsShell -put -f conf/core-site.xml /probe")[0] == 0)
+        until("HDFS answers", lambda: self.shell.run(f"{self.java}.fs.FsShell -put -f conf/core-site.xml /probe").code == 0)
 
     def upload(self, directory, prefix):
         self.shell.ok(f"{self.java}.fs.FsShell -mkdir -p /{prefix}; {self.java}.fs.FsShell -put -f {directory}/* /{prefix}")
@@ -85,24 +91,31 @@ class Hdfs:
         self.shell.ok(f"{self.java}.fs.FsShell -get /{prefix} {directory}")
 
 
-def check(site):
-    site.replace_file("/etc/hosts", f"127.0.0.1 localhost {os.uname().nodename}\n")
-    ann = site.shell("ann", XDG_RUNTIME_DIR=str(site.folder), ZG_CLUSTER=str(site.folder / "cluster"), AWS_ENDPOINT_URL=S3, LANG="C.UTF-8")
-    ann.start("../dev", "zg dev --dir $ZG_CLUSTER --workers 3 --cpus 2 --no-gateway --no-borrow")
+@pytest.mark.parametrize("kind", [SeaweedFS, Hdfs])
+def test_a_store_holds_inputs_and_results(site, kind):
+    prepare(site)
+    site.replace_file("/etc/hosts", f"127.0.0.1 localhost {site.name}\n")
+    dev = DevCluster(site, "--workers 3 --cpus 2 --no-borrow")
+    ann = site.shell("ann", ZG_CLUSTER=str(dev.directory), AWS_ENDPOINT_URL=S3)
     until("the cluster is ready", lambda: len(ann.nodes("worker")) == 3)
-    ann.ok(f"echo {KEY} | zg secret set AWS_ACCESS_KEY_ID; echo {SECRET} | zg secret set AWS_SECRET_ACCESS_KEY")
-    for kind in [SeaweedFS, Hdfs]:
-        store, local = kind(site), site.folder / f"local-{kind.__name__}"
-        (local / "raw/deep/er").mkdir(parents=True)
-        for number in range(OBJECTS):
-            (local / f"raw/{number}.csv").write_bytes(os.urandom(200_000))
-        for name, size in [("deep/er/large.bin", 30 << 20), ("deep/empty", 0), ("deep/ä+b=c.txt", 9)]:
-            (local / "raw" / name).write_bytes(os.urandom(size))
-        store.upload(local / "raw", "raw")
-        for part in [imports, objects_of_chunks, puts, outages, refusals]:
-            part(ann, store, local)
-            print(f"  {kind.__name__}: {part.__name__}", flush=True)
-        stop(store)
+    ann.ok(f"echo {KEY} | zg secret set AWS_ACCESS_KEY_ID")
+    ann.ok(f"echo {SECRET} | zg secret set AWS_SECRET_ACCESS_KEY")
+
+    local = site.folder / "local"
+    (local / "raw/deep/er").mkdir(parents=True)
+    for number in range(OBJECTS):
+        (local / f"raw/{number}.csv").write_bytes(os.urandom(200_000))
+    for name, size in [("deep/er/large.bin", 30 << 20), ("deep/empty", 0), ("deep/ä+b=c.txt", 9)]:
+        (local / "raw" / name).write_bytes(os.urandom(size))
+    store = kind(site)
+    store.upload(local / "raw", "raw")
+
+    imports(ann, store, local)
+    objects_of_chunks(ann, store, local)
+    puts(ann, store, local)
+    outages(ann, store, local)
+    refusals(ann, store, local)
+
     assert SECRET not in ann.ok("zg job list --all; zg job info last; zg secret list; zg events")
     ann.fails(f"grep -rqs {SECRET} $ZG_CLUSTER --devices=skip")
 
@@ -154,8 +167,10 @@ def puts(ann, store, local):
     ann.ok(f'''zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out --shell "$(cat <<'E'\n{script}\nE\n)"''')
     expect_objects(ann, store, local, "out")
     assert len(list((local / "out").rglob("*"))) == 10 * 4
+
     ann.ok(f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'")
     expect_objects(ann, store, local, "merged")
+
     if store.url == HDFS:
         # Interrupted writes have left three files. The second has the name of a result.
         run("sh", "-c", "mkdir -p left/1; touch left/1/.r.tmp.1 left/1/.r.tmp.2 left/1/.r.tmp.3", cwd=local)
@@ -171,21 +186,22 @@ def outages(ann, store, local):
         (local / f"second/{number}").write_text(f"{number}\n")
     store.upload(local / "second", "second")
     options = f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' --put {store.url}/copies"
-    client = ann.start("../client", f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'")
+    client = ann.start("client", f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'")
 
     def disturb(find):
         until("it has begun", lambda: find()["chunks"]["finished"] > 10)
         stop(store)
-        os.kill(ann.nodes("worker")[0]["pid"], signal.SIGKILL)
+        ann.ok(f"kill -KILL {ann.nodes('worker')[0]['pid']}")
         time.sleep(10)
-        assert find()["state"] == "running", ann.log("../client")
+        assert find()["state"] == "running", ann.log("client")
         store.start()
 
     until("the import is submitted", lambda: newest_import(ann)["name"].endswith("second"))
     disturb(lambda: newest_import(ann))
     ann.ok(f"zg job wait {newest_import(ann)['number']}; zg job release last")
     disturb(lambda: ann.json("job info last", "job"))
-    assert client.wait(timeout=600) == 0, ann.log("../client")
+    assert client.wait(timeout=600) == 0, ann.log("client")
+
     expect_objects(ann, store, local, "copies")
     small = b"".join(path.read_bytes() for path in sorted((local / "second").iterdir()))
     sums = {path.stem: path.read_text().split()[0] for path in (local / "copies").rglob("*.sum")}

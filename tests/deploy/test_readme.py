@@ -3,13 +3,17 @@
 import os
 import re
 import shutil
-from pathlib import Path
 
-from site_of_test import REPOSITORY, run, stop, until
+import pytest
+
+from lab import REPOSITORY, stop, until
+from site_of_test import run
+
+pytestmark = pytest.mark.packages
 
 
-def prepare(_):
-    # The benchmark is built and run once, without its measurements.
+def test_the_benchmark_of_the_readme_runs():
+    """It is built and run once, without its measurements."""
     (line,) = re.findall(r"^cargo bench[^#\n]*", (REPOSITORY / "README.md").read_text(), re.M)
     run("sh", "-c", f"{line} -- --test", cwd=REPOSITORY)
 
@@ -23,12 +27,12 @@ def is_inherited(link):
         return False
 
 
-def check(site):
-    run("mount", "-t", "tmpfs", "zg", "/run")
+def test_the_commands_of_the_readme_work(site):
     user = site.shell("user", XDG_RUNTIME_DIR=str(site.folder))
     shutil.copytree(REPOSITORY / "examples", user.home / "examples")
     blocks = re.findall(r"^```\n(.*?)^```", (REPOSITORY / "README.md").read_text(), re.M | re.S)
     (usage,), (roles,) = ([block for block in blocks if word in block] for word in ["--each-file", "zg-master"])
+
     dev = user.start("dev", "zg dev")
     until("zg dev is ready", lambda: "ready:" in user.log("dev"))
     user.ok(usage)
@@ -43,6 +47,6 @@ def check(site):
 
     # No descriptor of libzmq would be inherited by a child process.
     for node in user.nodes():
-        process = Path(f"/proc/{node['pid']}")
+        process = site.file(f"/proc/{node['pid']}")
         inherited = [link.name for link in (process / "fd").iterdir() if int(link.name) > 2 and is_inherited(link)]
         assert not inherited, (node["name"], inherited)

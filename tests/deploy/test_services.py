@@ -1,9 +1,13 @@
 """Installs the Debian package in a container with systemd, and runs a server and workers as units."""
 
 import shutil
-import subprocess
 
-from site_of_test import Shell, run, until
+import pytest
+
+from lab import until
+from site_of_test import run
+
+pytestmark = pytest.mark.packages
 
 SHOW = "systemctl show --value --property"
 
@@ -18,16 +22,18 @@ def prepare(site):
     shutil.copy(site.package("*.deb"), site.folder / "root/ziggurat.deb")
 
 
-def check(site):
+def test_the_deb_runs_and_upgrades_as_systemd_units(site):
+    prepare(site)
     host = site.shell("host")
-    run("mount", "-t", "tmpfs", "zg", "/run")
     options = "--quiet --boot --register=no --keep-unit --console=passive --resolv-conf=off --directory ../root"
     container = host.start("nspawn", f"systemd-nspawn {options}")
-    find = ["pgrep", "--parent", str(container.pid), "--exact", "systemd"]
-    init = until("systemd runs", lambda: subprocess.run(find, capture_output=True, text=True).stdout.strip())
+
+    find = 'pgrep --parent "$(pgrep --oldest --exact systemd-nspawn)" --exact systemd'
+    init = until("systemd runs", lambda: host.run(find).output.strip())
     inside = ["nsenter", "--target", init, "--all", "--wdns=/tmp"]
-    root = Shell(host.home, inside, {"HOME": "/root", "PATH": "/usr/bin:/usr/sbin"})
-    until("it has booted", lambda: root.attempt("systemctl is-system-running")[1].strip() in ("running", "degraded"))
+    root = site.shell("inside", prefix=inside, HOME="/root", PATH="/usr/bin:/usr/sbin")
+    until("it has booted", lambda: root.run("systemctl is-system-running").output.strip() in ("running", "degraded"))
+
     try:
         check_units(root, inside)
         check_upgrade(root)
@@ -58,8 +64,8 @@ def check_units(root, inside):
 
     root.ok("useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; loginctl enable-linger ann")
     variables = {"HOME": "/home/ann", "PATH": "/usr/bin", "XDG_RUNTIME_DIR": "/run/user/1000"}
-    ann = Shell(root.home, [*inside, "--setuid=1000", "--setgid=1000"], variables)
-    until("her systemd runs", lambda: ann.attempt("systemctl --user show-environment")[0] == 0)
+    ann = root.machine.shell("ann", prefix=[*inside, "--setuid=1000", "--setgid=1000"], USER="ann", **variables)
+    until("her systemd runs", lambda: ann.run("systemctl --user show-environment").code == 0)
     ann.ok("zg join ~/worker.invitation --service --name hers")
     until("her worker is up", lambda: len(root.nodes("worker")) == 2)
     assert root.ok("zg run --node hers -- id -u") == "1000\n"
@@ -68,15 +74,17 @@ def check_units(root, inside):
 def check_upgrade(root):
     """Follows doc/upgrades.md while a chunk runs. The next build is this one with a suffix."""
     root.ok("zg submit --require site=north -- sleep 1h")
-    until("the chunk runs", lambda: root.attempt("pidof sleep")[0] == 0)
+    until("the chunk runs", lambda: root.run("pidof sleep").code == 0)
     chunk = root.ok("pidof sleep")
+
     root.ok("cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; mv /usr/bin/zg.new /usr/bin/zg")
     root.ok("systemctl restart ziggurat-server")
-    until("the next build is ready", lambda: "is ready on 1 of 1 masters" in root.attempt("zg status")[1])
+    until("the next build is ready", lambda: "is ready on 1 of 1 masters" in str(root.run("zg status")))
     root.ok("zg cluster upgrade")
     assert root.ok("zg master --build") in root.ok("zg status")
     assert root.ok("zg run --node hers -- echo after") == "after\n"
     assert root.ok("pidof sleep") == chunk
+
     root.ok("zg job cancel all; zg node restart --all --wait")
     for node in root.nodes("worker"):
         assert root.ok(f"/proc/{node['pid']}/exe master --build").endswith(".next\n"), node

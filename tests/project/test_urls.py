@@ -1,4 +1,4 @@
-"""URLs on a web server, which counts what it sends. `../deploy/stores.py` tries S3 and HDFS."""
+"""URLs on a web server, which counts what it sends. `../deploy/test_stores.py` tries S3 and HDFS."""
 
 import hashlib
 import http.server
@@ -6,12 +6,15 @@ import os
 import threading
 from collections import Counter
 
+import pytest
+
 
 class Origin(http.server.ThreadingHTTPServer):
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
-        self.files, self.downloads = {}, Counter()
+    def __init__(self, address):
+        super().__init__((address, 0), Handler)
+        self.url = f"http://{address}:{self.server_port}"
+        self.files = {}
+        self.downloads = Counter()
         self.has_etags = True
         # Called with the handler of each download, before the answer. If it returns True, it has answered.
         self.interfere = lambda handler: False
@@ -46,23 +49,33 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def a_file_on_the_web_is_downloaded_once_for_each_version(ann):
-    origin, path = Origin(), "/a/big.bin?signature=x%2Fy&until=10:00"
+@pytest.fixture
+def origin(cluster):
+    with cluster.server.network():
+        origin = Origin(cluster.server.address)
+    with origin:
+        yield origin
+        origin.shutdown()
+
+
+def test_a_file_on_the_web_is_downloaded_once_for_each_version(ann, origin):
+    path = "/a/big.bin?signature=x%2Fy&until=10:00"
     line = f"zg run --array 1-20 --input '{origin.url}{path}' -- md5sum big.bin"
     for downloads, content in [(1, os.urandom(3 << 20)), (1, None), (2, b"other"), (3, b"")]:
         origin.files[path] = origin.files[path] if content is None else content
         ann.ok(line, f"{hashlib.md5(origin.files[path]).hexdigest()}  big.bin\n" * 20)
         assert origin.downloads[path] == downloads, origin.downloads
+
     ann.ok(line.replace("run", "run --cache=refresh"))
     assert origin.downloads[path] == 4, origin.downloads
+
     origin.has_etags = False
     for content in ["one", "two"]:
         origin.files["/plain"] = content.encode()
         ann.ok(f"zg run --cache --input {origin.url}/plain:in/x -- cat in/x", content)
 
 
-def a_chunk_fetches_its_own_object_which_is_no_result(ann):
-    origin = Origin()
+def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
     origin.files["/t.csv"] = b"1,2\n"
     line = f"zg run --cache --each-file {origin.url}/t.csv --get got --force --shell 'tr , + < {{file}} > {{file.stem}}.sum'"
     for downloads, content in [(1, b"1,2\n"), (1, b"1,2\n"), (2, b"3,4\n")]:
@@ -71,8 +84,7 @@ def a_chunk_fetches_its_own_object_which_is_no_result(ann):
         assert origin.downloads["/t.csv"] == downloads, origin.downloads
 
 
-def a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann):
-    origin = Origin()
+def test_a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann, origin):
     origin.files["/f"] = b"whole content"
     troubles = [lambda it: it.send_error(503), lambda it: it.answer(b"whole content", 5), lambda it: None]
     origin.interfere = lambda handler: bool(troubles) and not troubles.pop()(handler)
@@ -92,31 +104,26 @@ def a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann):
             change(None)
             ann.fails(f"zg run {option} {origin.url}/f -- cat f", "has changed since it was listed")
     ann.fails(f"zg run --input {origin.url}/none -- true", "/none does not exist")
+
     origin.shutdown()
     origin.server_close()
-    code, _, error = ann.type(f"ZG_TRANSFER_TIMEOUT=1 zg run --input {origin.url}/f -- true")
+    code, _, error = ann.run(f"ZG_TRANSFER_TIMEOUT=1 zg run --input {origin.url}/f -- true")
     assert code and "cannot reach" in error and "does not exist" not in error, error
 
 
-def a_url_is_never_taken_for_a_local_path(ann):
+def test_a_url_is_never_taken_for_a_local_path(ann):
     ann.write({"s3:/b/k": "local\n"})
     before = ann.files()
     ann.ok("zg run --no-input -- touch o")
+
     for line in ["run --get s3://b/out -- true", "job get last s3://b/out", "run --output s3://b/o -- true", "run --stdout s3://b/o -- true"]:
         ann.fails(f"zg {line}", "URL", "--put")
     for line in ["run --stdin s3://b/k -- cat", "run --each-line s3://b/k -- true", "run --each-row s3://b/k -- true", "file put s3://b/k",
                  "run --software s3://b -- true", "run --cwd s3://b -- true", "submit --file s3://b/k", "run --param x=k --input 's3://b/{x}' -- true"]:
         ann.fails(f"zg {line}", "URL")
+
     ann.fails("zg run --input https://ann:sesame@b/k -- true", "cannot contain a user or a password")
     ann.fails("zg run --input gs://b/k -- true", "must begin with s3://")
     ann.fails("zg run --put https://b/k -- true", "must begin with s3://")
     ann.fails("zg run --put out -- true", "must begin with s3://")
     assert ann.files() == before
-
-
-CASES = [
-    a_file_on_the_web_is_downloaded_once_for_each_version,
-    a_chunk_fetches_its_own_object_which_is_no_result,
-    a_transfer_waits_out_an_outage_and_refuses_a_changed_object,
-    a_url_is_never_taken_for_a_local_path,
-]

@@ -3,31 +3,43 @@
 import shutil
 import socket
 
-from site_of_test import NOBODY, run, stop, until
+import pytest
+
+from lab import stop, until
+from site_of_test import NOBODY, run
+
+pytestmark = pytest.mark.packages
 
 NAMES = [*(f"server{number}" for number in range(3)), *(f"worker{number}" for number in range(7))]
+AS_NOBODY = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
 
 
 class Network:
     def __init__(self, site):
-        run("mount", "-t", "tmpfs", "zg", "/run")
-        run("sh", "-ec", "ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; ip link set bridge up")
+        self.root = site.root
+        site.root.ok("ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; ip link set bridge up")
+
         # The DNS server never answers.
-        self.dns = socket.socket(type=socket.SOCK_DGRAM)
+        with site.network():
+            self.dns = socket.socket(type=socket.SOCK_DGRAM)
         self.dns.bind(("10.77.0.1", 53))
         site.replace_file("/etc/resolv.conf", "nameserver 10.77.0.1\n")
-        self.hosts, self.addresses, self.machines = site.replace_file("/etc/hosts", ""), {}, {}
+        self.hosts = site.replace_file("/etc/hosts", "")
+
+        self.addresses = {}
+        self.machines = {}
         for name in NAMES:
-            run("sh", "-ec", f"""ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}
-                                 ip link set {name} master bridge up; ip -n {name} link set eth0 up
-                                 ip -n {name} link set lo up""")
+            site.root.ok(f"""ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}
+                ip link set {name} master bridge up; ip -n {name} link set eth0 up
+                ip -n {name} link set lo up""")
             on_it = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--uts", "sh", "-c", f'hostname {name}; exec "$@"', "sh"]
-            self.machines[name] = site.shell(name, NOBODY, on_it)
+            self.machines[name] = site.shell(name, prefix=[*on_it, *AS_NOBODY], USER="nobody")
+            shutil.chown(self.machines[name].home, NOBODY, NOBODY)
             self.move(name, 1)
 
     def move(self, name, subnet):
         self.addresses[name] = f"10.77.{subnet}.{NAMES.index(name) + 1}"
-        run("sh", "-ec", f"ip -n {name} address flush eth0; ip -n {name} address add {self.addresses[name]}/16 dev eth0")
+        self.root.ok(f"ip -n {name} address flush eth0; ip -n {name} address add {self.addresses[name]}/16 dev eth0")
         self.publish()
 
     def publish(self):
@@ -38,9 +50,12 @@ def copy(name, source, target):
     run("chown", str(NOBODY), shutil.copy(source.home / name, target.home))
 
 
-def check(site):
+def test_ten_machines_join_move_and_lose_a_server(site):
     network = Network(site)
-    machines, first, running = network.machines, network.machines["server0"], {}
+    machines = network.machines
+    first = machines["server0"]
+    running = {}
+
     running["server0"] = first.start("zg", "zg server init --address server0")
     until("the first server is ready", lambda: "ready:" in first.log("zg"))
     first.ok("zg invite server --uses 2")

@@ -1,0 +1,20 @@
+"""Machines, clusters and users for tests. `tests/README.md` shows how to use them."""
+
+from .cluster import Cluster, DevCluster
+from .machine import Host, Machine, require_root
+from .shell import Person, Shell, stop, until
+from .software import REPOSITORY, copy_venv
+
+__all__ = [
+    "REPOSITORY",
+    "Cluster",
+    "DevCluster",
+    "Host",
+    "Machine",
+    "Person",
+    "Shell",
+    "copy_venv",
+    "require_root",
+    "stop",
+    "until",
+]

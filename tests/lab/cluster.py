@@ -1,0 +1,166 @@
+"""A cluster as users have it, and `zg dev` for the tests that cannot pass there yet."""
+
+import itertools
+import re
+import shlex
+import subprocess
+from contextlib import AbstractContextManager, ExitStack
+
+from .link import Link
+from .machine import Machine
+from .shell import Person, until
+
+SUBNET = "10.77.0"
+
+
+def hand_over(name, sender, receiver):
+    """Moves an invitation into another home. Returns its new path, quoted for a shell."""
+    source = sender.folder / f"{name}.invitation"
+    target = receiver.home / source.name
+    target.touch(mode=0o600)
+    target.write_bytes(source.read_bytes())
+    source.unlink()
+    receiver.give(target)
+    return shlex.quote(str(target))
+
+
+def log_in(operator, person, account):
+    operator.ok(f"zg user add {account}")
+    invitation = hand_over(account, operator, person)
+    person.ok(f"zg login {invitation} && rm -f {invitation}")
+
+
+class Cluster(AbstractContextManager):
+    """A `server`, `workers` and the users' `laptop`, set up with the commands of the README.
+
+    Each is a `Machine`, so they share no files. `operator` is root's shell on the server.
+
+    workers: the number of workers, which offer `cpus` each.
+    rootless: Ann invites the workers, and runs them as an ordinary user. They serve only her.
+    delay: the seconds of a round trip to the server. Laptop and workers then have a `link`, which
+        counts the traffic. With 0, it only counts.
+    homes: the directory below which the laptop has its homes: /home or /tmp.
+    """
+
+    def __init__(self, programs, workers=2, cpus=2, rootless=False, delay=None, homes="/home"):
+        self.programs = programs
+        self.rootless = rootless
+        self.delay = delay
+        self.workers = []
+        self._host_numbers = itertools.count(2)
+        self._home_numbers = itertools.count(1)
+        self._cleanup = ExitStack()
+
+        try:
+            self._start_server()
+            self.laptop = self.add_machine("laptop", parent=homes)
+            for number in range(1, workers + 1):
+                self.join(self.add_machine(f"worker{number}"), f"--cpus {cpus}")
+        except BaseException:
+            self.close()
+            raise
+
+    def _start_server(self):
+        self.server = self._cleanup.enter_context(Machine("server", self.programs))
+        self.server.address = f"{SUBNET}.1"
+        self.operator = self.server.root
+        # Without a MAC address of its own, a bridge may change it when a machine is added.
+        self.operator.ok(
+            "ip link add switch address 02:00:00:00:00:01 up type bridge && "
+            f"ip address add {self.server.address}/24 dev switch"
+        )
+        self.operator.start("server", f"zg server init --address {self.server.address}", "ready:")
+
+    def add_machine(self, name, **options):
+        """Returns a new machine that has `zg` and reaches the server. See `Machine` for options."""
+        machine = self._cleanup.enter_context(Machine(name, self.programs, **options))
+
+        if self.delay is not None:
+            machine.link = Link(machine, self.server, self.delay)
+            self._cleanup.callback(machine.link.close)
+            # A worker needs its link while it stops.
+            self._cleanup.callback(machine.close)
+            return machine
+
+        number = next(self._host_numbers)
+        machine.address = f"{SUBNET}.{number}"
+        cable = f"port{number} up master switch type veth peer name eth0 netns {machine.pid}"
+        with self.server.network():
+            subprocess.run(["ip", "link", "add", *cable.split()], check=True)
+        machine.root.ok(f"ip address add {machine.address}/24 dev eth0 && ip link set eth0 up")
+        return machine
+
+    def join(self, machine, options=""):
+        """Starts a worker with these options of `zg join`. Returns its process when it is up."""
+        if self.rootless:
+            inviter = self.login("ann")
+            owner = machine.shell("ann", "ann")
+            runtime_dir = f"/run/user/{owner.user_id}"
+            machine.root.ok(f"install -d -m 700 -o ann -g ann {runtime_dir}")
+            owner.variables["XDG_RUNTIME_DIR"] = runtime_dir
+        else:
+            inviter = self.operator
+            owner = machine.root
+
+        inviter.ok("zg invite worker")
+        invitation = hand_over("worker", inviter, owner)
+        line = f"zg join {invitation} --name {machine.name} {options}"
+        process = owner.start("worker", line, "ready:")
+
+        until(
+            f"{machine.name} is up",
+            lambda: any(node["name"] == machine.name for node in self.operator.nodes("worker")),
+        )
+        self.workers.append(machine)
+        return process
+
+    def login(self, name):
+        """Returns an ordinary user of the laptop, in a new home, logged in to the account `name`."""
+        person = self.laptop.shell(f"{next(self._home_numbers)}/{name}", name, Person)
+        log_in(self.operator, person, name)
+        return person
+
+    def close(self):
+        self._cleanup.close()
+
+    def __exit__(self, *_):
+        self.close()
+
+
+class DevCluster:
+    """`zg dev` with these options, on a `Host` or a `Machine`, with which it ends.
+
+    A test that uses this says why it cannot use `Cluster`.
+    """
+
+    def __init__(self, machine, options):
+        self.directory = machine.folder / "cluster"
+        self.operator = machine.shell(
+            "operator", kind=Person, ZG_CLUSTER=str(self.directory), XDG_RUNTIME_DIR=str(machine.folder)
+        )
+        self.operator.start("dev", f"zg dev --dir {self.directory} {options}", "web page:")
+        for log in self.directory.glob("*.log"):
+            (machine.logs / log.name).symlink_to(log)
+
+        # The address of the gateway, and the operator's token.
+        page = re.search(r"web page: (\S+)/#token=(\S+)", self.operator.log("dev"))
+        self.url, self.token = page.groups()
+
+    def login(self, name, person):
+        """Logs a shell in to the account `name`, and returns it."""
+        log_in(self.operator, person, name)
+        return person
+
+    def kill(self, name):
+        """Kills a process, such as `gateway1`. `zg dev` starts it again."""
+        self.operator.ok(f"kill -KILL $(pgrep --oldest -f '{self.directory}/{name}/[s]ettings')")
+
+    def configure(self, name, settings):
+        """Adds lines to the settings of a process, and restarts it."""
+        path = self.directory / name / "settings.toml"
+        path.write_text(f"{settings}\n{path.read_text()}")
+
+        log = self.directory / f"{name}.log"
+        starts = until(f"{name} is ready", lambda: log.read_text().count("ready:"))
+        self.kill(name)
+        until(f"{name} is back", lambda: log.read_text().count("ready:") > starts)

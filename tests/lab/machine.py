@@ -1,0 +1,253 @@
+"""Places where commands run: this computer itself, or a machine made of namespaces.
+
+Each has a keeper, a process that reads from a pipe of pytest. When the pipe closes, the keeper
+cleans up. So nothing is left behind even if pytest is killed.
+"""
+
+import ctypes
+import os
+import pwd
+import shlex
+import shutil
+import subprocess
+import tempfile
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+
+import pytest
+
+from .shell import Shell, kill_group
+from .software import copy_programs
+
+SYSTEM_PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
+# Prefix of all commands. A shell starts background commands with SIGINT ignored, and they would
+# inherit that from pytest.
+DEFAULT_SIGNALS = ["/usr/bin/env", "--default-signal"]
+# Seconds from SIGTERM to SIGKILL.
+STOP_TIMEOUT = 40
+# The directories that are empty on a new machine, with their modes.
+PRIVATE_DIRS = {"home": 0o755, "root": 0o700, "tmp": 0o1777, "var/tmp": 0o1777, "var/lib": 0o755}
+FIRST_USER_ID = 21000
+
+# The first process of a machine. When it exits, the kernel kills all others.
+INIT = """
+read -r outer_pid _ < /proc/self/stat
+mount -t proc proc /proc
+# Copies of the mounts of other clusters would keep those alive.
+umount --all --lazy --no-canonicalize --types fuse,fuse.zg,nsfs 2> /dev/null || true
+mount -t tmpfs -o mode=755 run /run
+ip link set lo up
+{setup}
+echo $outer_pid
+cat || true
+
+# Workers need a moment to remove their control groups.
+kill -TERM -1 2> /dev/null || true
+for _ in $(seq 300); do kill -0 -1 2> /dev/null || break; sleep 0.1; done
+"""
+
+libc = ctypes.CDLL(None, use_errno=True)
+
+
+def require_root():
+    if os.geteuid() != 0:
+        pytest.skip("needs root, for namespaces, mounts and other users")
+
+
+def enter_namespace(file):
+    if libc.setns(file.fileno(), 0) != 0:
+        raise OSError(ctypes.get_errno(), f"cannot enter {file.name}")
+
+
+class Host(AbstractContextManager):
+    """This computer, with a temporary `folder` and the `programs` in PATH. It needs no root."""
+
+    # All that are not closed yet. The report of a failed test shows their logs.
+    running = []
+
+    def __init__(self, name, programs=None, parent="/tmp"):
+        self.name = name
+        self.folder = Path(tempfile.mkdtemp(prefix=f"zg-{name}-", dir=parent))
+        self.folder.chmod(0o755)
+        self.logs = self.folder / "logs"
+        self.bin = self.folder / "bin"
+        self.path = f"{self.bin}:{SYSTEM_PATH}"
+        self.processes = []
+
+        try:
+            self.logs.mkdir()
+            self.bin.mkdir()
+            if programs:
+                copy_programs(programs, self.bin)
+            self._boot()
+        except BaseException:
+            shutil.rmtree(self.folder, ignore_errors=True)
+            raise
+        Host.running.append(self)
+
+    def _boot(self):
+        self._start_keeper("cat")
+
+    def _start_keeper(self, *command):
+        # The second attempt is for read-only directories, and for processes that were still ending.
+        remove = 'rm -rf --one-file-system "$0"'
+        script = f'"$@"; {remove} 2> /dev/null || (sleep 3; chmod -R u+rwX "$0"; {remove})'
+        self.keeper = subprocess.Popen(
+            [*DEFAULT_SIGNALS, "sh", "-c", script, self.folder, *command],
+            cwd="/",
+            env={"PATH": SYSTEM_PATH},
+            stdin=PIPE,
+            stdout=PIPE,
+            start_new_session=True,
+        )
+
+    def shell(self, home, user=None, kind=Shell, **variables):
+        """Returns a shell whose home is a new directory in `folder`."""
+        user = user or pwd.getpwuid(os.geteuid()).pw_name
+        home = self.folder / home
+        home.mkdir(parents=True)
+
+        defaults = {"HOME": str(home), "USER": user, "PATH": self.path, "LANG": "C.UTF-8"}
+        shell = kind(self, home, self._user_id(user, home), defaults | variables)
+        shell.give(home)
+        return shell
+
+    def _user_id(self, user, home):
+        return os.geteuid()
+
+    def spawn(self, command, user_id, directory, **options):
+        return self._popen(["setpriv", "--pdeathsig=TERM", *command], cwd=directory, **options)
+
+    def _popen(self, command, stdin=DEVNULL, **options):
+        command = [*DEFAULT_SIGNALS, *command]
+        process = subprocess.Popen(command, stdin=stdin, start_new_session=True, **options)
+        self.processes.append(process)
+        return process
+
+    def close(self):
+        """Stops all processes, the newest first, and deletes all files."""
+        if self not in Host.running:
+            return
+        Host.running.remove(self)
+
+        for process in reversed(self.processes):
+            process.terminate()
+            try:
+                process.wait(STOP_TIMEOUT)
+            except subprocess.TimeoutExpired:
+                kill_group(process)
+
+        self.keeper.communicate(timeout=300)
+        assert not self.folder.exists(), f"cannot remove {self.folder}"
+
+    def __exit__(self, *_):
+        self.close()
+
+
+class Machine(Host):
+    """A machine with its own network, processes, host name, users and `PRIVATE_DIRS`.
+
+    Its `folder` has the same path on it and in the test. It sees the folder of another machine only
+    if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
+    directories and users of this computer.
+    """
+
+    def __init__(self, name, programs=None, parent="/home", sees=(), network_of=None, is_bare=False):
+        require_root()
+        self.sees = sees
+        self.network_of = network_of
+        self.is_bare = is_bare
+        self.user_ids = {"root": 0, "nobody": 65534}
+        # A cluster sets these when it connects the machine.
+        self.address = None
+        self.link = None
+
+        super().__init__(name, programs, parent)
+        self.root = self.shell("admin")
+
+    def _boot(self):
+        setup = [f"hostname {self.name}"]
+        if not self.is_bare:
+            setup += self._make_disk()
+            self.path = f"/usr/local/bin:{SYSTEM_PATH}"
+
+        if self.network_of:
+            network = ["nsenter", f"--target={self.network_of.pid}", "--net"]
+        else:
+            network = ["unshare", "--net"]
+        others = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
+        self._start_keeper(*network, *others, "bash", "-ec", INIT.format(setup="\n".join(setup)))
+
+        line = self.keeper.stdout.readline()
+        assert line, f"the machine {self.name} did not start: see the standard error"
+        self.pid = int(line)
+
+    def _make_disk(self):
+        """Creates the machine's own files. Returns the commands that mount them."""
+        disk = self.folder / "disk"
+        disk.mkdir(mode=0o700)
+        for name, mode in PRIVATE_DIRS.items():
+            (disk / name).mkdir(parents=True)
+            (disk / name).chmod(mode)
+
+        (disk / "etc").mkdir()
+        (disk / "etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n")
+        for name in ["etc/passwd", "etc/group"]:
+            lines = Path("/", name).read_text().splitlines(keepends=True)
+            of_system = [line for line in lines if not 1000 <= int(line.split(":")[2]) < 65534]
+            (disk / name).write_text("".join(of_system))
+
+        commands = [f"cd {disk}", f"mount --bind {self.bin} /usr/local/bin"]
+        for machine in [self, *self.sees]:
+            folder = shlex.quote(str(machine.folder))
+            commands.append(f"mkdir -p .{folder}; mount --bind {folder} .{folder}")
+        for name in [*PRIVATE_DIRS, "etc/hosts", "etc/passwd", "etc/group"]:
+            commands.append(f"mount --no-canonicalize --rbind {name} /{name}")
+        return [
+            *commands,
+            "mount -t tmpfs shm /dev/shm",
+            # As on a distribution with systemd, all users can open /dev/fuse and mounts are shared.
+            "mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse",
+            "mount --make-rshared /",
+        ]
+
+    def _user_id(self, user, home):
+        """Creates the Unix user if it is new."""
+        if user not in self.user_ids:
+            assert not self.is_bare, "a bare machine has only the users root and nobody"
+            number = FIRST_USER_ID + len(self.user_ids)
+            self.user_ids[user] = number
+            with open(self.folder / "disk/etc/passwd", "a") as users:
+                users.write(f"{user}:x:{number}:{number}::{home}:/bin/bash\n")
+            with open(self.folder / "disk/etc/group", "a") as groups:
+                groups.write(f"{user}:x:{number}:\n")
+        return self.user_ids[user]
+
+    def spawn(self, command, user_id, directory, **options):
+        enter = ["nsenter", f"--target={self.pid}", "--net", "--mount", "--uts", "--ipc"]
+        as_user = [f"--setuid={user_id}", f"--setgid={user_id}"]
+        # `nsenter --pid` would fork, and signals would then not reach the command.
+        with self._namespace("pid"):
+            command = [*enter, *as_user, "env", f"--chdir={directory}", *command]
+            return self._popen(command, **options)
+
+    def file(self, path):
+        """The path at which the test finds a file of this machine that is not in `folder`."""
+        return Path(f"/proc/{self.pid}/root{path}")
+
+    def network(self):
+        """A context in which the sockets that this thread opens belong to the machine."""
+        return self._namespace("net")
+
+    @contextmanager
+    def _namespace(self, kind):
+        with (
+            open(f"/proc/thread-self/ns/{kind}") as outer,
+            open(f"/proc/{self.pid}/ns/{kind}") as inner,
+        ):
+            try:
+                enter_namespace(inner)
+                yield
+            finally:
+                enter_namespace(outer)

@@ -1,0 +1,193 @@
+"""A user's shell on a machine, and a person who has a project there."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+from typing import NamedTuple
+
+import pytest
+
+
+def until(what, find, seconds=120):
+    """Returns the first true value of `find`. `what` completes "waited too long until"."""
+    deadline = time.monotonic() + seconds
+    pause = 0.02
+    while not (found := find()):
+        assert time.monotonic() < deadline, f"waited too long until {what}"
+        time.sleep(pause)
+        pause = min(pause * 1.5, 0.3)
+    return found
+
+
+def stop(process):
+    """Sends SIGTERM, and expects a clean exit."""
+    process.terminate()
+    assert process.wait(timeout=120) == 0, process.args
+
+
+def kill_group(process):
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+class Ended(NamedTuple):
+    code: int
+    output: str
+    error: str
+
+    def __str__(self):
+        return f"exit code {self.code}\n{self.output}{self.error}"
+
+
+class Shell:
+    """Runs each line in a new bash, which inherits no variables, input or ignored signals."""
+
+    interpreter = ("bash", "-c")
+    # Time limit of one line, in seconds.
+    timeout = 300
+
+    def __init__(self, machine, home, user_id, variables):
+        self.machine = machine
+        self.home = home
+        self.user_id = user_id
+        self.variables = variables
+        # The working directory.
+        self.folder = home
+        # Commands that come before each line, such as the activation of an environment.
+        self.profile = ""
+
+    def spawn(self, line, **options):
+        """Returns the `Popen` of a line. The options are those of `Popen`."""
+        command = [*self.interpreter, self.profile + line]
+        return self.machine.spawn(command, self.user_id, self.folder, env=self.variables, **options)
+
+    def run(self, line):
+        with self.spawn(line, stdout=PIPE, stderr=PIPE) as process:
+            try:
+                output, error = process.communicate(timeout=self.timeout)
+            except subprocess.TimeoutExpired as expired:
+                kill_group(process)
+                printed = (expired.stdout or b"") + (expired.stderr or b"")
+                pytest.fail(f"{line}\ntook over {self.timeout} s\n{printed.decode(errors='replace')}")
+        return Ended(process.returncode, output.decode(errors="replace"), error.decode(errors="replace"))
+
+    def ok(self, line, expected=None):
+        """Expects success, and this standard output if one is given. Returns the output."""
+        ended = self.run(line)
+        assert ended.code == 0, f"{line}\n{ended}"
+        if expected is not None:
+            assert ended.output == expected, f"{line}\n{ended.error}"
+        return ended.output
+
+    def fails(self, line, *words):
+        """Expects a failure, with these words in the standard error."""
+        ended = self.run(line)
+        assert ended.code != 0 and all(word in ended.error for word in words), f"{line}\n{ended}"
+
+    def notes(self, line, *words):
+        """Expects success, with these words in the standard error. Returns the output."""
+        ended = self.run(line)
+        assert ended.code == 0 and all(word in ended.error for word in words), f"{line}\n{ended}"
+        return ended.output
+
+    def start(self, name, line, ready=None):
+        """Starts a command that writes to the log `name`, and waits until it prints `ready`.
+
+        Returns its `Popen`. Signals reach the command itself.
+        """
+        with open(self._log_path(name), "a") as log:
+            begin = len(self.log(name))
+            process = self.spawn(f"exec {line}", stdout=log, stderr=log)
+
+        def is_ready():
+            assert process.poll() is None, f"{line}\nhas ended:\n{self.log(name)}"
+            return ready in self.log(name)[begin:]
+
+        if ready:
+            until(f"`{line}` prints '{ready}'", is_ready)
+        return process
+
+    def log(self, name):
+        return self._log_path(name).read_text(errors="replace")
+
+    def _log_path(self, name):
+        return self.machine.logs / f"{self.home.name}-{name}.log"
+
+    def json(self, arguments, member):
+        """A member of the answer of zg; an empty list if there is no answer."""
+        ended = self.run(f"zg --json {arguments}")
+        return [] if ended.code else json.loads(ended.output)[member]
+
+    def nodes(self, role=None, state="up"):
+        return [
+            node
+            for node in self.json("node list", "nodes")
+            if role in (None, node["role"]) and state in (None, node["state"]) and not node["is_learner"]
+        ]
+
+    def write(self, files):
+        """Writes files, relative to the working directory. Scripts become executable."""
+        for name, text in files.items():
+            path = self.folder / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+            path.chmod(0o755 if text.startswith("#!") else 0o644)
+        self.give(self.home)
+
+    def give(self, path):
+        """Makes the user the owner of the files that the test has created below `path`."""
+        if self.user_id != os.geteuid():
+            owner = f"{self.user_id}:{self.user_id}"
+            subprocess.run(["chown", "-hR", "--from=0", owner, path], check=True)
+
+    def activate(self, venv):
+        self.variables["PATH"] = f"{venv}/bin:{self.variables['PATH']}"
+
+
+class Person(Shell):
+    """A user who works in a project folder, in a home that others cannot read."""
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.home.chmod(0o700)
+        self.folder = self.home / "my project"
+        self.folder.mkdir()
+
+    def install(self, *command):
+        """Runs an installer outside of the machine, where it reaches the package registries."""
+        subprocess.run(command, check=True, cwd=self.folder, stdin=DEVNULL)
+        self.give(self.home)
+
+    def files(self):
+        """The content and mode of each file of the folder, without venvs and Python's caches."""
+        found = {}
+        for directory, names, files in os.walk(self.folder):
+            names[:] = [name for name in names if name != "__pycache__" and not Path(directory, name, "pyvenv.cfg").exists()]
+            for name in files + names:
+                path = Path(directory, name)
+                content = os.readlink(path) if path.is_symlink() else path.is_file() and path.read_bytes()
+                found[str(path.relative_to(self.folder))] = (content, path.lstat().st_mode)
+        return found
+
+    def compare(self, command, options="", code=0):
+        """Runs a command locally and through `zg run`, and expects the same outputs and files."""
+        self.ok(f"cd .. && mv '{self.folder}' original && cp -a original '{self.folder}'")
+        local = self.run(command)
+        local_files = self.files()
+        assert local.code == code, f"{command}\n{local}"
+
+        self.ok(f"cd .. && rm -rf '{self.folder}' && mv original '{self.folder}'")
+        remote = self.run(f"zg -q run --get . {options} -- {command}")
+        remote_files = self.files()
+        assert remote == local, f"{command}\nlocal: {local}\nremote: {remote}"
+
+        names = sorted({*local_files, *remote_files})
+        different = [name for name in names if local_files.get(name) != remote_files.get(name)]
+        assert not different, f"{command}: these files differ: {different}"
+        return local.output

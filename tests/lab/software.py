@@ -1,0 +1,55 @@
+"""Copies of our programs and of this venv, for users who may be unable to read the repository."""
+
+import os
+import shutil
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+
+
+def copy_file(source, target):
+    """Makes a copy that everybody can read. It may be a hard link, so never change it."""
+    mode = source.stat().st_mode
+    if mode & 0o004:
+        with suppress(OSError):
+            return os.link(source.resolve(), target)
+
+    shutil.copy2(source, target)
+    target.chmod(0o755 if mode & 0o100 else 0o644)
+
+
+def copy_tree(source, target):
+    target.mkdir(exist_ok=True)
+    for path in source.iterdir():
+        if path.is_symlink():
+            (target / path.name).symlink_to(path.readlink())
+        elif path.is_dir():
+            copy_tree(path, target / path.name)
+        else:
+            copy_file(path, target / path.name)
+
+
+def copy_programs(programs, target):
+    for path in programs.glob("zg*"):
+        if path.is_file() and os.access(path, os.X_OK):
+            copy_file(path, target / path.name)
+
+
+def copy_venv(venv):
+    """Copies the venv that runs the tests to `venv`, adds our packages, and returns it."""
+    assert sys.prefix != sys.base_prefix, "run the tests in a venv: see tests/README.md"
+    copy_tree(Path(sys.prefix), venv)
+
+    for script in list((venv / "bin").iterdir()):
+        content = script.read_bytes()
+        if content.startswith(b"#!"):
+            script.unlink()
+            script.write_bytes(content.replace(os.fsencode(sys.prefix), bytes(venv)))
+            script.chmod(0o755)
+
+    (packages,) = venv.glob("lib/*/site-packages")
+    for source in ["python/src", "python/snakemake/src"]:
+        copy_tree(REPOSITORY / source, packages)
+    return venv

@@ -1,0 +1,50 @@
+"""Runs the commands of doc/tutorial.md, and compares their output with the page.
+
+In a `console` block, a line that begins with `$ ` is a command, and those after it are its standard
+output and error. `…` stands for any text, and a run of spaces for any other.
+"""
+
+import re
+import shutil
+from typing import NamedTuple
+
+from .software import REPOSITORY
+
+
+class Step(NamedTuple):
+    command: str
+    output: str
+
+    def run(self, reader):
+        self.expect(reader.run(f"exec 2>&1; {self.command}").output)
+
+    def expect(self, printed):
+        # On a busy machine, zg says why a job waits.
+        printed = re.sub(r"^job \d+ is waiting: .*\n", "", printed, flags=re.M)
+        pattern = ".*".join(map(re.escape, re.split(r"\n?…\n?", plain(self.output))))
+        assert re.fullmatch(pattern, plain(printed), re.S), f"$ {self.command}\n{printed}\nbut the tutorial shows:\n{self.output}"
+
+
+def plain(text):
+    return "\n".join(" ".join(line.split()) for line in text.strip().splitlines())
+
+
+def steps():
+    page = (REPOSITORY / "doc/tutorial.md").read_text()
+    for block in re.findall(r"^```console\n(.*?)^```", page, re.M | re.S):
+        for step in re.split(r"^\$ ", block, flags=re.M)[1:]:
+            yield Step(*re.match(r"(.*<<'END'\n(?:.*\n)*?END|.*)\n((?s:.*))", step).groups())
+
+
+def copy_project(reader):
+    shutil.copytree(REPOSITORY / "examples/first-project", reader.folder, dirs_exist_ok=True)
+    reader.give(reader.folder)
+
+
+def follow(reader):
+    """Follows the whole page in this shell. Its first command starts the cluster."""
+    first, *others = steps()
+    reader.start("dev", first.command, "web page:")
+    first.expect(reader.log("dev"))
+    for step in others:
+        step.run(reader)

@@ -1,0 +1,98 @@
+"""A person with a real browser, who finds elements as a screen reader announces them."""
+
+import os
+import re
+import time
+
+from selenium.common.exceptions import StaleElementReferenceException
+from selenium.webdriver import ChromeOptions, Remote
+
+# Seconds to wait for something to appear.
+PATIENCE = 60
+TAGS = {"button": "button", "link": "a", "field": "input, textarea", "dialog": "dialog[open]", "table": "table"}
+FLAGS = [
+    "headless=new",
+    "disable-gpu",
+    "disable-quic",
+    "no-first-run",
+    # The browser then ends with its driver.
+    "remote-debugging-pipe",
+    "disable-background-networking",
+    "disable-component-update",
+    "disable-sync",
+    "window-size=1440,900",
+]
+
+
+class Visitor:
+    def __init__(self, host):
+        options = ChromeOptions()
+        options.binary_location = "/usr/bin/chromium"
+        # Chromium's sandbox does not work as root.
+        sandbox = ["no-sandbox"] if os.geteuid() == 0 else []
+        for flag in [*FLAGS, *sandbox, f"user-data-dir={host.folder}/browser"]:
+            options.add_argument(f"--{flag}")
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+
+        shell = host.shell("browser", TMPDIR=str(host.folder))
+        shell.start("driver", "chromedriver --port=0", "started successfully")
+        port = re.search(r"successfully on port (\d+)", shell.log("driver"))[1]
+        self.browser = Remote(f"http://127.0.0.1:{port}", options=options)
+
+    def sign_in(self, url, token, name):
+        self.name = name
+        self.is_operator = name == "operator"
+        self.browser.get("about:blank")
+        self.browser.get(f"{url}/#token={token}")
+        self.until(name, lambda: self.texts("#caller") == [name])
+
+    def until(self, what, look):
+        """Repeats `look` until it returns something."""
+        end = time.monotonic() + PATIENCE
+        while time.monotonic() < end:
+            try:
+                if seen := look():
+                    return seen
+            except StaleElementReferenceException:
+                pass  # The page was updated meanwhile.
+            time.sleep(0.05)
+        raise AssertionError(f"there is no {what} at {self.browser.current_url}:\n{self.text()}")
+
+    def text(self):
+        return self.browser.find_element("css selector", "body").text
+
+    def texts(self, selector):
+        """The texts of the visible elements that match."""
+        script = "return [...document.querySelectorAll(arguments[0])].filter((it) => it.checkVisibility())"
+        return [" ".join(text.split()) for text in self.browser.execute_script(f"{script}.map((it) => it.innerText)", selector)]
+
+    def find(self, role, name):
+        named = lambda: [it for it in self.browser.find_elements("css selector", TAGS[role]) if it.accessible_name == name]
+        return self.until(f"{role} '{name}'", named)[0]
+
+    def press(self, role, name):
+        self.until(f"{role} '{name}' that stays", lambda: self.find(role, name).click() or True)
+
+    def click(self, selector):
+        found = lambda: self.browser.find_elements("css selector", selector)
+        self.until(selector, lambda: any(it.click() or True for it in found()))
+
+    def fill(self, **fields):
+        for name, text in fields.items():
+            field = self.find("field", name.replace("_", " "))
+            field.clear()
+            field.send_keys(text)
+
+    def sees(self, *texts):
+        """Waits until the page shows all of these texts at the same time."""
+        self.until(" and ".join(texts), lambda: all(text in self.text() for text in texts))
+
+    def rows(self, table):
+        return [row.text for row in self.find("table", table).find_elements("css selector", "tbody tr")]
+
+    def complaints(self):
+        """Returns the new messages of the browser's console."""
+        entries = self.browser.execute("getLog", {"type": "browser"})["value"]
+        return [f"{entry['level']}: {entry['message']}" for entry in entries]
+
+

@@ -1,0 +1,123 @@
+"""Programs that were written for `ProcessPoolExecutor`, on workers that see none of the user's files.
+
+The programs are in `programs/`. Those of `changed/` run with a local pool and with ours, and must print and write the same.
+
+These tests keep `zg dev`, because Python needs the gateway, which a user cannot reach from another machine yet.
+"""
+
+import ast
+import itertools
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from lab import DevCluster, Machine, Person, copy_venv
+
+PROGRAMS = Path(__file__).with_name("programs")
+POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
+OURS = "from ziggurat import Executor"
+
+home_numbers = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def dev(programs):
+    with Machine("dev", programs) as machine:
+        yield DevCluster(machine, "--workers 5 --cpus 1")
+
+
+@pytest.fixture(scope="module")
+def laptop(programs, dev):
+    """Shares its loopback with the cluster, which does not see its homes and its venv."""
+    server = dev.operator.machine
+    with Machine("laptop", programs, network_of=server, sees=[server]) as laptop:
+        copy_venv(laptop.folder / "venv")
+        yield laptop
+
+
+@pytest.fixture
+def ann(request, dev, laptop):
+    """A user with the programs and the venv. An indirect parameter names another Unix user."""
+    user = getattr(request, "param", "ann")
+    # The tests share the cache, so that the venv is hashed once.
+    cache = f"/var/tmp/cache-of-{user}"
+    ann = laptop.shell(f"{next(home_numbers)}/ann", user, Person, XDG_CACHE_HOME=cache)
+    ann.variables["PYTHONDONTWRITEBYTECODE"] = "1"
+    ann.activate(laptop.folder / "venv")
+    shutil.copytree(PROGRAMS, ann.folder, dirs_exist_ok=True)
+    ann.give(ann.folder)
+
+    yield dev.login("ann", ann)
+    dev.operator.run("zg job cancel all")
+
+
+def cases_in(program):
+    """Lists the pytest cases of a program, which cannot be imported without a cluster."""
+    cases = []
+    for function in ast.parse((PROGRAMS / program).read_text()).body:
+        if not getattr(function, "name", "").startswith("test_"):
+            continue
+        if function.decorator_list:
+            (ids,) = function.decorator_list[0].keywords
+            cases += [f"{function.name}[{name}]" for name in ast.literal_eval(ids.value)]
+        else:
+            cases.append(function.name)
+    return cases
+
+
+@pytest.mark.parametrize("name", sorted(path.name for path in PROGRAMS.glob("changed/*.py")))
+def test_one_line_is_changed(ann, name):
+    ann.write({"helper.py": "STEP = 1\ndef f(x): return x + STEP\n", "data/n.txt": "5\n", ".gitignore": "out/\n", "../lib/far.py": "K = 7\n"})
+    program = ann.folder / "changed" / name
+    command = f"python changed/{name} 2>&1 | grep -v '^zg: '; cat out/* 2> /dev/null; rm -rf out; ls -A"
+
+    local = ann.ok(command)
+    assert "Traceback" not in local and POOL in program.read_text(), local
+
+    program.write_text(program.read_text().replace(POOL, OURS))
+    ann.ok(command, local)
+
+
+def test_the_tests_of_cpython_pass(ann):
+    ann.notes("python cpython.py", "Ran 25 tests", "OK")
+
+
+@pytest.mark.parametrize("case", cases_in("behaviour.py"))
+def test_behaviour(ann, case):
+    ann.ok(f"python -m pytest -q -p no:cacheprovider --disable-plugin-autoload 'behaviour.py::{case}'")
+
+
+def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
+    ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
+    ann.ok("python notebook.py")
+
+
+# Only the user who runs `zg dev` can read its directory.
+@pytest.mark.parametrize("ann", ["root"], indirect=True)
+def test_the_cluster_is_found_or_its_absence_named(ann, dev):
+    ann.write({"a.py": f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: open('in').read()).result())", "in": "x"})
+    shown = json.loads(ann.ok("zg --json token show"))
+    assert ann.ok("zg token show") == f"ZG_URL={shown['urls'][0]}\nZG_TOKEN={shown['token']}\n"
+
+    given = f"ZG_URL={shown['urls'][0]} ZG_TOKEN={shown['token']}"
+    python = ann.ok("command -v python").strip()
+    assert ann.notes(f"HOME=/nowhere XDG_RUNTIME_DIR={dev.directory.parent} python a.py", "sent this folder") == "x\n"
+    # The token's account gets the files, although zg has the key of another one.
+    ann.ok(f"ZG_CLUSTER={dev.directory} {given} python a.py", "x\n")
+
+    assert ann.notes(f"PATH=/usr/bin {given} {python} a.py", "not sent, because zg is not in PATH") == "x\n"
+    assert ann.notes(f"HOME=/nowhere {given} python a.py", "not sent, because zg does not use this cluster") == "x\n"
+    ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
+    ann.fails("HOME=/nowhere python a.py", "zg dev")
+
+    # Only the imported modules leave a home directory.
+    ann.write({"../mine.py": "import os\ndef ls(): return [name for name in sorted(os.listdir()) if name[0].isalpha()]\n", "../b.py": f"import mine\n{OURS}\nprint(Executor().submit(mine.ls).result())"})
+    ann.ok("cd; python b.py", "['b.py', 'mine.py']\n")
+
+
+def test_snakemake_takes_the_project_along(ann):
+    rules = "import lib\nrule all:\n  input: 'data/in'\n  output: 'out/n'\n  run: open(output[0], 'w').write(lib.f(input[0]))\n"
+    ann.write({"Snakefile": rules, "lib.py": "def f(path): return open(path).read() * 2\n", "data/in": "a", ".gitignore": "data/\n"})
+    ann.ok("python -m snakemake --executor ziggurat --jobs 1 && cat out/n", "aa")

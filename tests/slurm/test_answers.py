@@ -1,0 +1,128 @@
+"""Runs small shell scripts against Slurm's commands, and compares what they print with the answers of a real Slurm.
+
+`pytest -m real_slurm` checks the recorded answers against Debian's Slurm, and with `--record` it
+renews them. The files `*.cases` consist of:
+
+    === NAME
+    the script, which can use the functions of words.sh
+    --- slurm
+    what it prints to standard output with Slurm
+
+If Ziggurat may differ, one of these follows:
+
+    --- refused: WORD
+    --- differs: a part of a line of doc/slurm.md
+    what it prints with Ziggurat
+
+A refused case must fail with an error that contains WORD.
+"""
+
+import re
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+import clusters
+from lab import REPOSITORY
+
+HERE = Path(__file__).parent
+MANUAL = " ".join((REPOSITORY / "doc/slurm.md").read_text().split())
+WORDS = (HERE / "words.sh").read_text()
+CASES_AT_ONCE = 6
+CASE = re.compile(r"^=== (\S+)\n(.*?)^--- slurm\n(.*?)(?:^--- (refused|differs): ([^\n]+)\n(.*?))?(?=^=== |\Z)", re.M | re.S)
+
+
+@dataclass
+class Case:
+    path: Path
+    name: str
+    script: str
+    answer: str
+    exception: str | None
+    words: str | None
+    own_answer: str | None
+
+    def run(self, user):
+        enter = f"export CASE={self.name}; mkdir -p ~/cases/$CASE; cd ~/cases/$CASE\n"
+        return user.run(enter + WORDS + self.script)
+
+    def record(self, answer):
+        text = self.path.read_text()
+        (match,) = (match for match in CASE.finditer(text) if match[1] == self.name)
+        self.path.write_text(text[: match.start(3)] + answer + text[match.end(3) :])
+
+
+CASES = [Case(path, *match.groups()) for path in sorted(HERE.glob("*.cases")) for match in CASE.finditer(path.read_text())]
+each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+
+
+@contextmanager
+def outcomes(request, cluster):
+    """Starts the selected cases of a fixture, and yields their futures by name.
+
+    Most cases mainly wait, so several run at once.
+    """
+    tests = [test for test in request.session.items if request.fixturename in test.fixturenames]
+    cases = [test.callspec.params["case"] for test in tests]
+    # These need the whole node or all its GPUs, or look at the whole queue.
+    alone = [case for case in cases if case.name.startswith("alone-")]
+    together = [case for case in cases if case not in alone]
+    # Those that wait for a time limit start first.
+    together.sort(key=lambda case: not case.name.startswith("slow-"))
+
+    with ThreadPoolExecutor(CASES_AT_ONCE) as pool, cluster as user:
+        futures = {}
+        for case in alone:
+            futures[case.name] = pool.submit(case.run, user)
+            wait(futures.values())
+        for case in together:
+            futures[case.name] = pool.submit(case.run, user)
+
+        yield futures
+        pool.shutdown(wait=False, cancel_futures=True)
+
+
+@pytest.fixture(scope="module")
+def outcomes_of_ziggurat(request, programs):
+    with outcomes(request, clusters.ziggurat(programs)) as futures:
+        yield futures
+
+
+@pytest.fixture(scope="module")
+def outcomes_of_slurm(request):
+    with outcomes(request, clusters.real_slurm()) as futures:
+        yield futures
+
+
+@each_case
+def test_ziggurat_answers_as_recorded(case, outcomes_of_ziggurat):
+    ended = outcomes_of_ziggurat[case.name].result()
+
+    if case.exception == "refused":
+        assert ended.code != 0 and case.words in ended.error, str(ended)
+    elif case.exception == "differs":
+        assert case.words in MANUAL
+        assert ended.output == case.own_answer, ended.error
+    else:
+        assert ended.output == case.answer, ended.error
+
+
+@pytest.mark.real_slurm
+@each_case
+def test_slurm_answers_as_recorded(case, outcomes_of_slurm, pytestconfig):
+    ended = outcomes_of_slurm[case.name].result()
+
+    if pytestconfig.getoption("record"):
+        case.record(ended.output)
+    else:
+        assert ended.output == case.answer, ended.error
+
+
+def test_each_option_that_works_by_the_manual_has_a_case():
+    works = re.search(r"\| works \|([^|]*)\|", MANUAL)[1]
+    options = re.findall(r"`(--[a-z-]+)`", works)
+    scripts = "".join(case.script for case in CASES if case.exception != "refused")
+    assert [option for option in options if not re.search(f"{option}(?![a-z-])", scripts)] == []
