@@ -41,7 +41,9 @@ def main():
         pool.submit(abs, 0).result()
         ray.init(num_cpus=os.cpu_count(), include_dashboard=False, _node_ip_address="127.0.0.1")
         remote = ray.remote(work)
-        with distributed.Client(n_workers=os.cpu_count(), threads_per_worker=1, dashboard_address=None) as dask:
+        with distributed.Client(
+            n_workers=os.cpu_count(), threads_per_worker=1, dashboard_address=None
+        ) as dask:
             tools = {
                 "Ziggurat": lambda numbers: executor.map(work, numbers),
                 "Ray": lambda numbers: ray.get([remote.remote(number) for number in numbers]),
@@ -51,7 +53,9 @@ def main():
             one, many = medians(tools, 1, SINGLE_ROUNDS), medians(tools, CALLS, ROUNDS)
     for name in tools:
         ratio = many[name] / many["Ziggurat"]
-        print(f"{name}: {CALLS:,} calls {many[name]:.1f} s ({ratio:.2f} times Ziggurat's), one call {one[name] * 1000:.0f} ms")
+        print(
+            f"{name}: {CALLS:,} calls {many[name]:.1f} s ({ratio:.2f} times Ziggurat's), one call {one[name] * 1000:.0f} ms"
+        )
 
 
 if __name__ == "__main__":

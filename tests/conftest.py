@@ -69,7 +69,9 @@ def pytest_runtest_makereport():
 @pytest.fixture(scope="session")
 def programs(pytestconfig):
     directory = pytestconfig.getoption("programs").resolve()
-    assert (directory / "zg").exists(), f"no zg in {directory}: run `cargo build`, or use --programs"
+    assert (directory / "zg").exists(), (
+        f"no zg in {directory}: run `cargo build`, or use --programs"
+    )
     return directory
 
 

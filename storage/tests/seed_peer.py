@@ -42,7 +42,11 @@ def fetch(endpoint, server_certificate, my_certificate, file_uuid, output, kind)
     frames = socket.recv_multipart()
 
     message_type, _, _, header_length = GENERIC.unpack_from(frames[0])
-    answer = {"type": message_type, "header_length": header_length, "frames": [len(frame) for frame in frames]}
+    answer = {
+        "type": message_type,
+        "header_length": header_length,
+        "frames": [len(frame) for frame in frames],
+    }
     if message_type == 4:
         _, _, _, _, upper, lower, file_length = FILE_RESPONSE.unpack_from(frames[0])
         answer["file"] = str(uuid.UUID(int=upper << 64 | lower))

@@ -33,14 +33,31 @@ class Site(Machine):
 
     def unpack(self):
         (self.folder / "ziggurat").mkdir()
-        run("tar", "xzf", self.package("*.tar.gz"), "--strip-components=1", "-C", self.folder / "ziggurat")
+        run(
+            "tar",
+            "xzf",
+            self.package("*.tar.gz"),
+            "--strip-components=1",
+            "-C",
+            self.folder / "ziggurat",
+        )
         self.path = f"{self.folder}/ziggurat/bin:{SYSTEM_PATH}"
 
     def conda(self, name, *packages):
         """Returns an environment with packages of conda-forge."""
         prefix = self.cache / name
         if not (prefix / "complete").exists():
-            run("micromamba", "create", "--quiet", "--yes", "--prefix", prefix, "--channel", "conda-forge", *packages)
+            run(
+                "micromamba",
+                "create",
+                "--quiet",
+                "--yes",
+                "--prefix",
+                prefix,
+                "--channel",
+                "conda-forge",
+                *packages,
+            )
             (prefix / "complete").touch()
         return prefix
 
@@ -72,5 +89,3 @@ class SiteShell(Shell):
         printed = sorted(map(int, self.ok(f"zg job logs {job}").split()))
         assert printed == list(range(1, count + 1)), printed
         return sum(chunk["attempt"] > 1 for chunk in chunks)
-
-

@@ -39,9 +39,15 @@ def test_the_compose_files_run_the_sample(site):
         zg = "cd actors/dispatchers && docker-compose exec -T gateway zg"
         until("all nodes are up", lambda: root.run(f"{zg} node list").output.count(" up ") == 6)
         token = root.ok(f"{zg} token new write").strip()
-        print(root.ok(f"ZG_URL=http://127.0.0.1:7700 ZG_TOKEN={token} {REPOSITORY}/actors/sample_submit.sh hello-world")[:200])
+        print(
+            root.ok(
+                f"ZG_URL=http://127.0.0.1:7700 ZG_TOKEN={token} {REPOSITORY}/actors/sample_submit.sh hello-world"
+            )[:200]
+        )
     finally:
         for folder in FOLDERS:
-            root.run(f"cd actors/{folder} && docker-compose logs >{site.logs}/{folder}.log; docker-compose down -v")
+            root.run(
+                f"cd actors/{folder} && docker-compose logs >{site.logs}/{folder}.log; docker-compose down -v"
+            )
         docker.terminate()
         docker.wait(timeout=60)

@@ -17,7 +17,9 @@ AS_NOBODY = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-group
 class Network:
     def __init__(self, site):
         self.root = site.root
-        site.root.ok("ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; ip link set bridge up")
+        site.root.ok(
+            "ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; ip link set bridge up"
+        )
 
         # The DNS server never answers.
         with site.network():
@@ -32,18 +34,31 @@ class Network:
             site.root.ok(f"""ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}
                 ip link set {name} master bridge up; ip -n {name} link set eth0 up
                 ip -n {name} link set lo up""")
-            on_it = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--uts", "sh", "-c", f'hostname {name}; exec "$@"', "sh"]
+            on_it = [
+                "nsenter",
+                f"--net=/run/netns/{name}",
+                "unshare",
+                "--uts",
+                "sh",
+                "-c",
+                f'hostname {name}; exec "$@"',
+                "sh",
+            ]
             self.machines[name] = site.shell(name, prefix=[*on_it, *AS_NOBODY], USER="nobody")
             shutil.chown(self.machines[name].home, NOBODY, NOBODY)
             self.move(name, 1)
 
     def move(self, name, subnet):
         self.addresses[name] = f"10.77.{subnet}.{NAMES.index(name) + 1}"
-        self.root.ok(f"ip -n {name} address flush eth0; ip -n {name} address add {self.addresses[name]}/16 dev eth0")
+        self.root.ok(
+            f"ip -n {name} address flush eth0; ip -n {name} address add {self.addresses[name]}/16 dev eth0"
+        )
         self.publish()
 
     def publish(self):
-        self.hosts.write_text("".join(f"{address} {name}\n" for name, address in self.addresses.items()))
+        self.hosts.write_text(
+            "".join(f"{address} {name}\n" for name, address in self.addresses.items())
+        )
 
 
 def copy(name, source, target):
@@ -87,7 +102,11 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     until("all nodes are up again", lambda: len(desk.nodes()) == 17)
     # Its old record counts as up until it registers again.
     moved = f"tcp://{network.addresses['worker1']}:7201"
-    until("it has its new address", lambda: moved in [node["endpoint"] for node in desk.nodes("storage")], seconds=20)
+    until(
+        "it has its new address",
+        lambda: moved in [node["endpoint"] for node in desk.nodes("storage")],
+        seconds=20,
+    )
     assert desk.ok("zg run --input job:before -- sh -c 'cat before/*/result'") == "kept\n" * 200
 
     # The first server is lost, and so is its name. The other two restart while its lookups hang.
@@ -99,4 +118,6 @@ def test_ten_machines_join_move_and_lose_a_server(site):
         running[name] = machines[name].start("zg", "zg server run")
     until("the other two have a leader", lambda: len(desk.nodes("master")) == 2, seconds=30)
     assert desk.ok("echo new >data; zg run --array 1-50 --input data -- cat data") == "new\n" * 50
-    machines["worker2"].fails("zg join worker.invitation --dir again", "tcp://server0:7001", "ask for a new invitation")
+    machines["worker2"].fails(
+        "zg join worker.invitation --dir again", "tcp://server0:7001", "ask for a new invitation"
+    )

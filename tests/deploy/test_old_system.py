@@ -34,7 +34,18 @@ def prepare(site):
     root = site.folder / "root"
     (system,) = site.conda("glibc", "sysroot_linux-64=2.17").glob("*/sysroot")
     run("cp", "-a", system, root)
-    for name in ["bin", "dev", "etc", "home/ann/project", "opt", "old", "proc", "sys", "tmp", "wheels"]:
+    for name in [
+        "bin",
+        "dev",
+        "etc",
+        "home/ann/project",
+        "opt",
+        "old",
+        "proc",
+        "sys",
+        "tmp",
+        "wheels",
+    ]:
         (root / name).mkdir(parents=True, exist_ok=True)
 
     run("cp", "-a", site.conda("python", "python=3.11", "pip"), root / "opt/python")

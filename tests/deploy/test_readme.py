@@ -21,7 +21,9 @@ def test_the_benchmark_of_the_readme_runs():
 def is_inherited(link):
     """True if this entry of /proc/PID/fd is no file, and lacks close-on-exec."""
     try:
-        (flags,) = re.findall(r"^flags:\s*(\d+)", (link.parent.parent / "fdinfo" / link.name).read_text(), re.M)
+        (flags,) = re.findall(
+            r"^flags:\s*(\d+)", (link.parent.parent / "fdinfo" / link.name).read_text(), re.M
+        )
         return not link.is_file() and not int(flags, 8) & os.O_CLOEXEC
     except FileNotFoundError:
         return False
@@ -31,7 +33,9 @@ def test_the_commands_of_the_readme_work(site):
     user = site.shell("user", XDG_RUNTIME_DIR=str(site.folder))
     shutil.copytree(REPOSITORY / "examples", user.home / "examples")
     blocks = re.findall(r"^```\n(.*?)^```", (REPOSITORY / "README.md").read_text(), re.M | re.S)
-    (usage,), (roles,) = ([block for block in blocks if word in block] for word in ["--each-file", "zg-master"])
+    (usage,), (roles,) = (
+        [block for block in blocks if word in block] for word in ["--each-file", "zg-master"]
+    )
 
     dev = user.start("dev", "zg dev")
     until("zg dev is ready", lambda: "ready:" in user.log("dev"))
@@ -48,5 +52,9 @@ def test_the_commands_of_the_readme_work(site):
     # No descriptor of libzmq would be inherited by a child process.
     for node in user.nodes():
         process = site.file(f"/proc/{node['pid']}")
-        inherited = [link.name for link in (process / "fd").iterdir() if int(link.name) > 2 and is_inherited(link)]
+        inherited = [
+            link.name
+            for link in (process / "fd").iterdir()
+            if int(link.name) > 2 and is_inherited(link)
+        ]
         assert not inherited, (node["name"], inherited)

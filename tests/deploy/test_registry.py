@@ -20,25 +20,42 @@ OCI = "application/vnd.oci.image"
 
 def prepare(site):
     run("apt-get", "download", "docker-registry", cwd=site.folder)
-    run("dpkg-deb", "--extract", next(site.folder.glob("docker-registry*.deb")), site.folder / "registry")
+    run(
+        "dpkg-deb",
+        "--extract",
+        next(site.folder.glob("docker-registry*.deb")),
+        site.folder / "registry",
+    )
 
 
 def send(method, url, body=b"", kind="application/octet-stream"):
-    headers = {"Authorization": f"Basic {base64.b64encode(LOGIN.encode()).decode()}", "Content-Type": kind}
+    headers = {
+        "Authorization": f"Basic {base64.b64encode(LOGIN.encode()).decode()}",
+        "Content-Type": kind,
+    }
     return urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method))
 
 
 def push_blob(body, kind):
     digest = f"sha256:{hashlib.sha256(body).hexdigest()}"
-    send("PUT", send("POST", f"http://{HOST}/v2/private/blobs/uploads/").headers["Location"] + f"&digest={digest}", body)
+    send(
+        "PUT",
+        send("POST", f"http://{HOST}/v2/private/blobs/uploads/").headers["Location"]
+        + f"&digest={digest}",
+        body,
+    )
     return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": len(body)}
 
 
 def start_registry(site):
     root = site.root
     (root.home / "htpasswd").write_text(HTPASSWD)
-    settings = {"version": 0.1, "storage": {"filesystem": {"rootdirectory": str(root.home / "images")}}, "http": {"addr": HOST},
-                "auth": {"htpasswd": {"realm": "test", "path": str(root.home / "htpasswd")}}}
+    settings = {
+        "version": 0.1,
+        "storage": {"filesystem": {"rootdirectory": str(root.home / "images")}},
+        "http": {"addr": HOST},
+        "auth": {"htpasswd": {"realm": "test", "path": str(root.home / "htpasswd")}},
+    }
     (root.home / "registry.yml").write_text(json.dumps(settings))
     root.start("registry", f"{site.folder}/registry/usr/bin/docker-registry serve registry.yml")
     until("the registry listens", lambda: "listening on" in root.log("registry"))
@@ -47,9 +64,24 @@ def start_registry(site):
 def push_image(root):
     root.ok("tar -C /bin -cf layer.tar busybox")
     layer = push_blob((root.home / "layer.tar").read_bytes(), "layer.v1.tar")
-    config = {"os": "linux", "architecture": "amd64", "config": {"Cmd": ["/busybox", "echo", "hello"]}, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}
-    manifest = {"schemaVersion": 2, "mediaType": f"{OCI}.manifest.v1+json", "config": push_blob(json.dumps(config).encode(), "config.v1+json"), "layers": [layer]}
-    send("PUT", f"http://{HOST}/v2/private/manifests/latest", json.dumps(manifest).encode(), manifest["mediaType"])
+    config = {
+        "os": "linux",
+        "architecture": "amd64",
+        "config": {"Cmd": ["/busybox", "echo", "hello"]},
+        "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
+    }
+    manifest = {
+        "schemaVersion": 2,
+        "mediaType": f"{OCI}.manifest.v1+json",
+        "config": push_blob(json.dumps(config).encode(), "config.v1+json"),
+        "layers": [layer],
+    }
+    send(
+        "PUT",
+        f"http://{HOST}/v2/private/manifests/latest",
+        json.dumps(manifest).encode(),
+        manifest["mediaType"],
+    )
 
 
 def test_a_private_image_needs_its_owners_password(site):
@@ -64,7 +96,12 @@ def test_a_private_image_needs_its_owners_password(site):
     bob = dev.login("bob", site.shell("bob"))
 
     def imported():
-        return until("the import has ended", lambda: (task := ann.json("task info 1", "task"))["status"] in ["READY", "ERROR"] and task)
+        return until(
+            "the import has ended",
+            lambda: (
+                (task := ann.json("task info 1", "task"))["status"] in ["READY", "ERROR"] and task
+            ),
+        )
 
     ann.ok(f"zg task register {HOST}/private")
     assert f"zg secret set registry:{HOST}" in imported()["error"], imported()

@@ -17,7 +17,14 @@ def prepare(site):
     if not (system / "etc/machine-id").exists():
         shutil.rmtree(system, ignore_errors=True)
         system.parent.mkdir(exist_ok=True)
-        run("mmdebstrap", "--quiet", "--variant=apt", "--include=systemd,dbus,libpam-systemd", "bookworm", system)
+        run(
+            "mmdebstrap",
+            "--quiet",
+            "--variant=apt",
+            "--include=systemd,dbus,libpam-systemd",
+            "bookworm",
+            system,
+        )
     run("cp", "-a", system, site.folder / "root")
     shutil.copy(site.package("*.deb"), site.folder / "root/ziggurat.deb")
 
@@ -32,7 +39,10 @@ def test_the_deb_runs_and_upgrades_as_systemd_units(site):
     init = until("systemd runs", lambda: host.run(find).output.strip())
     inside = ["nsenter", "--target", init, "--all", "--wdns=/tmp"]
     root = site.shell("inside", prefix=inside, HOME="/root", PATH="/usr/bin:/usr/sbin")
-    until("it has booted", lambda: root.run("systemctl is-system-running").output.strip() in ("running", "degraded"))
+    until(
+        "it has booted",
+        lambda: root.run("systemctl is-system-running").output.strip() in ("running", "degraded"),
+    )
 
     try:
         check_units(root, inside)
@@ -44,27 +54,43 @@ def test_the_deb_runs_and_upgrades_as_systemd_units(site):
 
 def check_units(root, inside):
     root.ok("dpkg --install /ziggurat.deb; zg server init --service --address 127.0.0.1")
-    root.ok("zg invite worker --uses 2; zg invite master; zg join worker.invitation --service --label 'site=north'")
+    root.ok(
+        "zg invite worker --uses 2; zg invite master; zg join worker.invitation --service --label 'site=north'"
+    )
     assert root.ok("zg run --require site=north -- echo hello") == "hello\n"
     root.fails("zg join worker.invitation --service --dir /srv/other", "is not for /srv/other")
 
     pids = [node["pid"] for node in root.nodes()]
-    root.ok("systemctl kill --signal=HUP ziggurat-server; systemctl kill --kill-whom=main --signal=HUP ziggurat-worker")
-    assert root.ok("zg run -- echo hello") == "hello\n" and [node["pid"] for node in root.nodes()] == pids
+    root.ok(
+        "systemctl kill --signal=HUP ziggurat-server; systemctl kill --kill-whom=main --signal=HUP ziggurat-worker"
+    )
+    assert (
+        root.ok("zg run -- echo hello") == "hello\n"
+        and [node["pid"] for node in root.nodes()] == pids
+    )
     root.ok(f"kill -9 {root.nodes('storage')[0]['pid']}")
     warnings = lambda: root.ok("journalctl --unit ziggurat-server --priority warning --output cat")
     until("the journal has a warning", lambda: "storage exited (signal 9)" in warnings())
-    assert "leading in term" not in warnings() and "leading in term" in root.ok("journalctl --unit ziggurat-server")
+    assert "leading in term" not in warnings() and "leading in term" in root.ok(
+        "journalctl --unit ziggurat-server"
+    )
 
     root.ok("zg join master.invitation --service --name second")
     until("the second master votes", lambda: len(root.nodes("master")) == 2)
     root.ok("zg node remove-master second")
     until("it has ended", lambda: root.ok(f"{SHOW} ActiveState ziggurat-master") == "failed\n")
-    assert root.ok(f"sleep 3; {SHOW} NRestarts ziggurat-master; {SHOW} ExecMainStatus ziggurat-master") == "0\n78\n"
+    assert (
+        root.ok(f"sleep 3; {SHOW} NRestarts ziggurat-master; {SHOW} ExecMainStatus ziggurat-master")
+        == "0\n78\n"
+    )
 
-    root.ok("useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; loginctl enable-linger ann")
+    root.ok(
+        "useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; loginctl enable-linger ann"
+    )
     variables = {"HOME": "/home/ann", "PATH": "/usr/bin", "XDG_RUNTIME_DIR": "/run/user/1000"}
-    ann = root.machine.shell("ann", prefix=[*inside, "--setuid=1000", "--setgid=1000"], USER="ann", **variables)
+    ann = root.machine.shell(
+        "ann", prefix=[*inside, "--setuid=1000", "--setgid=1000"], USER="ann", **variables
+    )
     until("her systemd runs", lambda: ann.run("systemctl --user show-environment").code == 0)
     ann.ok("zg join ~/worker.invitation --service --name hers")
     until("her worker is up", lambda: len(root.nodes("worker")) == 2)
@@ -77,9 +103,14 @@ def check_upgrade(root):
     until("the chunk runs", lambda: root.run("pidof sleep").code == 0)
     chunk = root.ok("pidof sleep")
 
-    root.ok("cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; mv /usr/bin/zg.new /usr/bin/zg")
+    root.ok(
+        "cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; mv /usr/bin/zg.new /usr/bin/zg"
+    )
     root.ok("systemctl restart ziggurat-server")
-    until("the next build is ready", lambda: "is ready on 1 of 1 masters" in str(root.run("zg status")))
+    until(
+        "the next build is ready",
+        lambda: "is ready on 1 of 1 masters" in str(root.run("zg status")),
+    )
     root.ok("zg cluster upgrade")
     assert root.ok("zg master --build") in root.ok("zg status")
     assert root.ok("zg run --node hers -- echo after") == "after\n"

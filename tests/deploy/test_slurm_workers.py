@@ -1,6 +1,5 @@
 """An ordinary user gets workers from a real Slurm, whose allocations time out, are canceled and are killed."""
 
-
 import pytest
 
 from lab import stop, until
@@ -38,7 +37,10 @@ def start_slurm(site):
     settings.write_text(SETTINGS.format(root.home))
 
     root.ok("mkdir state spool; mungekey --create --keyfile munge.key")
-    root.start("munge", "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed")
+    root.start(
+        "munge",
+        "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed",
+    )
     until("munge listens", (root.home / "munge.socket").exists)
     root.start("slurmctld", "slurmctld -D")
     root.start("slurmd", "slurmd -D")
@@ -47,7 +49,9 @@ def start_slurm(site):
 
 
 def test_workers_come_and_go_in_slurm(site):
-    user = site.shell("user", "nobody", SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.folder / "user/tmp"))
+    user = site.shell(
+        "user", "nobody", SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.folder / "user/tmp")
+    )
     user.ok("mkdir tmp")
     server = user.start("server", "zg server init --dir server")
     until("the server is ready", lambda: "ready:" in user.log("server"))
@@ -62,30 +66,44 @@ def test_workers_come_and_go_in_slurm(site):
 
 def queue(user, state="all"):
     """The ids of the allocations that have not ended."""
-    return user.ok(f"squeue --noheader --format %i --states {'pending,running,completing' if state == 'all' else state}").split()
+    return user.ok(
+        f"squeue --noheader --format %i --states {'pending,running,completing' if state == 'all' else state}"
+    ).split()
 
 
 def workers_by_hand(user):
     user.ok("zg invite worker --uses 2")
-    submit = "sbatch --parsable -c 1 --mem 500 -t 1 --wrap 'exec zg join worker.invitation --idle 15s'"
+    submit = (
+        "sbatch --parsable -c 1 --mem 500 -t 1 --wrap 'exec zg join worker.invitation --idle 15s'"
+    )
     jobs = [user.ok(submit).strip() for _ in range(2)]
     until("both run on the one node", lambda: len(user.nodes("worker")) == 2)
     offers = {(node["name"], node["cpus"], node["memory_bytes"]) for node in user.nodes("worker")}
     assert offers == {(f"node-{job}", 1, 500 << 20) for job in jobs}, offers
     user.fails("zg run --time-limit 1h -- true", "left before its end")
-    assert user.ok("echo data >input; zg run --time-limit 20s --input input -- cat input") == "data\n"
+    assert (
+        user.ok("echo data >input; zg run --time-limit 20s --input input -- cat input") == "data\n"
+    )
     until("both have left", lambda: not queue(user) and not user.nodes("worker", None), seconds=45)
 
 
 def allocations(user):
-    user.ok("zg submit --name work --array 1-2000 --input input --shell 'sleep 0.4; test -s input && echo $ZG_CHUNK'")
+    user.ok(
+        "zg submit --name work --array 1-2000 --input input --shell 'sleep 0.4; test -s input && echo $ZG_CHUNK'"
+    )
     wrong = user.start("wrong", f"{ALLOC} nowhere")
     until("it has failed twice", lambda: user.log("wrong").count("invalid partition") == 2)
     stop(wrong)
 
     allocator = user.start("alloc", f"{ALLOC} short")
-    until("two run and two are queued", lambda: len(user.nodes("worker")) == 2 and len(queue(user, "pending")) == 2)
-    until("explain says so", lambda: "2 allocations are queued in slurm" in user.ok("zg job explain work"))
+    until(
+        "two run and two are queued",
+        lambda: len(user.nodes("worker")) == 2 and len(queue(user, "pending")) == 2,
+    )
+    until(
+        "explain says so",
+        lambda: "2 allocations are queued in slurm" in user.ok("zg job explain work"),
+    )
     known = queue(user)
     allocator.kill()
     allocator = user.start("alloc", f"{ALLOC} short")
@@ -95,22 +113,32 @@ def allocations(user):
     def disturb(how):
         """Ends a worker that runs chunks, and waits for its successor."""
         # An allocation that comes and goes between two polls counts as failed.
-        is_busy = lambda node: node["chunks_running"] and f"the worker {node['name']}\n" in user.log("alloc")
+        is_busy = lambda node: (
+            node["chunks_running"] and f"the worker {node['name']}\n" in user.log("alloc")
+        )
         victim = until("a worker is busy", lambda: list(filter(is_busy, user.nodes("worker"))))[0]
         how(victim)
         others = lambda: [node for node in user.nodes("worker") if node["name"] != victim["name"]]
         until("it is replaced", lambda: len(others()) == 2)
 
     disturb(lambda node: user.ok(f"scancel {node['name'].removeprefix('node-')}"))
-    disturb(lambda node: user.ok(f"scancel --full --signal=KILL {node['name'].removeprefix('node-')}"))
+    disturb(
+        lambda node: user.ok(f"scancel --full --signal=KILL {node['name'].removeprefix('node-')}")
+    )
     disturb(lambda node: user.ok(f"kill -KILL {node['pid']}"))
 
     repeated = user.expect_once_each("work", 2000)
-    until("no node or allocation is left", lambda: not queue(user) and not user.nodes("worker", None))
+    until(
+        "no node or allocation is left", lambda: not queue(user) and not user.nodes("worker", None)
+    )
     stop(allocator)
 
     logs = user.log("alloc")
     assert repeated > 0 and "without a worker" not in logs, logs
     assert [key["role"] for key in user.json("key list", "keys")].count("worker") == 0
-    ends = user.ok("scontrol --oneliner show jobs | grep -c 'JobState=COMPLETED.*RunTime=00:00:5[0-9]'")
-    print(f"slurm: {logs.count('submitted')} allocations, {ends.strip()} reached their end, {repeated} chunks ran again")
+    ends = user.ok(
+        "scontrol --oneliner show jobs | grep -c 'JobState=COMPLETED.*RunTime=00:00:5[0-9]'"
+    )
+    print(
+        f"slurm: {logs.count('submitted')} allocations, {ends.strip()} reached their end, {repeated} chunks ran again"
+    )

@@ -30,8 +30,22 @@ def prepare(site):
         (site.folder / "constraints").write_text("pypandoc<1.8\n")
         run(sys.executable, "-m", "venv", site.folder / "venv")
         variables = {**os.environ, "PIP_CONSTRAINT": str(site.folder / "constraints")}
-        run(site.folder / "venv/bin/pip", "download", "--no-deps", SPARK.replace("-", "=="), cwd=site.folder, env=variables)
-        run("tar", "xzf", site.folder / f"{SPARK}.tar.gz", "--wildcards", "*/deps/jars/*", cwd=site.cache)
+        run(
+            site.folder / "venv/bin/pip",
+            "download",
+            "--no-deps",
+            SPARK.replace("-", "=="),
+            cwd=site.folder,
+            env=variables,
+        )
+        run(
+            "tar",
+            "xzf",
+            site.folder / f"{SPARK}.tar.gz",
+            "--wildcards",
+            "*/deps/jars/*",
+            cwd=site.cache,
+        )
 
 
 class SeaweedFS:
@@ -39,15 +53,30 @@ class SeaweedFS:
     options = "--secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
 
     def __init__(self, site):
-        remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": S3, "ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET}
+        remote = {
+            "TYPE": "s3",
+            "PROVIDER": "SeaweedFS",
+            "ENDPOINT": S3,
+            "ACCESS_KEY_ID": KEY,
+            "SECRET_ACCESS_KEY": SECRET,
+        }
         variables = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
         self.shell = site.shell("s3", **variables, PATH=f"{site.cache}/stores/bin:/usr/bin:/bin")
-        identity = {"name": "ann", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin", "Read", "Write", "List"]}
+        identity = {
+            "name": "ann",
+            "credentials": [{"accessKey": KEY, "secretKey": SECRET}],
+            "actions": ["Admin", "Read", "Write", "List"],
+        }
         (self.shell.home / "users.json").write_text(json.dumps({"identities": [identity]}))
         self.start()
 
     def start(self):
-        self.servers = [self.shell.start("weed", "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 -master.volumeSizeLimitMB=100 -s3 -s3.config=users.json")]
+        self.servers = [
+            self.shell.start(
+                "weed",
+                "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 -master.volumeSizeLimitMB=100 -s3 -s3.config=users.json",
+            )
+        ]
         probe = "rclone -q --retries 1 --low-level-retries 1 mkdir s3:bucket && echo x | rclone -q rcat s3:bucket/probe"
         until("S3 answers", lambda: self.shell.run(probe).code == 0)
 
@@ -63,15 +92,29 @@ class Hdfs:
     options = ""
 
     def __init__(self, site):
-        self.shell = site.shell("hdfs", PATH=f"{site.cache}/stores/bin:/usr/bin:/bin", LANG="C.UTF-8")
+        self.shell = site.shell(
+            "hdfs", PATH=f"{site.cache}/stores/bin:/usr/bin:/bin", LANG="C.UTF-8"
+        )
         home = self.shell.home
         for server in ["hdfs", "datanode"]:
             (home / f"conf/webapps/{server}/WEB-INF").mkdir(parents=True)
-            (home / f"conf/webapps/{server}/WEB-INF/web.xml").write_text('<web-app version="2.4" xmlns="http://java.sun.com/xml/ns/j2ee"/>')
+            (home / f"conf/webapps/{server}/WEB-INF/web.xml").write_text(
+                '<web-app version="2.4" xmlns="http://java.sun.com/xml/ns/j2ee"/>'
+            )
 
-        settings = {"fs.defaultFS": HDFS, "hadoop.tmp.dir": home / "data", "dfs.replication": 1, "dfs.webhdfs.enabled": "false",
-                    "dfs.permissions.enabled": "false", "dfs.namenode.safemode.extension": 0, "dfs.heartbeat.interval": 1}
-        properties = "".join(f"<property><name>{name}</name><value>{value}</value></property>" for name, value in settings.items())
+        settings = {
+            "fs.defaultFS": HDFS,
+            "hadoop.tmp.dir": home / "data",
+            "dfs.replication": 1,
+            "dfs.webhdfs.enabled": "false",
+            "dfs.permissions.enabled": "false",
+            "dfs.namenode.safemode.extension": 0,
+            "dfs.heartbeat.interval": 1,
+        }
+        properties = "".join(
+            f"<property><name>{name}</name><value>{value}</value></property>"
+            for name, value in settings.items()
+        )
         for name in ["core-site.xml", "hdfs-site.xml"]:
             (home / "conf" / name).write_text(f"<configuration>{properties}</configuration>")
 
@@ -81,11 +124,22 @@ class Hdfs:
         self.start()
 
     def start(self):
-        self.servers = [self.shell.start(name, f"{self.java}.hdfs.server.{name}") for name in ["namenode.NameNode", "datanode.DataNode"]]
-        until("HDFS answers", lambda: self.shell.run(f"{self.java}.fs.FsShell -put -f conf/core-site.xml /probe").code == 0)
+        self.servers = [
+            self.shell.start(name, f"{self.java}.hdfs.server.{name}")
+            for name in ["namenode.NameNode", "datanode.DataNode"]
+        ]
+        until(
+            "HDFS answers",
+            lambda: (
+                self.shell.run(f"{self.java}.fs.FsShell -put -f conf/core-site.xml /probe").code
+                == 0
+            ),
+        )
 
     def upload(self, directory, prefix):
-        self.shell.ok(f"{self.java}.fs.FsShell -mkdir -p /{prefix}; {self.java}.fs.FsShell -put -f {directory}/* /{prefix}")
+        self.shell.ok(
+            f"{self.java}.fs.FsShell -mkdir -p /{prefix}; {self.java}.fs.FsShell -put -f {directory}/* /{prefix}"
+        )
 
     def download(self, prefix, directory):
         self.shell.ok(f"{self.java}.fs.FsShell -get /{prefix} {directory}")
@@ -130,12 +184,17 @@ SUMS = "find raw/ -type f -exec md5sum {} + | sort"
 
 
 def newest_import(ann):
-    return max((job for job in ann.json("job list --all", "jobs") if job["name"].startswith("import")), key=lambda job: job["number"])
+    return max(
+        (job for job in ann.json("job list --all", "jobs") if job["name"].startswith("import")),
+        key=lambda job: job["number"],
+    )
 
 
 def imports(ann, store, local):
     def expect_fetched(count):
-        assert ann.ok(f"zg run {store.options} --input {store.url}/raw --shell '{SUMS}'") == ann.ok(f"cd {local}; {SUMS}")
+        assert ann.ok(f"zg run {store.options} --input {store.url}/raw --shell '{SUMS}'") == ann.ok(
+            f"cd {local}; {SUMS}"
+        )
         job = newest_import(ann)
         assert job["chunks"]["finished"] - job["reused"] == count, job
 
@@ -145,37 +204,54 @@ def imports(ann, store, local):
     ann.ok(f"cd {local}; head -c 200000 /dev/urandom | tee raw/7.csv > new/7.csv")
     store.upload(local / "new", "raw")
     expect_fetched(1)
-    ann.ok(f"zg run {store.options} --input {store.url}/raw/7.csv:x -- cat x | cmp - {local}/raw/7.csv")
+    ann.ok(
+        f"zg run {store.options} --input {store.url}/raw/7.csv:x -- cat x | cmp - {local}/raw/7.csv"
+    )
 
 
 def objects_of_chunks(ann, store, local):
     stored = lambda: sum(file["length"] for file in ann.json("file ls --all", "files"))
     before = stored()
-    printed = ann.ok(f"zg run {store.options} --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort")
+    printed = ann.ok(
+        f"zg run {store.options} --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort"
+    )
     assert printed == ann.ok(f"cd {local}; md5sum raw/*.csv | sort")
     assert stored() - before < 200_000, "the objects have entered the storage"
 
 
 def expect_objects(ann, store, local, prefix):
     store.download(prefix, local / prefix)
-    ann.ok(f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; diff -r {local}/{prefix} {local}/got-{prefix}")
+    ann.ok(
+        f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; diff -r {local}/{prefix} {local}/got-{prefix}"
+    )
 
 
 def puts(ann, store, local):
     # Each first attempt fails, after it has written a file.
     script = "mkdir d; echo $ZG_CHUNK > 'd/a b'; head -c $((ZG_CHUNK * 2))M /dev/urandom > r; [ $ZG_ATTEMPT = 2 ] || { touch lost; exit 1; }"
-    ann.ok(f'''zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out --shell "$(cat <<'E'\n{script}\nE\n)"''')
+    ann.ok(
+        f'''zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out --shell "$(cat <<'E'\n{script}\nE\n)"'''
+    )
     expect_objects(ann, store, local, "out")
     assert len(list((local / "out").rglob("*"))) == 10 * 4
 
-    ann.ok(f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'")
+    ann.ok(
+        f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'"
+    )
     expect_objects(ann, store, local, "merged")
 
     if store.url == HDFS:
         # Interrupted writes have left three files. The second has the name of a result.
-        run("sh", "-c", "mkdir -p left/1; touch left/1/.r.tmp.1 left/1/.r.tmp.2 left/1/.r.tmp.3", cwd=local)
+        run(
+            "sh",
+            "-c",
+            "mkdir -p left/1; touch left/1/.r.tmp.1 left/1/.r.tmp.2 left/1/.r.tmp.3",
+            cwd=local,
+        )
         store.upload(local / "left", "swept")
-        ann.ok(f"zg run --array 1-2 --put {store.url}/swept --shell 'echo a > r; echo b > .r.tmp.2'")
+        ann.ok(
+            f"zg run --array 1-2 --put {store.url}/swept --shell 'echo a > r; echo b > .r.tmp.2'"
+        )
         expect_objects(ann, store, local, "swept")
 
 
@@ -186,7 +262,10 @@ def outages(ann, store, local):
         (local / f"second/{number}").write_text(f"{number}\n")
     store.upload(local / "second", "second")
     options = f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' --put {store.url}/copies"
-    client = ann.start("client", f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'")
+    client = ann.start(
+        "client",
+        f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'",
+    )
 
     def disturb(find):
         until("it has begun", lambda: find()["chunks"]["finished"] > 10)
@@ -205,7 +284,10 @@ def outages(ann, store, local):
     expect_objects(ann, store, local, "copies")
     small = b"".join(path.read_bytes() for path in sorted((local / "second").iterdir()))
     sums = {path.stem: path.read_text().split()[0] for path in (local / "copies").rglob("*.sum")}
-    assert sums == {path.stem: hashlib.md5(path.read_bytes() + small).hexdigest() for path in (local / "raw").glob("*.csv")}
+    assert sums == {
+        path.stem: hashlib.md5(path.read_bytes() + small).hexdigest()
+        for path in (local / "raw").glob("*.csv")
+    }
 
 
 def refusals(ann, store, local):
@@ -214,5 +296,11 @@ def refusals(ann, store, local):
         ann.fails(f"zg run --input {store.url}/raw -- true", "denied", "--secret AWS_ACCESS_KEY_ID")
         ann.fails(f"zg run --put {store.url}/denied -- touch o", "denied")
     stop(store)
-    ann.fails(f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --input {store.url}/raw -- true", "cannot list")
-    ann.fails(f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --put {store.url}/late -- touch o", "has failed")
+    ann.fails(
+        f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --input {store.url}/raw -- true",
+        "cannot list",
+    )
+    ann.fails(
+        f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --put {store.url}/late -- touch o",
+        "has failed",
+    )

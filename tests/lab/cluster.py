@@ -136,7 +136,10 @@ class DevCluster:
     def __init__(self, machine, options):
         self.directory = machine.folder / "cluster"
         self.operator = machine.shell(
-            "operator", kind=Person, ZG_CLUSTER=str(self.directory), XDG_RUNTIME_DIR=str(machine.folder)
+            "operator",
+            kind=Person,
+            ZG_CLUSTER=str(self.directory),
+            XDG_RUNTIME_DIR=str(machine.folder),
         )
         self.operator.start("dev", f"zg dev --dir {self.directory} {options}", "web page:")
         for log in self.directory.glob("*.log"):

@@ -153,7 +153,9 @@ class Machine(Host):
     directories and users of this computer.
     """
 
-    def __init__(self, name, programs=None, parent="/home", sees=(), network_of=None, is_bare=False):
+    def __init__(
+        self, name, programs=None, parent="/home", sees=(), network_of=None, is_bare=False
+    ):
         require_root()
         self.sees = sees
         self.network_of = network_of

@@ -74,8 +74,12 @@ class Shell:
             except subprocess.TimeoutExpired as expired:
                 kill_group(process)
                 printed = (expired.stdout or b"") + (expired.stderr or b"")
-                pytest.fail(f"{line}\ntook over {self.timeout} s\n{printed.decode(errors='replace')}")
-        return Ended(process.returncode, output.decode(errors="replace"), error.decode(errors="replace"))
+                pytest.fail(
+                    f"{line}\ntook over {self.timeout} s\n{printed.decode(errors='replace')}"
+                )
+        return Ended(
+            process.returncode, output.decode(errors="replace"), error.decode(errors="replace")
+        )
 
     def ok(self, line, expected=None):
         """Expects success, and this standard output if one is given. Returns the output."""
@@ -128,7 +132,9 @@ class Shell:
         return [
             node
             for node in self.json("node list", "nodes")
-            if role in (None, node["role"]) and state in (None, node["state"]) and not node["is_learner"]
+            if role in (None, node["role"])
+            and state in (None, node["state"])
+            and not node["is_learner"]
         ]
 
     def write(self, files):
@@ -168,10 +174,16 @@ class Person(Shell):
         """The content and mode of each file of the folder, without venvs and Python's caches."""
         found = {}
         for directory, names, files in os.walk(self.folder):
-            names[:] = [name for name in names if name != "__pycache__" and not Path(directory, name, "pyvenv.cfg").exists()]
+            names[:] = [
+                name
+                for name in names
+                if name != "__pycache__" and not Path(directory, name, "pyvenv.cfg").exists()
+            ]
             for name in files + names:
                 path = Path(directory, name)
-                content = os.readlink(path) if path.is_symlink() else path.is_file() and path.read_bytes()
+                content = (
+                    os.readlink(path) if path.is_symlink() else path.is_file() and path.read_bytes()
+                )
                 found[str(path.relative_to(self.folder))] = (content, path.lstat().st_mode)
         return found
 

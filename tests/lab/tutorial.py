@@ -22,7 +22,9 @@ class Step(NamedTuple):
         # On a busy machine, zg says why a job waits.
         printed = re.sub(r"^job \d+ is waiting: .*\n", "", printed, flags=re.M)
         pattern = ".*".join(map(re.escape, re.split(r"\n?…\n?", plain(self.output))))
-        assert re.fullmatch(pattern, plain(printed), re.S), f"$ {self.command}\n{printed}\nbut the tutorial shows:\n{self.output}"
+        assert re.fullmatch(pattern, plain(printed), re.S), (
+            f"$ {self.command}\n{printed}\nbut the tutorial shows:\n{self.output}"
+        )
 
 
 def plain(text):

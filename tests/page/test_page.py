@@ -108,11 +108,16 @@ def test_runs_an_image(person, dev):
     person.press("button", "Run")
     person.sees("Job 1 hello", "running")
     person.sees("Job 1 hello", "5 finished")
-    chunks = lambda: [row for row in person.rows("Results") if "finished" in row and "worker" in row]
+    chunks = lambda: [
+        row for row in person.rows("Results") if "finished" in row and "worker" in row
+    ]
     person.until("five results", lambda: len(chunks()) == 5)
 
     person.press("link", "task 1")
-    person.until("finished run", lambda: [row.split()[0] for row in person.rows("Runs") if "finished" in row] == ["1"])
+    person.until(
+        "finished run",
+        lambda: [row.split()[0] for row in person.rows("Runs") if "finished" in row] == ["1"],
+    )
     person.fill(New_image="example.invalid/hello")
     person.press("button", "Refresh")
     person.sees("Tasks hello", "ready", "the previous image stays", f"file:{address}")
@@ -133,7 +138,9 @@ def test_looks_at_what_a_job_made(person):
     person.press("link", "Run")
     picture = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><rect width="40" height="30"/></svg>'
     table = 'name,said\\nalice,"well, yes"\\n'
-    person.fill(Command=f"sh -c 'echo \"$1\" > picture.svg; printf \"$2\" > table.csv' sh '{picture}' '{table}'")
+    person.fill(
+        Command=f"sh -c 'echo \"$1\" > picture.svg; printf \"$2\" > table.csv' sh '{picture}' '{table}'"
+    )
     person.press("button", "Submit")
     person.sees("finished", "picture.svg", "table.csv")
     width = "return document.querySelector('.gallery img')?.naturalWidth"
@@ -165,11 +172,17 @@ def test_reads_the_log_of_each_attempt(person):
 def test_submits_a_job_again_with_a_change(person):
     submit_a_job_that_fails_once(person)
     person.press("link", "Submit again")
-    person.until("the retries", lambda: person.find("field", "Retries").get_attribute("value") == "1")
+    person.until(
+        "the retries", lambda: person.find("field", "Retries").get_attribute("value") == "1"
+    )
     command = person.find("field", "Command").get_attribute("value")
     assert command.startswith("sh -c '") and "$ZG_ATTEMPT" in command, command
 
-    person.fill(Command="sh -c 'echo $MODE; exit $ZG_CHUNK'", Environment="MODE=fast", Other_fields='{"priority": 5')
+    person.fill(
+        Command="sh -c 'echo $MODE; exit $ZG_CHUNK'",
+        Environment="MODE=fast",
+        Other_fields='{"priority": 5',
+    )
     person.press("button", "Submit")  # The browser refuses this: a brace is missing.
     person.fill(Other_fields='{"priority": 5}')
     person.sees("zg submit --priority 5 --retries 1 --env MODE=fast -- sh -c")
@@ -182,13 +195,20 @@ def test_looks_at_a_graph(person, dev):
     dev.operator.ok("zg submit --file map.toml")
 
     person.press("link", "Jobs")
-    person.until("finished graph", lambda: any("graph of 3 jobs operator finished" in row for row in person.rows("Jobs, newest first")))
+    person.until(
+        "finished graph",
+        lambda: any(
+            "graph of 3 jobs operator finished" in row for row in person.rows("Jobs, newest first")
+        ),
+    )
     row = next(row for row in person.rows("Jobs, newest first") if "graph of 3 jobs" in row)
     number = int(row.split()[0])
     assert not any("join" in row for row in person.rows("Jobs, newest first"))
 
     person.find("field", "Search jobs").send_keys("join")
-    person.until("job of the graph", lambda: any("join" in row for row in person.rows("Jobs, newest first")))
+    person.until(
+        "job of the graph", lambda: any("join" in row for row in person.rows("Jobs, newest first"))
+    )
     person.click("select option[value='failed']")
     person.sees("No matching jobs.")
 
@@ -223,7 +243,9 @@ def test_sees_a_job_end_while_a_response_is_under_way(person, dev, name, view, w
     person.until("response", lambda: browser.execute_script("return withheld"))
 
     dev.operator.ok(f"zg job release {number}")
-    has_ended = f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
+    has_ended = (
+        f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
+    )
     person.until("event", lambda: browser.execute_script(has_ended))
 
     browser.execute_script("deliver()")
@@ -233,7 +255,9 @@ def test_sees_a_job_end_while_a_response_is_under_way(person, dev, name, view, w
 
 def test_sees_the_last_minutes_after_a_reload(person):
     person.press("link", "Ziggurat")
-    samples = "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
+    samples = (
+        "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
+    )
     person.until("plot", lambda: person.browser.execute_script(samples) > 6)
     # Without events, the page cannot collect new samples.
     block = lambda urls: person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})

@@ -34,7 +34,9 @@ class Viewer(Visitor):
 
     def click(self, selector, text):
         self.until(text, lambda: text in self.texts(selector))
-        element = next(it for it in self.browser.find_elements("css selector", selector) if it.text == text)
+        element = next(
+            it for it in self.browser.find_elements("css selector", selector) if it.text == text
+        )
         # The bars at the top and the bottom of the page could cover it.
         self.browser.execute_script("arguments[0].scrollIntoView({ block: 'center' })", element)
         element.click()
@@ -47,14 +49,21 @@ class Viewer(Visitor):
         """Opens a view, waits for these texts, and checks that it is no wider than the window."""
         is_open = "return document.querySelector('main:not([aria-busy], [data-old])')"
         self.until("view", lambda: self.browser.execute_script(is_open))
-        self.browser.execute_script("document.querySelector('main').dataset.old = ''; location.hash = arguments[0]", f"#/{view}")
+        self.browser.execute_script(
+            "document.querySelector('main').dataset.old = ''; location.hash = arguments[0]",
+            f"#/{view}",
+        )
         self.until(f"view {view}", lambda: self.browser.execute_script(is_open))
         self.sees(*texts)
-        excess = self.browser.execute_script("const it = document.documentElement; return it.scrollWidth - it.clientWidth")
+        excess = self.browser.execute_script(
+            "const it = document.documentElement; return it.scrollWidth - it.clientWidth"
+        )
         assert excess == 0, f"{view} is {excess} pixels too wide"
 
     def has_row(self, pattern):
-        self.until(f"row {pattern}", lambda: any(re.search(pattern, row) for row in self.texts("tbody tr")))
+        self.until(
+            f"row {pattern}", lambda: any(re.search(pattern, row) for row in self.texts("tbody tr"))
+        )
 
     def buttons(self):
         return set(self.texts("main button, main .button"))
@@ -82,7 +91,9 @@ def made(dev, ann):
     """The numbers of jobs that have ended, run or wait, and stay so."""
     operator = dev.operator
     made = SimpleNamespace()
-    made.sweep = submit(ann, f"--name sweep --param lr=0.1,0.01,1e-3 --param seed=1-70 --shell '{SWEEP}'")
+    made.sweep = submit(
+        ann, f"--name sweep --param lr=0.1,0.01,1e-3 --param seed=1-70 --shell '{SWEEP}'"
+    )
 
     ann.write({"zg_runner.py": RUNNER})
     options = "--name invert --array 1-2 --input zg_runner.py:.ziggurat/code/zg_runner.py"
@@ -133,13 +144,23 @@ def test_sees_whose_jobs_there_are_and_why_they_wait(person, made):
         person.opens(view)
         person.has_row(f"^{made.next} next true ann waiting the workers are busy")
         person.has_row(f"^{made.python} invert Python calls ann failed")
-        person.has_row(f"^{made.private} {'secret true' if person.is_operator else 'private'} operator waiting")
+        person.has_row(
+            f"^{made.private} {'secret true' if person.is_operator else 'private'} operator waiting"
+        )
     person.opens(f"jobs/{made.next}")
-    person.until("reason", lambda: "Waiting: the workers are busy" in "".join(person.texts("main > :nth-child(2)")))
+    person.until(
+        "reason",
+        lambda: "Waiting: the workers are busy" in "".join(person.texts("main > :nth-child(2)")),
+    )
 
 
 def test_sees_what_a_job_asks_for_and_uses(person, made):
-    person.opens(f"jobs/{made.busy}", "Owner ann", "Each chunk asks for 2 CPUs, 64 MiB, at most 1 h, site=north", "running")
+    person.opens(
+        f"jobs/{made.busy}",
+        "Owner ann",
+        "Each chunk asks for 2 CPUs, 64 MiB, at most 1 h, site=north",
+        "running",
+    )
     assert {"Submit again", "Hold", "Cancel"} <= person.buttons()
     person.opens(f"jobs/{made.shared}", "Owner operator", "Waiting: it is held")
     changes = {"Submit again", "Release", "Cancel"}
@@ -157,7 +178,13 @@ def test_sees_shares_and_what_is_free(person):
     person.has_row("^worker1 up 1 0 of 2 .* 1 of 1 site=north")
     person.has_row("^worker2 up 0 2 of 2")
     assert ("Drain" in person.buttons()) == person.is_operator
-    person.opens("nodes/worker1", "Free CPUs 0 of 2", "Free GPUs 1 of 1", "Labels site=north", "Running chunks")
+    person.opens(
+        "nodes/worker1",
+        "Free CPUs 0 of 2",
+        "Free GPUs 1 of 1",
+        "Labels site=north",
+        "Running chunks",
+    )
     assert ("Drain" in person.buttons()) == person.is_operator
 
 
@@ -167,11 +194,18 @@ def sweep_rows(person):
 
 
 def dots(person):
-    return person.browser.execute_script("return document.querySelectorAll('.scatter circle').length")
+    return person.browser.execute_script(
+        "return document.querySelectorAll('.scatter circle').length"
+    )
 
 
 def test_sees_a_sweep(person, made):
-    person.opens(f"jobs/{made.sweep}", "1 chunk failed with exit 3 Chunk 7: the loss is NaN", "CPU hours", "210 chunks")
+    person.opens(
+        f"jobs/{made.sweep}",
+        "1 chunk failed with exit 3 Chunk 7: the loss is NaN",
+        "CPU hours",
+        "210 chunks",
+    )
     assert (len(sweep_rows(person)), dots(person)) == (100, 210)
     assert sweep_rows(person)[70] == ["71", "0.01", "1"]
     assert person.texts(".scatter span") == ["lr (logarithmic)"]
@@ -182,11 +216,15 @@ def test_sees_a_sweep(person, made):
 def test_sorts_and_filters_the_sweep(person, made):
     person.opens(f"jobs/{made.sweep}", "210 chunks")
     person.click("th button", "lr")
-    assert sweep_rows(person)[0] == ["141", "1e-3", "1"], "numbers are sorted by their size, and over all chunks"
+    assert sweep_rows(person)[0] == ["141", "1e-3", "1"], (
+        "numbers are sorted by their size, and over all chunks"
+    )
     person.click(".pages button", "Show more")
     assert len(sweep_rows(person)) == 200
 
-    person.browser.find_element("css selector", "[aria-label='Filter chunks']").send_keys("lr<0.1 seed>=69")
+    person.browser.find_element("css selector", "[aria-label='Filter chunks']").send_keys(
+        "lr<0.1 seed>=69"
+    )
     person.click("th button", "seed")
     person.click("th button", "seed")
     for value in ("memory", "{seed}"):
@@ -195,15 +233,27 @@ def test_sorts_and_filters_the_sweep(person, made):
         if is_reloaded:
             person.browser.refresh()
         person.sees("4 of 210 chunks")
-        assert sweep_rows(person) == [["140", "0.01", "70"], ["210", "1e-3", "70"], ["139", "0.01", "69"], ["209", "1e-3", "69"]]
-        assert dots(person) == 4 and person.browser.find_elements("css selector", "[aria-label='Memory against seed']")
+        assert sweep_rows(person) == [
+            ["140", "0.01", "70"],
+            ["210", "1e-3", "70"],
+            ["139", "0.01", "69"],
+            ["209", "1e-3", "69"],
+        ]
+        assert dots(person) == 4 and person.browser.find_elements(
+            "css selector", "[aria-label='Memory against seed']"
+        )
 
 
 def test_sees_errors_and_output(person, made, dev):
     person.opens(f"jobs/{made.sweep}/7", "Failed: It exited with code 3.", "lr=0.1, seed=7")
     person.until("error", lambda: person.texts("pre") == ["the loss is NaN"])
-    person.opens(f"jobs/{made.python}", "Failed calls Chunk 2: 1 of 9 calls failed: ZeroDivisionError Traceback")
-    assert "Calls of the Python function invert" in person.text() and "zg_runner" not in person.text()
+    person.opens(
+        f"jobs/{made.python}",
+        "Failed calls Chunk 2: 1 of 9 calls failed: ZeroDivisionError Traceback",
+    )
+    assert (
+        "Calls of the Python function invert" in person.text() and "zg_runner" not in person.text()
+    )
     if person.is_operator:
         file = dev.operator.folder / f"out-{made.slurm}-005.txt"
         assert file.read_text() == "hi\n"
@@ -221,7 +271,9 @@ def test_sees_files_by_name_and_changes_only_own_tasks(person):
     for number, owner in ((1, "operator"), (2, "ann")):
         person.opens(f"tasks/{number}", f"of-{owner}")
         changes = {"Remove", "Refresh"}
-        assert person.buttons() & changes == (changes if person.name in ("operator", owner) else set())
+        assert person.buttons() & changes == (
+            changes if person.name in ("operator", owner) else set()
+        )
     person.opens("ledger", "Accounts")
     person.opens("run", "Submit")
 
@@ -241,4 +293,7 @@ def test_changes_nothing_with_a_token_for_reading(person, made, dev, ann):
     assert not person.texts("#run")
     for view in (f"jobs/{made.busy}", "files", "tasks", "tasks/2", "run"):
         person.opens(view)
-        assert person.buttons() <= {"Copy", "Copy address", "stdout", "stderr"}, (view, person.buttons())
+        assert person.buttons() <= {"Copy", "Copy address", "stdout", "stderr"}, (
+            view,
+            person.buttons(),
+        )

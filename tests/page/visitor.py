@@ -9,7 +9,13 @@ from selenium.webdriver import ChromeOptions, Remote
 
 # Seconds to wait for something to appear.
 PATIENCE = 60
-TAGS = {"button": "button", "link": "a", "field": "input, textarea", "dialog": "dialog[open]", "table": "table"}
+TAGS = {
+    "button": "button",
+    "link": "a",
+    "field": "input, textarea",
+    "dialog": "dialog[open]",
+    "table": "table",
+}
 FLAGS = [
     "headless=new",
     "disable-gpu",
@@ -64,10 +70,17 @@ class Visitor:
     def texts(self, selector):
         """The texts of the visible elements that match."""
         script = "return [...document.querySelectorAll(arguments[0])].filter((it) => it.checkVisibility())"
-        return [" ".join(text.split()) for text in self.browser.execute_script(f"{script}.map((it) => it.innerText)", selector)]
+        return [
+            " ".join(text.split())
+            for text in self.browser.execute_script(f"{script}.map((it) => it.innerText)", selector)
+        ]
 
     def find(self, role, name):
-        named = lambda: [it for it in self.browser.find_elements("css selector", TAGS[role]) if it.accessible_name == name]
+        named = lambda: [
+            it
+            for it in self.browser.find_elements("css selector", TAGS[role])
+            if it.accessible_name == name
+        ]
         return self.until(f"{role} '{name}'", named)[0]
 
     def press(self, role, name):
@@ -88,11 +101,11 @@ class Visitor:
         self.until(" and ".join(texts), lambda: all(text in self.text() for text in texts))
 
     def rows(self, table):
-        return [row.text for row in self.find("table", table).find_elements("css selector", "tbody tr")]
+        return [
+            row.text for row in self.find("table", table).find_elements("css selector", "tbody tr")
+        ]
 
     def complaints(self):
         """Returns the new messages of the browser's console."""
         entries = self.browser.execute("getLog", {"type": "browser"})["value"]
         return [f"{entry['level']}: {entry['message']}" for entry in entries]
-
-

@@ -13,7 +13,9 @@ class Runs:
     def expect(self, count, line):
         words = {word for word in self.ann.ok(line).split() if len(word) == 36}
         new = words - self.seen
-        assert len(new) == count, f"{line}\n{len(new)} of {len(words)} ran, not {count}\n{self.ann.ok('zg job explain last')}"
+        assert len(new) == count, (
+            f"{line}\n{len(new)} of {len(words)} ran, not {count}\n{self.ann.ok('zg job explain last')}"
+        )
         self.seen |= words
 
     def explains(self, text):
@@ -25,7 +27,9 @@ def test_a_thousand_files_and_one_more_run_one_chunk(ann):
     ann.write({f"data/{number}.csv": f"{number}\n" for number in range(1000)})
     ann.write({"double.sh": f'#!/bin/sh\nmkdir -p out; cat "$1" "$1" > "out/$2.txt"; {RANDOM}\n'})
     runs = Runs(ann)
-    line = "zg run --cache --each-file 'data/*.csv' --get . --merge -- ./double.sh {file} {file.stem}"
+    line = (
+        "zg run --cache --each-file 'data/*.csv' --get . --merge -- ./double.sh {file} {file.stem}"
+    )
     runs.expect(1000, line)
 
     # It is sorted before all others, so every chunk gets another number.
@@ -40,20 +44,38 @@ def test_a_thousand_files_and_one_more_run_one_chunk(ann):
     runs.explains("1000 reused; 1 ran because data/7.csv changed")
 
     # The last job holds the results itself.
-    ann.ok("for job in $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | sort -n | tail -4 | head -3); do zg job forget $job; done")
+    ann.ok(
+        "for job in $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | sort -n | tail -4 | head -3); do zg job forget $job; done"
+    )
     ann.ok("rm -r out")
     runs.expect(0, line)
-    ann.ok('for file in data/*; do name=${file#data/}; cat "$file" "$file" | cmp - "out/${name%.csv}.txt" || exit; done')
+    ann.ok(
+        'for file in data/*; do name=${file#data/}; cat "$file" "$file" | cmp - "out/${name%.csv}.txt" || exit; done'
+    )
 
 
 def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
-    ann.write({"rows.csv": "name,size\na,1\nb,2\nc,3\n", "in/a": "", "in/b": "", "in/c": "", "lib/shared": "1", "text": "1"})
-    ann.write({"work.sh": f"#!/bin/sh\ntouch x.a x.b; {RANDOM}\n", "../tools/bin/tool": "#!/bin/sh\n"})
+    ann.write(
+        {
+            "rows.csv": "name,size\na,1\nb,2\nc,3\n",
+            "in/a": "",
+            "in/b": "",
+            "in/c": "",
+            "lib/shared": "1",
+            "text": "1",
+        }
+    )
+    ann.write(
+        {"work.sh": f"#!/bin/sh\ntouch x.a x.b; {RANDOM}\n", "../tools/bin/tool": "#!/bin/sh\n"}
+    )
     ann.ok("echo 1 | zg secret set ONE; echo 2 | zg secret set TWO")
     runs = Runs(ann)
 
     def run(count, options="", arguments="{name}"):
-        runs.expect(count, f"zg run --cache --name parts --each-row rows.csv --input 'in/{{name}}' --get got --force {options} -- ./work.sh {arguments}")
+        runs.expect(
+            count,
+            f"zg run --cache --name parts --each-row rows.csv --input 'in/{{name}}' --get got --force {options} -- ./work.sh {arguments}",
+        )
 
     def change(count, command, reason=None, options=""):
         ann.ok(command)
@@ -64,7 +86,12 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
 
     run(3)
     run(0)
-    for options in ["--cpus 2", "--mem 200M --time-limit 1h --retries 2", "-j1 --priority 3", "--env ZG_CLUSTER"]:
+    for options in [
+        "--cpus 2",
+        "--mem 200M --time-limit 1h --retries 2",
+        "-j1 --priority 3",
+        "--env ZG_CLUSTER",
+    ]:
         run(0, options)
     run(0, arguments="{name.stem}")
 
@@ -84,7 +111,12 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
 
     run(4, arguments="{name} more")
     runs.explains("because the command changed")
-    for first, second in [("--env A=1", "--env A=2"), ("--chunk-env A={size}x", "--chunk-env A={size}y"), ("--secret ONE", "--secret TWO"), ("--output x.a", "--output x.b")]:
+    for first, second in [
+        ("--env A=1", "--env A=2"),
+        ("--chunk-env A={size}x", "--chunk-env A={size}y"),
+        ("--secret ONE", "--secret TWO"),
+        ("--output x.a", "--output x.b"),
+    ]:
         run(4, first)
         run(4, second)
         run(0, first)
@@ -132,7 +164,9 @@ def test_only_successes_are_reused_and_only_on_request(ann):
     # A refresh that fails does not bring older results back.
     flaky = "--secret WORD --param x=1 --shell 'echo $WORD; test $WORD != fails'"
     for word, option in [("old", "--cache"), ("fails", "--cache=refresh"), ("new", "--cache")]:
-        ann.ok(f"echo {word} | zg secret set WORD >&2; zg run {option} {flaky} || true", f"{word}\n")
+        ann.ok(
+            f"echo {word} | zg secret set WORD >&2; zg run {option} {flaky} || true", f"{word}\n"
+        )
 
     held = ann.ok(f"zg -q submit --hold --cache={number} -- true").strip()
     ann.fails(f"zg job forget {number}", held)
@@ -143,7 +177,9 @@ def test_only_successes_are_reused_and_only_on_request(ann):
 
 
 def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
-    ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(20)} | {"Makefile": ""})
+    ann.write(
+        {f"samples/{number}.txt": f"sample {number}\n" for number in range(20)} | {"Makefile": ""}
+    )
     stages = [
         ("--each-file 'samples/*.txt'", "tr a-z A-Z < {file} > upper"),
         ("--input 'job:one.%{CHUNK}/upper'", "rev upper > reversed"),
@@ -157,7 +193,9 @@ def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
         ann.ok("zg job wait three && zg job get three out --merge --force")
         for name, count in zip(["one", "two", "three"], counts):
             runs.expect(count, f"zg job logs {name}")
-        ann.ok("for file in samples/*; do cat $file $file | tr a-z A-Z | rev | cmp - out/$(basename $file .txt).twice || exit; done")
+        ann.ok(
+            "for file in samples/*; do cat $file $file | tr a-z A-Z | rev | cmp - out/$(basename $file .txt).twice || exit; done"
+        )
 
     run(20, 20, 20)
     ann.write({"samples/3.txt": "changed\n"})
@@ -185,12 +223,16 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
 
     # The same command with other values is another command.
     for source, target in [("model", "copy"), ("copy", "second")]:
-        ann.ok(f"zg run --cache --get . --merge --param s={source} --param t={target} -- cp {{s}} {{t}} && cmp model {target}")
+        ann.ok(
+            f"zg run --cache --get . --merge --param s={source} --param t={target} -- cp {{s}} {{t}} && cmp model {target}"
+        )
 
     # The results of all chunks of an array, in a summary.
     for count, values in [(1, "a,b"), (0, "a,b"), (1, "a,c")]:
         ann.ok(f"zg submit --name parts-of-sum --param x={values} --shell 'echo {{x}} > part'")
-        runs.expect(count, f"zg run --cache --input job:parts-of-sum:all --shell 'cat all/*/part; {RANDOM}'")
+        runs.expect(
+            count, f"zg run --cache --input job:parts-of-sum:all --shell 'cat all/*/part; {RANDOM}'"
+        )
         assert ann.ok("zg job logs last").split()[:2] == values.split(",")
 
     # A program that changes its input does new work each time.

@@ -69,9 +69,18 @@ def cases_in(program):
 
 @pytest.mark.parametrize("name", sorted(path.name for path in PROGRAMS.glob("changed/*.py")))
 def test_one_line_is_changed(ann, name):
-    ann.write({"helper.py": "STEP = 1\ndef f(x): return x + STEP\n", "data/n.txt": "5\n", ".gitignore": "out/\n", "../lib/far.py": "K = 7\n"})
+    ann.write(
+        {
+            "helper.py": "STEP = 1\ndef f(x): return x + STEP\n",
+            "data/n.txt": "5\n",
+            ".gitignore": "out/\n",
+            "../lib/far.py": "K = 7\n",
+        }
+    )
     program = ann.folder / "changed" / name
-    command = f"python changed/{name} 2>&1 | grep -v '^zg: '; cat out/* 2> /dev/null; rm -rf out; ls -A"
+    command = (
+        f"python changed/{name} 2>&1 | grep -v '^zg: '; cat out/* 2> /dev/null; rm -rf out; ls -A"
+    )
 
     local = ann.ok(command)
     assert "Traceback" not in local and POOL in program.read_text(), local
@@ -86,7 +95,9 @@ def test_the_tests_of_cpython_pass(ann):
 
 @pytest.mark.parametrize("case", cases_in("behaviour.py"))
 def test_behaviour(ann, case):
-    ann.ok(f"python -m pytest -q -p no:cacheprovider --disable-plugin-autoload 'behaviour.py::{case}'")
+    ann.ok(
+        f"python -m pytest -q -p no:cacheprovider --disable-plugin-autoload 'behaviour.py::{case}'"
+    )
 
 
 def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
@@ -97,27 +108,57 @@ def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
 # Only the user who runs `zg dev` can read its directory.
 @pytest.mark.parametrize("ann", ["root"], indirect=True)
 def test_the_cluster_is_found_or_its_absence_named(ann, dev):
-    ann.write({"a.py": f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: open('in').read()).result())", "in": "x"})
+    ann.write(
+        {
+            "a.py": f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: open('in').read()).result())",
+            "in": "x",
+        }
+    )
     shown = json.loads(ann.ok("zg --json token show"))
     assert ann.ok("zg token show") == f"ZG_URL={shown['urls'][0]}\nZG_TOKEN={shown['token']}\n"
 
     given = f"ZG_URL={shown['urls'][0]} ZG_TOKEN={shown['token']}"
     python = ann.ok("command -v python").strip()
-    assert ann.notes(f"HOME=/nowhere XDG_RUNTIME_DIR={dev.directory.parent} python a.py", "sent this folder") == "x\n"
+    assert (
+        ann.notes(
+            f"HOME=/nowhere XDG_RUNTIME_DIR={dev.directory.parent} python a.py", "sent this folder"
+        )
+        == "x\n"
+    )
     # The token's account gets the files, although zg has the key of another one.
     ann.ok(f"ZG_CLUSTER={dev.directory} {given} python a.py", "x\n")
 
-    assert ann.notes(f"PATH=/usr/bin {given} {python} a.py", "not sent, because zg is not in PATH") == "x\n"
-    assert ann.notes(f"HOME=/nowhere {given} python a.py", "not sent, because zg does not use this cluster") == "x\n"
+    assert (
+        ann.notes(f"PATH=/usr/bin {given} {python} a.py", "not sent, because zg is not in PATH")
+        == "x\n"
+    )
+    assert (
+        ann.notes(
+            f"HOME=/nowhere {given} python a.py", "not sent, because zg does not use this cluster"
+        )
+        == "x\n"
+    )
     ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
     ann.fails("HOME=/nowhere python a.py", "zg dev")
 
     # Only the imported modules leave a home directory.
-    ann.write({"../mine.py": "import os\ndef ls(): return [name for name in sorted(os.listdir()) if name[0].isalpha()]\n", "../b.py": f"import mine\n{OURS}\nprint(Executor().submit(mine.ls).result())"})
+    ann.write(
+        {
+            "../mine.py": "import os\ndef ls(): return [name for name in sorted(os.listdir()) if name[0].isalpha()]\n",
+            "../b.py": f"import mine\n{OURS}\nprint(Executor().submit(mine.ls).result())",
+        }
+    )
     ann.ok("cd; python b.py", "['b.py', 'mine.py']\n")
 
 
 def test_snakemake_takes_the_project_along(ann):
     rules = "import lib\nrule all:\n  input: 'data/in'\n  output: 'out/n'\n  run: open(output[0], 'w').write(lib.f(input[0]))\n"
-    ann.write({"Snakefile": rules, "lib.py": "def f(path): return open(path).read() * 2\n", "data/in": "a", ".gitignore": "data/\n"})
+    ann.write(
+        {
+            "Snakefile": rules,
+            "lib.py": "def f(path): return open(path).read() * 2\n",
+            "data/in": "a",
+            ".gitignore": "data/\n",
+        }
+    )
     ann.ok("python -m snakemake --executor ziggurat --jobs 1 && cat out/n", "aa")

@@ -11,11 +11,20 @@ TUTORIAL = [
     ("-a abc-file echo", "--each-line abc-file -- echo {line}"),
     ("echo < abc-file", "--each-line - -- echo {line} < abc-file"),
     ("echo ::: A B C ::: D E F", "--param a=A,B,C --param b=D,E,F -- echo {a} {b}"),
-    ("-a abc-file -a def-file echo", "--each-line a=abc-file --each-line b=def-file -- echo {a} {b}"),
-    ("-a - -a def-file echo < abc-file", "--each-line a=- --each-line b=def-file -- echo {a} {b} < abc-file"),
+    (
+        "-a abc-file -a def-file echo",
+        "--each-line a=abc-file --each-line b=def-file -- echo {a} {b}",
+    ),
+    (
+        "-a - -a def-file echo < abc-file",
+        "--each-line a=- --each-line b=def-file -- echo {a} {b} < abc-file",
+    ),
     ("echo ::: A B C :::: def-file", "--param a=A,B,C --each-line def-file -- echo {a} {line}"),
     ("echo :::: def-file ::: A B C", "--each-line def-file --param a=A,B,C -- echo {line} {a}"),
-    ("--link echo ::: A B C ::: D E F", "--each-row <(echo a,b; paste -d, abc-file def-file) -- echo {a} {b}"),
+    (
+        "--link echo ::: A B C ::: D E F",
+        "--each-row <(echo a,b; paste -d, abc-file def-file) -- echo {a} {b}",
+    ),
     ("echo {} ::: A/B.C", "--param f=A/B.C -- echo {f}"),
     ("echo {.} ::: A/B.C", "--param f=A/B.C -- echo {f.dir}/{f.stem}"),
     ("echo {/} ::: A/B.C", "--param f=A/B.C -- echo {f.name}"),
@@ -23,15 +32,36 @@ TUTORIAL = [
     ("echo {/.} ::: A/B.C A/B.C.D", "--param f=A/B.C,A/B.C.D -- echo {f.stem}"),
     ("echo {#} ::: A B C", "--param x=A,B,C --shell 'echo $ZG_CHUNK'"),
     ("-I ,, echo ,, :::: abc-file", "--each-line abc-file -I ,, -- echo ,,"),
-    ("echo /={1/} //={1//} /.={1/.} {2} ::: A/B.C D/E.F ::: x y", "--param f=A/B.C,D/E.F --param g=x,y -- echo /={f.name} //={f.dir} /.={f.stem} {g}"),
-    ("--header : echo f1={f1} f2={f2} ::: f1 A B ::: f2 C D", "--param f1=A,B --param f2=C,D -- echo f1={f1} f2={f2}"),
-    ("--header : --colsep '\\t' echo {f2} {f1} :::: tsv-file.tsv", "--each-row tsv-file.tsv -- echo {f2} {f1}"),
+    (
+        "echo /={1/} //={1//} /.={1/.} {2} ::: A/B.C D/E.F ::: x y",
+        "--param f=A/B.C,D/E.F --param g=x,y -- echo /={f.name} //={f.dir} /.={f.stem} {g}",
+    ),
+    (
+        "--header : echo f1={f1} f2={f2} ::: f1 A B ::: f2 C D",
+        "--param f1=A,B --param f2=C,D -- echo f1={f1} f2={f2}",
+    ),
+    (
+        "--header : --colsep '\\t' echo {f2} {f1} :::: tsv-file.tsv",
+        "--each-row tsv-file.tsv -- echo {f2} {f1}",
+    ),
     ("echo pre-{}-post ::: A B C", "--param x=A,B,C -- echo pre-{x}-post"),
     ("--dry-run echo {} ::: A 'B C'", "--dry-run --param 'x=A,B C' --shell 'echo {x}'"),
-    ("-j2 'printf \"%s-start\\n%s\" {} {}; sleep 0.{}; echo -end' ::: 4 2 1", "-j2 --param t=4,2,1 --shell 'printf \"%s-start\\n%s\" {t} {t}; sleep 0.{t}; echo -end'"),
-    ("--tagstring {}: echo foo-{} ::: A B C | tr '\\t' ' '", "--label --param x=A,B,C -- echo foo-{x}"),
-    ("-q perl -e 'print \"@ARGV\\n\"' :::: odd-file", "--each-line odd-file -- perl -e 'print \"@ARGV\\n\"' {line}"),
-    ("'printf %s\\\\n {} | wc -c' :::: odd-file", "--each-line odd-file --shell 'printf %s\\\\n {line} | wc -c'"),
+    (
+        "-j2 'printf \"%s-start\\n%s\" {} {}; sleep 0.{}; echo -end' ::: 4 2 1",
+        "-j2 --param t=4,2,1 --shell 'printf \"%s-start\\n%s\" {t} {t}; sleep 0.{t}; echo -end'",
+    ),
+    (
+        "--tagstring {}: echo foo-{} ::: A B C | tr '\\t' ' '",
+        "--label --param x=A,B,C -- echo foo-{x}",
+    ),
+    (
+        "-q perl -e 'print \"@ARGV\\n\"' :::: odd-file",
+        "--each-line odd-file -- perl -e 'print \"@ARGV\\n\"' {line}",
+    ),
+    (
+        "'printf %s\\\\n {} | wc -c' :::: odd-file",
+        "--each-line odd-file --shell 'printf %s\\\\n {line} | wc -c'",
+    ),
     ("echo ::: $(seq 20) ::: $(seq -w 8 22)", "--param a=1-20 --param b=08-22 -- echo {a} {b}"),
     ("wc -l ::: *-file", "--each-file '*-file' -- wc -l {file}"),
     ("'wc -c < {}' ::: *-file", "--each-file '*-file' --stdin {file} -- wc -c"),
@@ -40,8 +70,15 @@ TUTORIAL = [
 
 @pytest.mark.parametrize("theirs, ours", TUTORIAL, ids=[theirs for theirs, _ in TUTORIAL])
 def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
-    odd = "a  b\nit's; \"x\" $(false) `false` *\n\n\\n {line} %{CHUNK}\n"
-    ann.write({"abc-file": "A\nB\nC\n", "def-file": "D\nE\nF\n", "tsv-file.tsv": "f1\tf2\nA\tB\nC\tD\n", "odd-file": odd})
+    odd = 'a  b\nit\'s; "x" $(false) `false` *\n\n\\n {line} %{CHUNK}\n'
+    ann.write(
+        {
+            "abc-file": "A\nB\nC\n",
+            "def-file": "D\nE\nF\n",
+            "tsv-file.tsv": "f1\tf2\nA\tB\nC\tD\n",
+            "odd-file": odd,
+        }
+    )
 
     expected = ann.ok(f"parallel --will-cite -k {theirs}")
     assert expected
@@ -49,24 +86,57 @@ def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
 
 
 def test_each_chunk_gets_only_its_own_files(ann):
-    names = ["it's; x.avi", "$(touch hacked).avi", "[a]*.avi", "new\nline.avi", "-n.avi", *(f"{number}.avi" for number in range(200))]
-    ann.write({f"clips/{name}": name for name in names} | {"convert.sh": '#!/bin/sh\nls clips/*.avi -dq | wc -l; rev "$1" > "$2"\n', "clips/empty.avi": ""})
+    names = [
+        "it's; x.avi",
+        "$(touch hacked).avi",
+        "[a]*.avi",
+        "new\nline.avi",
+        "-n.avi",
+        *(f"{number}.avi" for number in range(200)),
+    ]
+    ann.write(
+        {f"clips/{name}": name for name in names}
+        | {
+            "convert.sh": '#!/bin/sh\nls clips/*.avi -dq | wc -l; rev "$1" > "$2"\n',
+            "clips/empty.avi": "",
+        }
+    )
 
     convert = "zg run --each-file 'clips/*.avi' --output {file.dir}/{file.stem}.mp4 --get . --merge --shell './convert.sh {file} {file.dir}/{file.stem}.mp4'"
     ann.ok(convert, "1\n" * 206)
     ann.ok("sed -i s/rev/cat/ convert.sh")
     ann.ok(convert)
-    assert all((ann.folder / "clips" / name).with_suffix(".mp4").read_text() == name for name in names)
+    assert all(
+        (ann.folder / "clips" / name).with_suffix(".mp4").read_text() == name for name in names
+    )
 
-    ann.fails("zg run --param n=1-2 --get m --merge --shell 'echo {n} > same; echo > {n}'", "1/same and 2/same differ")
+    ann.fails(
+        "zg run --param n=1-2 --get m --merge --shell 'echo {n} > same; echo > {n}'",
+        "1/same and 2/same differ",
+    )
     ann.ok("test ! -e m")
 
-    ann.write({"../far/a/1.txt": "1\n", "../far/b/2.txt": "2\n", "sets/x/deep/f": "x\n", "sets/y/f": "y\n"})
+    ann.write(
+        {
+            "../far/a/1.txt": "1\n",
+            "../far/b/2.txt": "2\n",
+            "sets/x/deep/f": "x\n",
+            "sets/y/f": "y\n",
+        }
+    )
     for files in ["~/far/*/*.txt", "../far/*/*.txt", '"$PWD"/clips/1?.avi']:
-        ann.ok(f"ls {files} | zg run -k --each-line - -I {{}} --input {{}} -- wc -c {{}}", ann.ok(f"for f in {files}; do wc -c \"$f\"; done"))
-    ann.ok("zg run -k --param s=x,y --input 'sets/{s}' -- sh -c 'find sets -type f'", "sets/x/deep/f\nsets/y/f\n")
+        ann.ok(
+            f"ls {files} | zg run -k --each-line - -I {{}} --input {{}} -- wc -c {{}}",
+            ann.ok(f'for f in {files}; do wc -c "$f"; done'),
+        )
+    ann.ok(
+        "zg run -k --param s=x,y --input 'sets/{s}' -- sh -c 'find sets -type f'",
+        "sets/x/deep/f\nsets/y/f\n",
+    )
     ann.ok("zg run -k --param s=1,2 --input 'clips/{s}.avi:in' -- cat in", "1.avi2.avi")
-    ann.ok("zg run -k --each-file 'clips/[12].avi' -- cat {file} clips/1.avi", "1.avi1.avi2.avi1.avi")
+    ann.ok(
+        "zg run -k --each-file 'clips/[12].avi' -- cat {file} clips/1.avi", "1.avi1.avi2.avi1.avi"
+    )
     ann.fails("zg run --param s=x,z --input 'sets/{s}' -- true", "no file sets/z")
 
 
@@ -76,29 +146,51 @@ def test_mistakes_with_columns_are_named(ann):
     ann.fails("zg run --param x=1 --shell 'echo \"{x}\"'", "inside quotes")
     ann.fails("zg run --param x=1 --param x=2 -- true", "two columns")
     ann.fails("zg run --param x=1,2 --array 0-1 -- true", "rows 1 to 2")
-    ann.ok("zg run --param x=5 --env 'E={x}%' -- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}", "{x} ${x} {y} 5% 5\n")
+    ann.ok(
+        "zg run --param x=5 --env 'E={x}%' -- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}",
+        "{x} ${x} {y} 5% 5\n",
+    )
 
 
 def test_fix_the_script_and_go_on(ann):
-    ann.write({"work.sh": '#!/bin/sh\n[ $(($1 % 100)) = 7 ] && echo "bad $1" >&2 && exit 3\necho "$1 old" | tee o\n', "rows": "".join(f"{number} {'x' * 99}\n" for number in range(1, 301))})
+    ann.write(
+        {
+            "work.sh": '#!/bin/sh\n[ $(($1 % 100)) = 7 ] && echo "bad $1" >&2 && exit 3\necho "$1 old" | tee o\n',
+            "rows": "".join(f"{number} {'x' * 99}\n" for number in range(1, 301)),
+        }
+    )
     command = "--each-line rows --shell 'set -- $ZG_PARAM_line; ./work.sh $1'"
-    ann.fails(f"zg run --name first {command}", "3 of 300 chunks did not finish", "failed with exit code 3")
+    ann.fails(
+        f"zg run --name first {command}",
+        "3 of 300 chunks did not finish",
+        "failed with exit code 3",
+    )
     ann.fails("zg job wait first", "bad 7", "(7 xxx")
 
     ann.ok("sed -i '2d; s/old/new/' work.sh")
     ann.fails("zg job resubmit first.failed --wait", "--resume", "3 failed")
     ann.ok("zg job ls last | wc -l", "297\n")
-    ann.fails(f"sed s/^150/0/ rows | zg run --resume {command.replace('rows', '-')}", "row 150 is '150 x", "now it is '0 x")
+    ann.fails(
+        f"sed s/^150/0/ rows | zg run --resume {command.replace('rows', '-')}",
+        "row 150 is '150 x",
+        "now it is '0 x",
+    )
     ann.fails("zg run --resume --each-line rows -- true", "its command was", "--resume=")
 
-    expected = "".join(f"{number} {'new' if number % 100 == 7 else 'old'}\n" for number in range(1, 301))
+    expected = "".join(
+        f"{number} {'new' if number % 100 == 7 else 'old'}\n" for number in range(1, 301)
+    )
     ann.ok(f"zg run --resume -k --name whole {command}", expected)
-    ann.ok("zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | tail -3 | head -2 | paste -sd,)")
+    ann.ok(
+        "zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | tail -3 | head -2 | paste -sd,)"
+    )
     ann.ok("zg run --input job:whole -- sh -c 'cat whole/*/o'", expected)
 
     rows = list(csv.DictReader(io.StringIO(ann.ok("zg job table whole"))))
     assert [row["last_line"] for row in rows] == expected.splitlines()
-    assert all(row["line"].startswith(f"{row['chunk']} ") and row["state"] == "finished" for row in rows)
+    assert all(
+        row["line"].startswith(f"{row['chunk']} ") and row["state"] == "finished" for row in rows
+    )
     assert "7 xxx" in ann.ok("zg chunk list whole.7")
 
 

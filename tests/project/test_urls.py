@@ -80,13 +80,20 @@ def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
     line = f"zg run --cache --each-file {origin.url}/t.csv --get got --force --shell 'tr , + < {{file}} > {{file.stem}}.sum'"
     for downloads, content in [(1, b"1,2\n"), (1, b"1,2\n"), (2, b"3,4\n")]:
         origin.files["/t.csv"] = content
-        ann.ok(f"{line} && find got -type f -printf '%f ' -exec cat {{}} +", "t.sum " + content.decode().replace(",", "+"))
+        ann.ok(
+            f"{line} && find got -type f -printf '%f ' -exec cat {{}} +",
+            "t.sum " + content.decode().replace(",", "+"),
+        )
         assert origin.downloads["/t.csv"] == downloads, origin.downloads
 
 
 def test_a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann, origin):
     origin.files["/f"] = b"whole content"
-    troubles = [lambda it: it.send_error(503), lambda it: it.answer(b"whole content", 5), lambda it: None]
+    troubles = [
+        lambda it: it.send_error(503),
+        lambda it: it.answer(b"whole content", 5),
+        lambda it: None,
+    ]
     origin.interfere = lambda handler: bool(troubles) and not troubles.pop()(handler)
     ann.ok(f"zg run --input {origin.url}/f -- cat f", "whole content")
 
@@ -116,13 +123,28 @@ def test_a_url_is_never_taken_for_a_local_path(ann):
     before = ann.files()
     ann.ok("zg run --no-input -- touch o")
 
-    for line in ["run --get s3://b/out -- true", "job get last s3://b/out", "run --output s3://b/o -- true", "run --stdout s3://b/o -- true"]:
+    for line in [
+        "run --get s3://b/out -- true",
+        "job get last s3://b/out",
+        "run --output s3://b/o -- true",
+        "run --stdout s3://b/o -- true",
+    ]:
         ann.fails(f"zg {line}", "URL", "--put")
-    for line in ["run --stdin s3://b/k -- cat", "run --each-line s3://b/k -- true", "run --each-row s3://b/k -- true", "file put s3://b/k",
-                 "run --software s3://b -- true", "run --cwd s3://b -- true", "submit --file s3://b/k", "run --param x=k --input 's3://b/{x}' -- true"]:
+    for line in [
+        "run --stdin s3://b/k -- cat",
+        "run --each-line s3://b/k -- true",
+        "run --each-row s3://b/k -- true",
+        "file put s3://b/k",
+        "run --software s3://b -- true",
+        "run --cwd s3://b -- true",
+        "submit --file s3://b/k",
+        "run --param x=k --input 's3://b/{x}' -- true",
+    ]:
         ann.fails(f"zg {line}", "URL")
 
-    ann.fails("zg run --input https://ann:sesame@b/k -- true", "cannot contain a user or a password")
+    ann.fails(
+        "zg run --input https://ann:sesame@b/k -- true", "cannot contain a user or a password"
+    )
     ann.fails("zg run --input gs://b/k -- true", "must begin with s3://")
     ann.fails("zg run --put https://b/k -- true", "must begin with s3://")
     ann.fails("zg run --put out -- true", "must begin with s3://")

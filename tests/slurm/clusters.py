@@ -62,18 +62,23 @@ def real_slurm():
         root.variables["SLURM_CONF"] = settings
         root.profile = "set -e; "
 
-        root.write({
-            "slurm.conf": SLURM.format(root.home),
-            "slurmdbd.conf": ACCOUNTING.format(root.home),
-            "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
-        })
+        root.write(
+            {
+                "slurm.conf": SLURM.format(root.home),
+                "slurmdbd.conf": ACCOUNTING.format(root.home),
+                "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
+            }
+        )
         root.ok("mkdir state spool; chmod 600 slurmdbd.conf; mknod gpu0 c 1 3; mknod gpu1 c 1 5")
         # Slurm and Open MPI need an address besides 127.0.0.1.
         root.ok("ip link add one up type veth peer name two; ip link set two up")
         root.ok("ip address add 10.77.0.1/24 dev one")
 
         root.ok("mungekey --create --keyfile munge.key")
-        root.start("munge", "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed")
+        root.start(
+            "munge",
+            "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed",
+        )
         until("munge listens", (root.home / "munge.socket").exists)
 
         start_accounting(root)
@@ -86,7 +91,11 @@ def real_slurm():
 def start_accounting(root):
     options = "--no-defaults --user=root --datadir=$PWD/database"
     root.ok(f"mariadb-install-db {options}")
-    root.start("database", f"mariadbd {options} --socket=$PWD/db.socket --bind-address=127.0.0.1 --skip-grant-tables", "ready for connections")
+    root.start(
+        "database",
+        f"mariadbd {options} --socket=$PWD/db.socket --bind-address=127.0.0.1 --skip-grant-tables",
+        "ready for connections",
+    )
 
     root.start("slurmdbd", "slurmdbd -D")
     until("slurmdbd answers", lambda: root.run("sacctmgr -i add cluster ziggurat").code == 0)

@@ -32,7 +32,10 @@ HERE = Path(__file__).parent
 MANUAL = " ".join((REPOSITORY / "doc/slurm.md").read_text().split())
 WORDS = (HERE / "words.sh").read_text()
 CASES_AT_ONCE = 6
-CASE = re.compile(r"^=== (\S+)\n(.*?)^--- slurm\n(.*?)(?:^--- (refused|differs): ([^\n]+)\n(.*?))?(?=^=== |\Z)", re.M | re.S)
+CASE = re.compile(
+    r"^=== (\S+)\n(.*?)^--- slurm\n(.*?)(?:^--- (refused|differs): ([^\n]+)\n(.*?))?(?=^=== |\Z)",
+    re.M | re.S,
+)
 
 
 @dataclass
@@ -55,7 +58,11 @@ class Case:
         self.path.write_text(text[: match.start(3)] + answer + text[match.end(3) :])
 
 
-CASES = [Case(path, *match.groups()) for path in sorted(HERE.glob("*.cases")) for match in CASE.finditer(path.read_text())]
+CASES = [
+    Case(path, *match.groups())
+    for path in sorted(HERE.glob("*.cases"))
+    for match in CASE.finditer(path.read_text())
+]
 each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 
 

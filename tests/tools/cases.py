@@ -24,7 +24,9 @@ def client():
     from ziggurat import Client, ZigguratError
 
     tool, copy = Client(), Path("copy.txt")
-    job = tool.submit(["sh", "-c", "cp number copy"], input=[f"{tool.put(str(SUM).encode())}:number"])
+    job = tool.submit(
+        ["sh", "-c", "cp number copy"], input=[f"{tool.put(str(SUM).encode())}:number"]
+    )
     assert job.wait()["exit"] == 0
     tool.download(job.chunk(0)["outputs"][0]["file"], copy)
     try:
@@ -93,14 +95,25 @@ def parsl():
     from parsl.providers import SlurmProvider
 
     provider = SlurmProvider(launcher=SrunLauncher(), walltime="00:10:00")
-    executor = HighThroughputExecutor(address="127.0.0.1", max_workers_per_node=1, provider=provider)
+    executor = HighThroughputExecutor(
+        address="127.0.0.1", max_workers_per_node=1, provider=provider
+    )
     with tool.load(Config(executors=[executor], strategy=None)):
-        return sum(future.result() for future in [tool.python_app(square)(number) for number in range(10)])
+        return sum(
+            future.result() for future in [tool.python_app(square)(number) for number in range(10)]
+        )
 
 
 def snakemake_slurm():
     shutil.copy(HERE / "Snakefile", "Snakefile")
-    options = ["--executor", "slurm", "--jobs", "4", "--slurm-init-seconds-before-status-checks", "5"]
+    options = [
+        "--executor",
+        "slurm",
+        "--jobs",
+        "4",
+        "--slurm-init-seconds-before-status-checks",
+        "5",
+    ]
     subprocess.run(["snakemake", *options], check=True)
     assert Path("sum.txt").read_text() == "0\n1\n2\n3\n"
     return SUM
@@ -108,7 +121,18 @@ def snakemake_slurm():
 
 def snakemake_tests():
     """The test class that Snakemake has for executor plugins."""
-    subprocess.run(["pytest", "-q", "-p", "no:cacheprovider", "--basetemp", "pytest", HERE / "snakemake_tests.py"], check=True)
+    subprocess.run(
+        [
+            "pytest",
+            "-q",
+            "-p",
+            "no:cacheprovider",
+            "--basetemp",
+            "pytest",
+            HERE / "snakemake_tests.py",
+        ],
+        check=True,
+    )
     return SUM
 
 
@@ -123,9 +147,17 @@ def snakemake_plugin():
     said = subprocess.run([*command, "--keep-going"], capture_output=True, text=True)
     print(said.stderr)
     assert said.returncode == 1 and "failed. See: zg job logs" in said.stderr
-    assert Path("logs/broken.log").read_text() == "why it broke\n" and not Path("broken.txt").exists()
-    assert [job["chunks"]["total"] for job in Client().jobs(all=True) if job["name"] == "square"] == [4]
-    assert os.access("made/tool.sh", os.X_OK) and Path("made/empty").is_dir() and not Path("large.bin").exists()
+    assert (
+        Path("logs/broken.log").read_text() == "why it broke\n" and not Path("broken.txt").exists()
+    )
+    assert [
+        job["chunks"]["total"] for job in Client().jobs(all=True) if job["name"] == "square"
+    ] == [4]
+    assert (
+        os.access("made/tool.sh", os.X_OK)
+        and Path("made/empty").is_dir()
+        and not Path("large.bin").exists()
+    )
 
     again = subprocess.run([*command, "sum.txt"], capture_output=True, text=True, check=True)
     assert "Nothing to be done" in again.stderr, again.stderr

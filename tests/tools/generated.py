@@ -19,7 +19,9 @@ COMMAND = ["sh", "-c", "sed -n $((ZG_CHUNK + 2))p squares; cp squares copy"]
 def generate(command):
     """Returns the address of the gateway and the token."""
     url, token = os.environ["ZG_URL"], os.environ["ZG_TOKEN"]
-    request = urllib.request.Request(f"{url}/openapi.json", headers={"Authorization": f"Bearer {token}"})
+    request = urllib.request.Request(
+        f"{url}/openapi.json", headers={"Authorization": f"Bearer {token}"}
+    )
     Path("openapi.json").write_bytes(urllib.request.urlopen(request).read())
     subprocess.run(command, check=True)
     return url, token
@@ -32,7 +34,15 @@ def ended(read_job):
 
 
 def openapi_python_client():
-    command = ["openapi-python-client", "generate", "--path", "openapi.json", "--output-path", "first", "--fail-on-warning"]
+    command = [
+        "openapi-python-client",
+        "generate",
+        "--path",
+        "openapi.json",
+        "--output-path",
+        "first",
+        "--fail-on-warning",
+    ]
     url, token = generate(command)
     sys.path.insert(0, "first")
     from ziggurat_client import AuthenticatedClient, api, models
@@ -52,9 +62,17 @@ def openapi_python_client():
     assert get_job.sync("999999", client=client).error.code == "unknown_job"
 
     # Every read without a required parameter has a typed result.
-    modules = [importlib.import_module(it.name) for it in pkgutil.walk_packages(api.__path__, f"{api.__name__}.") if not it.ispkg]
+    modules = [
+        importlib.import_module(it.name)
+        for it in pkgutil.walk_packages(api.__path__, f"{api.__name__}.")
+        if not it.ispkg
+    ]
     for module in modules:
-        required = [it.name for it in inspect.signature(module.sync).parameters.values() if it.default is it.empty]
+        required = [
+            it.name
+            for it in inspect.signature(module.sync).parameters.values()
+            if it.default is it.empty
+        ]
         if module.__name__.split(".")[-1].startswith(("get_", "list_")) and required == ["client"]:
             result = module.sync(client=client)
             assert result is not None and not isinstance(result, models.Problem), (module, result)
@@ -62,15 +80,34 @@ def openapi_python_client():
 
 
 def openapi_generator():
-    options = ["--generator-name", "python", "--global-property", "apiDocs=false,apiTests=false,modelDocs=false,modelTests=false"]
-    url, token = generate(["openapi-generator-cli", "generate", "--input-spec", "openapi.json", "--output", "second", *options])
+    options = [
+        "--generator-name",
+        "python",
+        "--global-property",
+        "apiDocs=false,apiTests=false,modelDocs=false,modelTests=false",
+    ]
+    url, token = generate(
+        [
+            "openapi-generator-cli",
+            "generate",
+            "--input-spec",
+            "openapi.json",
+            "--output",
+            "second",
+            *options,
+        ]
+    )
     sys.path.insert(0, "second")
     import openapi_client as generated
 
     client = generated.ApiClient(generated.Configuration(host=url, access_token=token))
     files, jobs = generated.FilesApi(client), generated.JobsApi(client)
     file = files.upload_file(body=CONTENT)
-    number = str(jobs.submit_job(generated.JobRequest(command=COMMAND, array="0-9", input=[f"{file.id}:squares"])).number)
+    number = str(
+        jobs.submit_job(
+            generated.JobRequest(command=COMMAND, array="0-9", input=[f"{file.id}:squares"])
+        ).number
+    )
     job = ended(lambda: jobs.get_job(number))
     assert job.state == "finished" and job.spec.command == COMMAND, job
 
@@ -82,9 +119,18 @@ def openapi_generator():
         assert error.status == 404 and "unknown_job" in error.body, error
 
     # Every read without a required parameter passes the validation of its result.
-    for group in [files, jobs, generated.ClusterApi(client), generated.TasksApi(client), generated.LedgerApi(client), generated.MesosApi(client)]:
+    for group in [
+        files,
+        jobs,
+        generated.ClusterApi(client),
+        generated.TasksApi(client),
+        generated.LedgerApi(client),
+        generated.MesosApi(client),
+    ]:
         for name, method in inspect.getmembers(group, inspect.ismethod):
             is_plain = name.startswith(("get_", "list_")) and "_with" not in name
-            if is_plain and all(it.default is not it.empty for it in inspect.signature(method).parameters.values()):
+            if is_plain and all(
+                it.default is not it.empty for it in inspect.signature(method).parameters.values()
+            ):
                 assert method() is not None, name
     return sum(int(jobs.get_chunk_log(number, chunk.chunk)) for chunk in chunks)

@@ -83,7 +83,9 @@ ACTIONS = {
 def message_of(cluster, account, nonce, action, arguments):
     kind, types = ACTIONS[action]
     body = b"".join(encode(argument) for encode, argument in zip(types, arguments, strict=True))
-    return b"ZGC1" + identity(cluster) + name(account) + u64(nonce) + u16(kind) + u32(len(body)) + body
+    return (
+        b"ZGC1" + identity(cluster) + name(account) + u64(nonce) + u16(kind) + u32(len(body)) + body
+    )
 
 
 def signature_of(message, secret):

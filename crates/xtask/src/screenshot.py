@@ -10,7 +10,13 @@ from selenium.webdriver.chrome.service import Service
 address, file, profile = sys.argv[1:]
 options = ChromeOptions()
 options.binary_location = "/usr/bin/chromium"
-flags = ["headless=new", "disable-background-networking", "disable-component-update", "disable-sync", "no-first-run"]
+flags = [
+    "headless=new",
+    "disable-background-networking",
+    "disable-component-update",
+    "disable-sync",
+    "no-first-run",
+]
 # Chromium does not start as root with its sandbox.
 flags += ["no-sandbox"] if os.geteuid() == 0 else []
 for flag in [*flags, "hide-scrollbars", "window-size=1280,1290", f"user-data-dir={profile}"]:

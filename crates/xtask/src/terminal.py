@@ -21,11 +21,20 @@ MARGIN, LINE_HEIGHT, CHARACTER_WIDTH = 16, 20, 8.5
 programs, cluster, picture = sys.argv[1:]
 lines = []
 with tempfile.TemporaryDirectory(dir="/tmp") as home:
-    folder = shutil.copytree("examples/first-project", f"{home}/project", ignore=shutil.ignore_patterns("__pycache__"))
+    folder = shutil.copytree(
+        "examples/first-project", f"{home}/project", ignore=shutil.ignore_patterns("__pycache__")
+    )
     variables = {"PATH": f"{programs}:/usr/bin:/bin", "HOME": home, "ZG_CLUSTER": cluster}
     for command in COMMANDS:
-        printed = subprocess.run(["sh", "-c", command], cwd=folder, env=variables, check=True, text=True,
-                                 stdout=subprocess.PIPE, stderr=subprocess.STDOUT).stdout
+        printed = subprocess.run(
+            ["sh", "-c", command],
+            cwd=folder,
+            env=variables,
+            check=True,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        ).stdout
         # On a terminal, ls prints columns.
         printed = ["  ".join(printed.split())] if command.startswith("ls") else printed.splitlines()
         lines.append((f"$ {command}", "#ffffff"))
@@ -35,7 +44,9 @@ width = round(2 * MARGIN + CHARACTER_WIDTH * max(len(text) for text, _ in lines)
 height = 2 * MARGIN + LINE_HEIGHT * len(lines)
 rows = "".join(
     f'<text x="{MARGIN}" y="{MARGIN + 15 + LINE_HEIGHT * number}" fill="{color}" xml:space="preserve">{html.escape(text)}</text>\n'
-    for number, (text, color) in enumerate(lines))
+    for number, (text, color) in enumerate(lines)
+)
 Path(picture).write_text(
     f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" font-family="monospace" font-size="14">\n'
-    f'<rect width="{width}" height="{height}" rx="8" fill="#0d1117"/>\n{rows}</svg>\n')
+    f'<rect width="{width}" height="{height}" rx="8" fill="#0d1117"/>\n{rows}</svg>\n'
+)

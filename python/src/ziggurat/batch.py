@@ -59,18 +59,28 @@ class Batcher:
 
     def wave(self, waiting: deque[Call], outstanding: list[Batch], slots: int) -> list[Batch]:
         """Takes the next batches from `waiting`, and marks their calls as running. `slots` is the size of the cluster."""
-        room = min(slots, self._max_workers - len(outstanding)) if len(outstanding) <= (_WAVES_MAX - 1) * slots else 0
+        room = (
+            min(slots, self._max_workers - len(outstanding))
+            if len(outstanding) <= (_WAVES_MAX - 1) * slots
+            else 0
+        )
         slots = min(slots, self._max_workers)
         target = min(max(_SECONDS, 10 * self._start_seconds, slots / _RATE_MAX), _SECONDS_MAX)
-        probes = sum(batch.is_probe and batch.calls[0].kind not in self._seconds for batch in outstanding)
+        probes = sum(
+            batch.is_probe and batch.calls[0].kind not in self._seconds for batch in outstanding
+        )
         count, batches, blobs = len(waiting), [], set()
         while waiting and len(batches) < room and len(blobs) < _BLOBS_MAX:
             seconds = self._seconds.get(waiting[0].kind)
             if seconds is None and probes >= _PROBES_MAX and not waiting[0].future.cancelled():
                 break
             # Each slot gets a share, so that none is idle at the end.
-            few = min(math.ceil(count / min(room, _PROBES_MAX)), int(_SECONDS_MIN / (seconds or _SECONDS)))
-            batch = self._batch(waiting, min(max(math.ceil(count / slots), few), self._calls_max), target, blobs)
+            few = min(
+                math.ceil(count / min(room, _PROBES_MAX)), int(_SECONDS_MIN / (seconds or _SECONDS))
+            )
+            batch = self._batch(
+                waiting, min(max(math.ceil(count / slots), few), self._calls_max), target, blobs
+            )
             if batch.calls:
                 probes += batch.is_probe
                 batches.append(batch)

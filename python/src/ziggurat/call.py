@@ -148,7 +148,11 @@ class _Pickler(cloudpickle.CloudPickler):
             return _LOCKS[kind], ()
         # Writes would not reach the file, so they must fail.
         if kind.__name__ == "memmap" and kind.__module__.startswith("numpy"):
-            array = sys.modules["numpy"].array(value, copy=not value.flags.contiguous, order="A", subok=False).view()
+            array = (
+                sys.modules["numpy"]
+                .array(value, copy=not value.flags.contiguous, order="A", subok=False)
+                .view()
+            )
             array.flags.writeable = False
             return array.__reduce_ex__(5)
         return super().reducer_override(value)
@@ -188,7 +192,10 @@ def kind_of(function: Callable) -> Kind:
         function = function.func
     code = getattr(function, "__code__", None)
     name = getattr(function, "__name__", None)
-    return Kind(name if isinstance(name, str) else type(function).__name__, code and (code.co_filename, code.co_firstlineno))
+    return Kind(
+        name if isinstance(name, str) else type(function).__name__,
+        code and (code.co_filename, code.co_firstlineno),
+    )
 
 
 @dataclass(eq=False)

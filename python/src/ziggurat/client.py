@@ -58,7 +58,9 @@ class Client:
         self._is_same_cluster = None if url else True
         if not url or not token:
             if not path:
-                raise ValueError("cannot find a cluster: put zg in PATH, or set ZG_URL and ZG_TOKEN")
+                raise ValueError(
+                    "cannot find a cluster: put zg in PATH, or set ZG_URL and ZG_TOKEN"
+                )
             found = program.Zg(path).run("token", "show")
             self._token = token = token or found["token"]
             url = url or self._choose(found["urls"])
@@ -79,7 +81,9 @@ class Client:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(f"'{url}' is not an address such as http://127.0.0.1:7700")
-        self._kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+        self._kind = (
+            http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+        )
         self._host, self._prefix = parts.netloc, parts.path.rstrip("/")
         # Equal for the clients that can read the same files.
         self.identity = url, self._token
@@ -128,7 +132,9 @@ class Client:
             time.sleep(min(0.05 * 2**attempt, 2))
         raise AssertionError("the loop returns or raises")
 
-    def _send(self, method: str, path: str, body: Any, headers: dict[str, str], to: Optional[BinaryIO]) -> Any:
+    def _send(
+        self, method: str, path: str, body: Any, headers: dict[str, str], to: Optional[BinaryIO]
+    ) -> Any:
         connection = getattr(self._connections, "open", None)
         if connection is None:
             connection = self._kind(self._host, timeout=self._timeout, blocksize=_BLOCK_SIZE)
@@ -150,7 +156,11 @@ class Client:
         self._connections.open = connection
         if response.status >= 300:
             raise _error(response.status, content)
-        return json.loads(content) if response.getheader("Content-Type", "").startswith("application/json") else content
+        return (
+            json.loads(content)
+            if response.getheader("Content-Type", "").startswith("application/json")
+            else content
+        )
 
     def _receive(self, response: http.client.HTTPResponse, to: BinaryIO) -> None:
         to.seek(0)
@@ -206,7 +216,9 @@ class Client:
         """Replaces the local file of an input by its address."""
         path, _, to = (word, "", "") if os.path.exists(word) else word.rpartition(":")
         if os.path.isdir(path):
-            raise ValueError(f"the input '{path}' is a directory, which only zg can send: put zg in PATH")
+            raise ValueError(
+                f"the input '{path}' is a directory, which only zg can send: put zg in PATH"
+            )
         is_inside = not os.path.isabs(path) and ".." not in Path(path).parts
         name = to or (os.path.normpath(path) if is_inside else os.path.basename(path))
         return f"{self.put(path, name='')}:{name}" if os.path.isfile(path) else word
@@ -223,10 +235,14 @@ class Client:
             by_cpus = int(node["cpus"] / cpus)
             if gpus == 0:
                 return by_cpus
-            return min(by_cpus, node["gpus"] * int(1 / gpus) if gpus < 1 else int(node["gpus"] / gpus))
+            return min(
+                by_cpus, node["gpus"] * int(1 / gpus) if gpus < 1 else int(node["gpus"] / gpus)
+            )
 
         query: dict[str, Any] = {"limit": 1000}
-        workers = [node for node in self.request("GET", "/nodes", query=query) if node["role"] == "worker"]
+        workers = [
+            node for node in self.request("GET", "/nodes", query=query) if node["role"] == "worker"
+        ]
         return max(1, sum(slots(node) for node in workers if node["state"] == "up"))
 
     def job(self, job: Union[int, str]) -> Job:
@@ -236,7 +252,9 @@ class Client:
 
     def jobs(self, all: bool = False) -> list[dict[str, Any]]:
         """Lists the newest jobs; with `all`, also those that have ended."""
-        return self.request("GET", "/jobs", query={"last": "1", "limit": 1000} if all else {"limit": 1000})
+        return self.request(
+            "GET", "/jobs", query={"last": "1", "limit": 1000} if all else {"limit": 1000}
+        )
 
     def put(self, content: Union[str, Path, bytes], name: Optional[str] = None) -> str:
         """Stores a local file, or bytes, and returns its address.
@@ -315,7 +333,12 @@ class Job:
 
     def download(self, to: BinaryIO, chunk: Optional[int] = None) -> None:
         """Writes the output files of the job, or of one chunk, to `to` as a tar archive."""
-        self.client.request("GET", f"/jobs/{self.id}/results", query=None if chunk is None else {"chunk": chunk}, to=to)
+        self.client.request(
+            "GET",
+            f"/jobs/{self.id}/results",
+            query=None if chunk is None else {"chunk": chunk},
+            to=to,
+        )
 
     def results(self, directory: Union[str, Path]) -> None:
         """Copies the job's output files to a directory."""
@@ -324,7 +347,9 @@ class Job:
             self.download(archive)
             archive.seek(0)
             with tarfile.open(fileobj=archive) as files:
-                files.extractall(directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+                files.extractall(
+                    directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {})
+                )
 
 
 def _error(status: int, content: bytes) -> ZigguratError:
@@ -332,4 +357,6 @@ def _error(status: int, content: bytes) -> ZigguratError:
         error = json.loads(content)["error"]
         return ZigguratError(status, error["code"], error["message"], error.get("hint", ""))
     except (ValueError, KeyError, TypeError):
-        return ZigguratError(status, "response_invalid", f"the gateway responded with status {status}")
+        return ZigguratError(
+            status, "response_invalid", f"the gateway responded with status {status}"
+        )

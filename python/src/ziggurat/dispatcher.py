@@ -77,7 +77,9 @@ class _Outcome:
 
 
 class Dispatcher:
-    def __init__(self, project: Project, batcher: Batcher, settings: wave.ProcessSettings, retries: int) -> None:
+    def __init__(
+        self, project: Project, batcher: Batcher, settings: wave.ProcessSettings, retries: int
+    ) -> None:
         self.project, self.client, self.batcher = project, project.client, batcher
         self.settings, self.retries = settings, retries
         self.pid = os.getpid()
@@ -142,7 +144,9 @@ class Dispatcher:
             for future in filter(None, futures):
                 if (error is not None or not future.cancel()) and future._begin():
                     with contextlib.suppress(concurrent.futures.InvalidStateError):
-                        future.set_exception(concurrent.futures.CancelledError() if error is None else self._broken())
+                        future.set_exception(
+                            concurrent.futures.CancelledError() if error is None else self._broken()
+                        )
 
     def cancel_jobs(self) -> None:
         """Cancels the outstanding jobs, and prevents further ones. A signal handler may call this."""
@@ -160,7 +164,9 @@ class Dispatcher:
                 numbers = ",".join(str(job.number) for job in jobs[position:])
                 log.warning("ziggurat: cannot cancel: %s. Try: zg job cancel %s", error, numbers)
                 break
-        self._waves = [running for running in self._waves if all(running.job is not job for job in jobs)]
+        self._waves = [
+            running for running in self._waves if all(running.job is not job for job in jobs)
+        ]
 
     def _wake(self) -> None:
         with self._changed:
@@ -191,7 +197,9 @@ class Dispatcher:
                 pause = min(max((time.monotonic() - self._news_at) / 20, _PAUSE_MIN), _PAUSE_MAX)
                 self._changed.wait(pause if self._waves else None)
             self._has_new = False
-            return not self._is_stopped and bool(self._waves or self._waiting or not self._is_closed)
+            return not self._is_stopped and bool(
+                self._waves or self._waiting or not self._is_closed
+            )
 
     def _persist(self, action: Callable[[], T]) -> T:
         """Repeats an action for as long as the cluster cannot be reached."""
@@ -213,7 +221,10 @@ class Dispatcher:
         if not self._waiting:
             return False
         if time.monotonic() - self._counted_at > _COUNT_SECONDS:
-            cpus, gpus = float(self.project.flags.get("cpus", 1)), float(self.project.flags.get("gpus", 0))
+            cpus, gpus = (
+                float(self.project.flags.get("cpus", 1)),
+                float(self.project.flags.get("gpus", 0)),
+            )
             self._slots = self._persist(lambda: self.client.count_slots(cpus, gpus))
             self._counted_at = time.monotonic()
         with self._changed:
@@ -226,7 +237,11 @@ class Dispatcher:
             may_have_changed, self._may_have_changed = self._may_have_changed, False
         definition = self._persist(lambda: self.project.current(may_have_changed))
         inputs = self._persist(lambda: wave.store(self.client, batches, self.settings))
-        request = {"name": calls[0].kind.name.strip("<>")[:60], **definition, "array": f"1-{len(batches)}"}
+        request = {
+            "name": calls[0].kind.name.strip("<>")[:60],
+            **definition,
+            "array": f"1-{len(batches)}",
+        }
         request["command"] = [self.project.python, *wave.ARGUMENTS]
         request["input"] = [*definition.get("input", []), *inputs]
         request["idempotency_key"] = str(uuid.uuid4())
@@ -236,7 +251,14 @@ class Dispatcher:
                 if self._is_stopped:
                     raise _Stopped
                 job = self.client.submit_definition(request)
-                self._waves.append(_Wave(job, dict(enumerate(batches, 1)), self.project.folder, self.project.defined_at))
+                self._waves.append(
+                    _Wave(
+                        job,
+                        dict(enumerate(batches, 1)),
+                        self.project.folder,
+                        self.project.defined_at,
+                    )
+                )
                 return job
 
         job = self._persist(submit)
@@ -257,7 +279,11 @@ class Dispatcher:
                 del running.batches[number]
                 self._news_at = now
                 self._wake()
-            elif states[number - 1] == _RUNNING and batch.is_probe and now - running.running_at > _SLOW_SECONDS:
+            elif (
+                states[number - 1] == _RUNNING
+                and batch.is_probe
+                and now - running.running_at > _SLOW_SECONDS
+            ):
                 self.batcher.is_slow(batch.calls[0].kind)
         if not running.batches:
             self._waves = [other for other in self._waves if other is not running]
@@ -269,9 +295,19 @@ class Dispatcher:
             raise CallError(f"job {running.job.number} was {row['state']}")
         outputs = {output["name"]: output["file"] for output in row["outputs"]}
         outcome = self._read(outputs.pop(RESULTS, None))
-        if row["cause"] in ("policy", "input_missing") or not outcome.is_ready and row["cause"] in ("exit", None):
-            lines = self._persist(lambda: running.job.log(row["chunk"], "stderr")).strip().splitlines()
-            last = lines[-1] if lines else f"{self.project.python} ended with exit code {row['exit_code']}"
+        if (
+            row["cause"] in ("policy", "input_missing")
+            or not outcome.is_ready
+            and row["cause"] in ("exit", None)
+        ):
+            lines = (
+                self._persist(lambda: running.job.log(row["chunk"], "stderr")).strip().splitlines()
+            )
+            last = (
+                lines[-1]
+                if lines
+                else f"{self.project.python} ended with exit code {row['exit_code']}"
+            )
             raise CallError(f"{last}. See: zg job logs {chunk}")
         not_copied = self._copy_files(running, chunk, list(outputs)) if outputs else None
         for name, content, is_new in outcome.appended:
@@ -284,7 +320,9 @@ class Dispatcher:
         rest = batch.calls[len(outcome.calls) :]
         if rest and not outcome.is_done:
             if outcome.is_ready or len(rest) == 1:
-                why = _CAUSES.get(row["cause"]) or outcome.why or f"ended with signal {row['signal']}"
+                why = (
+                    _CAUSES.get(row["cause"]) or outcome.why or f"ended with signal {row['signal']}"
+                )
                 error = CallError(f"the process of this call {why}. See: zg job logs {chunk}")
                 again += self._end(rest.pop(0), next(logs), None, error)
             else:
@@ -296,7 +334,9 @@ class Dispatcher:
 
     def _read(self, address: Optional[str]) -> _Outcome:
         outcome = _Outcome()
-        for kind, *values in wave.records(self._persist(lambda: self.client.get(address)) if address else b""):
+        for kind, *values in wave.records(
+            self._persist(lambda: self.client.get(address)) if address else b""
+        ):
             if kind == "call":
                 outcome.calls.append(tuple(values))
             elif kind == "logs":
@@ -316,12 +356,21 @@ class Dispatcher:
         for call, (_, _, seconds) in zip(batch.calls, outcome.calls):
             durations[call.kind].append(seconds)
         for kind, seconds in durations.items():
-            self.batcher.measured(kind, seconds, was_late=outcome.is_done and len(outcome.calls) < len(batch.calls))
+            self.batcher.measured(
+                kind, seconds, was_late=outcome.is_done and len(outcome.calls) < len(batch.calls)
+            )
         if outcome.is_done:
-            begin, end = (datetime.fromisoformat(row[name].rstrip("Z")) for name in ("started_at", "finished_at"))
-            self.batcher.started_in(max(0, (end - begin).total_seconds() - sum(map(sum, durations.values()))))
+            begin, end = (
+                datetime.fromisoformat(row[name].rstrip("Z"))
+                for name in ("started_at", "finished_at")
+            )
+            self.batcher.started_in(
+                max(0, (end - begin).total_seconds() - sum(map(sum, durations.values())))
+            )
 
-    def _end(self, call: Call, printed: tuple[bytes, bytes], value: Any, error: Optional[BaseException]) -> list[Call]:
+    def _end(
+        self, call: Call, printed: tuple[bytes, bytes], value: Any, error: Optional[BaseException]
+    ) -> list[Call]:
         """Completes the future of a call. Returns the call instead if it is to be retried."""
         texts = [content.decode(errors="replace") for content in printed]
         call.future.log += "".join(texts)
@@ -348,18 +397,28 @@ class Dispatcher:
         """Copies the files that calls have written into the folder, where a local pool would have left them."""
         zg = self.client.zg()
         if zg is None:
-            self._warn(f"calls have written files, which stay on the cluster. See: zg job ls {chunk}", once="files")
+            self._warn(
+                f"calls have written files, which stay on the cluster. See: zg job ls {chunk}",
+                once="files",
+            )
             return None
         for name in names:
             # The chunk has not seen that version, so it cannot have added to it.
-            if self._copied_at.get(name, -math.inf) > running.defined_at and os.path.isfile(os.path.join(running.folder, name)):
-                self._warn(f"calls in several processes have written {name}; only the last version is kept", once=name)
+            if self._copied_at.get(name, -math.inf) > running.defined_at and os.path.isfile(
+                os.path.join(running.folder, name)
+            ):
+                self._warn(
+                    f"calls in several processes have written {name}; only the last version is kept",
+                    once=name,
+                )
             self._copied_at[name] = time.monotonic()
         try:
             self._persist(lambda: zg.run("job", "get", chunk, ".", folder=running.folder))
         except ZigguratError as error:
             hint = f"Delete the local files, send them with input=, or replace them: zg job get {chunk} . --force"
-            return CallError(f"cannot copy the files that the process of this call has written: {error}. {hint}")
+            return CallError(
+                f"cannot copy the files that the process of this call has written: {error}. {hint}"
+            )
         finally:
             with contextlib.suppress(OSError):
                 os.remove(os.path.join(running.folder, RESULTS))
@@ -368,7 +427,10 @@ class Dispatcher:
     def _append(self, running: _Wave, name: str, content: bytes, is_new: bool) -> None:
         path = os.path.join(running.folder, name)
         if is_new and content and not name.endswith(".log") and os.path.exists(path):
-            self._warn(f"calls have appended to {name} without seeing its content, so a header may be repeated", once=name)
+            self._warn(
+                f"calls have appended to {name} without seeing its content, so a header may be repeated",
+                once=name,
+            )
         os.makedirs(os.path.dirname(path), exist_ok=True)
         with open(path, "ab") as file:
             file.write(content)
@@ -382,7 +444,9 @@ class Dispatcher:
 def _row(job: Job, number: int) -> dict[str, Any]:
     row = job.chunk(number)
     if row["outputs"] is None:
-        raise ZigguratError(503, "no_storage", f"the gateway cannot read the results of job {job.number}")
+        raise ZigguratError(
+            503, "no_storage", f"the gateway cannot read the results of job {job.number}"
+        )
     return row
 
 

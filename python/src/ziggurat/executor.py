@@ -64,7 +64,10 @@ class Executor(concurrent.futures.Executor):
         python: Optional[str] = None,
         **flags: Any,
     ) -> None:
-        for name, value in [("max_workers", max_workers), ("max_tasks_per_child", max_tasks_per_child)]:
+        for name, value in [
+            ("max_workers", max_workers),
+            ("max_tasks_per_child", max_tasks_per_child),
+        ]:
             if value is not None and value <= 0:
                 raise ValueError(f"{name} must be greater than 0")
         if not isinstance(retries, int) or retries < 0:
@@ -76,16 +79,26 @@ class Executor(concurrent.futures.Executor):
         self.client = client or Client()
         self._max_workers = max_workers
         self._imports_script = script.is_importable()
-        start = None if initializer is None else pickled((initializer, tuple(initargs)), self._imports_script)
+        start = (
+            None
+            if initializer is None
+            else pickled((initializer, tuple(initargs)), self._imports_script)
+        )
         settings = ProcessSettings(self._imports_script, start, _seconds(time_limit))
-        project, batcher = Project(self.client, python, flags), Batcher(max_workers, max_tasks_per_child)
+        project, batcher = (
+            Project(self.client, python, flags),
+            Batcher(max_workers, max_tasks_per_child),
+        )
         self._dispatcher = Dispatcher(project, batcher, settings, retries)
         # The last function, so that the calls of a loop share one copy.
         self._function: Optional[Pickled] = None
         _dispatchers.add(self._dispatcher)
         weakref.finalize(self, self._dispatcher.close).atexit = False
         for number in (signal.SIGTERM, signal.SIGHUP):
-            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) == signal.SIG_DFL:
+            if (
+                threading.current_thread() is threading.main_thread()
+                and signal.getsignal(number) == signal.SIG_DFL
+            ):
                 signal.signal(number, _on_terminate)
 
     def submit(self, fn: Callable, /, *args: Any, **kwargs: Any) -> CallFuture:
@@ -93,7 +106,12 @@ class Executor(concurrent.futures.Executor):
         return self._submit(fn, kind_of(fn), [(args, kwargs)])[0]
 
     def map(  # type: ignore[override]
-        self, fn: Callable, *iterables: Iterable, timeout: Optional[float] = None, chunksize: int = 1, progress: bool = False
+        self,
+        fn: Callable,
+        *iterables: Iterable,
+        timeout: Optional[float] = None,
+        chunksize: int = 1,
+        progress: bool = False,
     ) -> Iterator[Any]:
         """Calls a function for each item, and returns the results in order.
 
@@ -107,17 +125,25 @@ class Executor(concurrent.futures.Executor):
             progress_bar.show(futures)
         return _results(futures, end)
 
-    def _submit(self, fn: Callable, kind: Kind, arguments: Iterable[tuple[tuple, dict]]) -> list[CallFuture]:
+    def _submit(
+        self, fn: Callable, kind: Kind, arguments: Iterable[tuple[tuple, dict]]
+    ) -> list[CallFuture]:
         if self._dispatcher.pid != os.getpid():
-            raise RuntimeError("this executor belongs to another process; create one in this process")
+            raise RuntimeError(
+                "this executor belongs to another process; create one in this process"
+            )
         futures, calls, function = [], [], None
         for packed in arguments:
             futures.append(CallFuture())
             try:
                 if function is None:
                     function = pickled(fn, self._imports_script)
-                    function = self._function = self._function if function == self._function else function
-                calls.append(Call(futures[-1], kind, function, pickled(packed, self._imports_script)))
+                    function = self._function = (
+                        self._function if function == self._function else function
+                    )
+                calls.append(
+                    Call(futures[-1], kind, function, pickled(packed, self._imports_script))
+                )
             except Exception as error:
                 futures[-1]._begin()
                 futures[-1].set_exception(error)
@@ -151,7 +177,9 @@ def _seconds(limit: Union[float, str, datetime.timedelta, None]) -> Optional[flo
         parts = re.findall(part, limit) if re.fullmatch(f"(?:{part})+", limit) else []
         seconds = sum(float(number) * _UNITS[unit] for number, unit in parts)
     if seconds is not None and not seconds > 0:
-        raise ValueError(f"time_limit must be a positive time such as 90, '90s' or '1h30m', not {limit!r}")
+        raise ValueError(
+            f"time_limit must be a positive time such as 90, '90s' or '1h30m', not {limit!r}"
+        )
     return seconds
 
 

@@ -1,9 +1,9 @@
 """Runs `joblib.Parallel` on a cluster. scikit-learn uses joblib, so it works too.
 
-    import joblib, ziggurat.joblib
+import joblib, ziggurat.joblib
 
-    with joblib.parallel_config("ziggurat", n_jobs=100):
-        search.fit(x, y)
+with joblib.parallel_config("ziggurat", n_jobs=100):
+    search.fit(x, y)
 """
 
 from __future__ import annotations
@@ -27,7 +27,12 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
     MIN_IDEAL_BATCH_DURATION = 2.0
     MAX_IDEAL_BATCH_DURATION = 10.0
 
-    def __init__(self, nesting_level: Optional[int] = None, inner_max_num_threads: Optional[int] = None, **options: Any):
+    def __init__(
+        self,
+        nesting_level: Optional[int] = None,
+        inner_max_num_threads: Optional[int] = None,
+        **options: Any,
+    ):
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         self._options, self._executor, self._n_jobs = options, None, None
 
@@ -42,7 +47,10 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
         return max(2, self._client().count_slots(cpus, gpus))
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
-        self.parallel, self._n_jobs = parallel, n_jobs if n_jobs is not None and n_jobs > 0 else None
+        self.parallel, self._n_jobs = (
+            parallel,
+            n_jobs if n_jobs is not None and n_jobs > 0 else None,
+        )
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable, callback: Optional[Callable] = None) -> CallFuture:
@@ -72,7 +80,9 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def _open(self) -> Executor:
         if self._executor is None:
-            self._executor = Executor(**{"max_workers": self._n_jobs, **self._options, "client": self._client()})
+            self._executor = Executor(
+                **{"max_workers": self._n_jobs, **self._options, "client": self._client()}
+            )
         return self._executor
 
     def _client(self) -> Client:

@@ -35,11 +35,16 @@ def _in_notebook(total: int) -> Callable[[int], None]:
 
     def bar(done: int) -> dict[str, str]:
         text = f"{done:,} of {total:,} calls"
-        return {"text/plain": text, "text/html": f'<progress value="{done}" max="{total}"></progress> {text}'}
+        return {
+            "text/plain": text,
+            "text/html": f'<progress value="{done}" max="{total}"></progress> {text}',
+        }
 
     handle = display(bar(0), raw=True, display_id=True)
     return (lambda done: handle.update(bar(done), raw=True)) if handle else _on_stream(total)
 
 
 def _on_stream(total: int) -> Callable[[int], None]:
-    return lambda done: print(f"\r{done:,} of {total:,} calls", end="\n" * (done == total), file=sys.stderr, flush=True)
+    return lambda done: print(
+        f"\r{done:,} of {total:,} calls", end="\n" * (done == total), file=sys.stderr, flush=True
+    )

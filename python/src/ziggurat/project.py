@@ -40,7 +40,10 @@ class Project:
         if is_fresh and not may_have_changed:
             return self._definition
         folder, now = os.getcwd(), time.monotonic()
-        names, inputs = _own_files(folder), [path for path in listed(self.flags.get("input")) if os.path.exists(path)]
+        names, inputs = (
+            _own_files(folder),
+            [path for path in listed(self.flags.get("input")) if os.path.exists(path)],
+        )
         state = _state_of([folder, *search_path(), *inputs], names)
         if not is_fresh or state is None or state != self._state:
             self.folder = folder
@@ -53,7 +56,11 @@ class Project:
 
     def define(self, names: Iterable[str], **more: Any) -> dict[str, Any]:
         """Stores the project with the files that `names` lists, and returns the definition of a job without a command."""
-        request = {**self.flags, **more, "input": [*listed(self.flags.get("input")), *more.get("input", [])]}
+        request = {
+            **self.flags,
+            **more,
+            "input": [*listed(self.flags.get("input")), *more.get("input", [])],
+        }
         own = {**variables(more.get("env")), **variables(self.flags.get("env"))}
         if self.client.zg() is None:
             return self.client.define({**request, "env": own})
@@ -61,8 +68,15 @@ class Project:
         request["env"] = {"PYTHONPATH": os.pathsep.join(search_path()), **own}
         request["command"] = [self.python if self.sends_python else "true", self.folder, *names]
         # zg finds a venv or a conda environment by itself, but not a Python that pyenv or uv has installed.
-        is_plain = sys.prefix == sys.base_prefix and not os.path.isdir(os.path.join(sys.prefix, "conda-meta"))
-        if self.sends_python and is_plain and not _is_below(sys.prefix, _SYSTEM) and "cwd" not in request:
+        is_plain = sys.prefix == sys.base_prefix and not os.path.isdir(
+            os.path.join(sys.prefix, "conda-meta")
+        )
+        if (
+            self.sends_python
+            and is_plain
+            and not _is_below(sys.prefix, _SYSTEM)
+            and "cwd" not in request
+        ):
             request["software"] = [*listed(request.get("software")), sys.prefix]
         unset = () if self.sends_python else ("VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME")
         definition = self.client.define(request, folder=self.folder, unset=unset)
@@ -85,7 +99,10 @@ def variables(value: Any) -> dict[str, Optional[str]]:
     """The option `env` as a dictionary. `None` stands for the value that a variable has here."""
     if isinstance(value, dict):
         return dict(value)
-    return {name: text if sign else None for name, sign, text in (word.partition("=") for word in listed(value))}
+    return {
+        name: text if sign else None
+        for name, sign, text in (word.partition("=") for word in listed(value))
+    }
 
 
 def search_path() -> list[str]:
@@ -97,7 +114,14 @@ def search_path() -> list[str]:
 def _is_installed(path: str) -> bool:
     # A venv may have been made in the folder of the project itself, so only its libraries count.
     prefixes = {sys.prefix, sys.base_prefix, sys.exec_prefix}
-    return _is_below(path, [os.path.join(prefix, name) for prefix in prefixes for name in ("lib", "lib64", "local/lib")])
+    return _is_below(
+        path,
+        [
+            os.path.join(prefix, name)
+            for prefix in prefixes
+            for name in ("lib", "lib64", "local/lib")
+        ],
+    )
 
 
 def _is_below(path: str, directories: Iterable[str]) -> bool:
@@ -107,10 +131,12 @@ def _is_below(path: str, directories: Iterable[str]) -> bool:
 def _own_files(folder: str) -> list[str]:
     """The script, its arguments, and the modules of the folder that it has imported."""
     # Some modules import others when they are asked for an attribute.
-    files = (getattr(module, "__dict__", {}).get("__file__") for module in list(sys.modules.values()))
+    files = (
+        getattr(module, "__dict__", {}).get("__file__") for module in list(sys.modules.values())
+    )
     start = folder.rstrip("/") + "/"
     inside = {file for file in files if isinstance(file, str) and file.startswith(start)}
-    names = sorted(f"./{file[len(start):]}" for file in inside if not _is_installed(file))
+    names = sorted(f"./{file[len(start) :]}" for file in inside if not _is_installed(file))
     script = getattr(sys.modules["__main__"], "__file__", "")
     is_own = os.path.isfile(script) and not _is_installed(os.path.abspath(script))
     return [".", *names, *(sys.argv[1:] if is_own else [])]
@@ -118,7 +144,9 @@ def _own_files(folder: str) -> list[str]:
 
 def _state_of(paths: list[str], names: list[str]) -> Optional[tuple]:
     """A value that changes if a file below these paths does, or a package is installed. `None` if there are too many."""
-    found = {path: _stamp(path) for path in sys.path if isinstance(path, str) and _is_installed(path)}
+    found = {
+        path: _stamp(path) for path in sys.path if isinstance(path, str) and _is_installed(path)
+    }
     unseen = list(paths)
     while unseen:
         path = unseen.pop()

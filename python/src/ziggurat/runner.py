@@ -93,7 +93,11 @@ class Appends:
         sys.addaudithook(self.on_event)
 
     def on_event(self, event, arguments):
-        if event == "open" and not isinstance(arguments[0], int) and arguments[2] & (os.O_WRONLY | os.O_RDWR):
+        if (
+            event == "open"
+            and not isinstance(arguments[0], int)
+            and arguments[2] & (os.O_WRONLY | os.O_RDWR)
+        ):
             path = os.path.realpath(os.fsdecode(arguments[0]))
             if not arguments[2] & os.O_APPEND or arguments[2] & (os.O_TRUNC | os.O_RDWR):
                 self.rewritten.add(path)
@@ -141,7 +145,11 @@ class Child:
             before = dict(vars(self.main))
             initializer, arguments = self.load(self.setup["initializer"])
             initializer(*arguments)
-            self.kept = {name for name, value in vars(self.main).items() if before.get(name, before) is not value}
+            self.kept = {
+                name
+                for name, value in vars(self.main).items()
+                if before.get(name, before) is not value
+            }
         self.write("ready")
         count, spent = 0, 0.0
         while count < len(calls) and spent <= budget:
@@ -166,7 +174,11 @@ class Child:
         folder = self.setup["folder"].rstrip("/") + "/"
 
         def moved(path):
-            return os.path.join(os.getcwd(), path[len(folder) :]).rstrip("/") if (path + "/").startswith(folder) else path
+            return (
+                os.path.join(os.getcwd(), path[len(folder) :]).rstrip("/")
+                if (path + "/").startswith(folder)
+                else path
+            )
 
         first = [moved(path) for path, is_first in self.setup["path"] if is_first]
         last = [moved(path) for path, is_first in self.setup["path"] if not is_first]
@@ -184,7 +196,10 @@ class Child:
             with open(self.main.__file__, "rb") as file:
                 exec(compile(file.read(), self.main.__file__, "exec"), vars(self.main))
         except (Exception, SystemExit) as error:
-            self.write("warning", f"the workers run without a part of what the script sets up, which fails there: {error!r}")
+            self.write(
+                "warning",
+                f"the workers run without a part of what the script sets up, which fails there: {error!r}",
+            )
         self.main.__name__ = "__main__"
         for name, number in self.setup["classes"].items():
             if getattr(getattr(self.main, name, None), "__module__", None) == "__mp_main__":
@@ -201,7 +216,11 @@ class Child:
 
     def load(self, pickled):
         parts, buffers = pickled
-        kept = {name: value for name, value in vars(self.main).items() if name in self.kept} if self.kept else {}
+        kept = (
+            {name: value for name, value in vars(self.main).items() if name in self.kept}
+            if self.kept
+            else {}
+        )
         content = b"".join(_mapped(part) if isinstance(part, str) else part for part in parts)
         value = pickle.loads(content, buffers=map(_mapped, buffers))
         # A function brings the global variables that it uses, but the initializer has set them for this process.
@@ -211,7 +230,11 @@ class Child:
     def publish(self, value):
         """Gives a function or class of the script its name, so that `multiprocessing` can pickle it."""
         named = value if isinstance(value, (type, type(_read))) else type(value)
-        if named.__module__ == "__main__" and named.__qualname__.isidentifier() and named.__qualname__ not in self.kept:
+        if (
+            named.__module__ == "__main__"
+            and named.__qualname__.isidentifier()
+            and named.__qualname__ not in self.kept
+        ):
             setattr(self.main, named.__qualname__, named)
 
     def call(self, function_place, arguments, is_first):
@@ -220,7 +243,10 @@ class Child:
         try:
             if function_place != self.function_place:
                 self.function_place = None
-                self.function, self.function_place = self.load(_read(*function_place)), function_place
+                self.function, self.function_place = (
+                    self.load(_read(*function_place)),
+                    function_place,
+                )
             positional, named = self.load(arguments)
             for value in (self.function, *positional, *named.values()):
                 self.publish(value)
@@ -242,7 +268,11 @@ class Child:
     def leave_if_forked(self, error):
         """Ends a process that a call has forked, which must not go on with the batch."""
         if os.getpid() != self.pid:
-            os._exit(error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else int(bool(error)))
+            os._exit(
+                error.code
+                if isinstance(error, SystemExit) and isinstance(error.code, int)
+                else int(bool(error))
+            )
 
     def dumps(self, value):
         if value is None or type(value) in (bool, int, float, str, bytes):
@@ -256,7 +286,11 @@ class Child:
         class Pickler(cloudpickle.CloudPickler):
             def reducer_override(self, value):
                 # By value, it would replace the methods of the client's class with copies.
-                if isinstance(value, type) and value.__module__ in ("__main__", "__mp_main__") and value.__qualname__ in classes:
+                if (
+                    isinstance(value, type)
+                    and value.__module__ in ("__main__", "__mp_main__")
+                    and value.__qualname__ in classes
+                ):
                     return operator.attrgetter(value.__qualname__), (_Main(),)
                 return super().reducer_override(value)
 
@@ -269,7 +303,9 @@ class Child:
         import traceback
 
         text = "".join(traceback.format_exception(type(error), error, error.__traceback__.tb_next))
-        self.failures.append(traceback.format_exception_only(type(error), error)[-1].strip().splitlines()[0])
+        self.failures.append(
+            traceback.format_exception_only(type(error), error)[-1].strip().splitlines()[0]
+        )
         if len(self.failures) <= _TRACEBACKS_MAX:
             _report(text)
         try:
@@ -303,7 +339,9 @@ class Stream:
                 self.logs.append(bytearray())
             if piece and self.size <= _LOG_SIZE_MAX:
                 self.size += len(piece)
-                rest = f"\n[for the rest, see: zg job logs {os.environ['ZG_JOB_NUMBER']}]\n" * (self.size > _LOG_SIZE_MAX)
+                rest = f"\n[for the rest, see: zg job logs {os.environ['ZG_JOB_NUMBER']}]\n" * (
+                    self.size > _LOG_SIZE_MAX
+                )
                 self.logs[-1] += piece + rest.encode()
             while piece:
                 piece = piece[os.write(self.number, piece) :]
@@ -332,8 +370,14 @@ def _watch(pid, streams, progress):
 def main():
     setup = _part(0)
     if setup["version"] != tuple(sys.version_info[:2]):
-        versions = [".".join(map(str, version[:2])) for version in (sys.version_info, setup["version"])]
-        sys.exit("the worker runs Python {}, but the calls are from Python {}. Choose it with python=PATH".format(*versions))
+        versions = [
+            ".".join(map(str, version[:2])) for version in (sys.version_info, setup["version"])
+        ]
+        sys.exit(
+            "the worker runs Python {}, but the calls are from Python {}. Choose it with python=PATH".format(
+                *versions
+            )
+        )
     results = open(os.path.join(os.environ["ZG_OUTPUT_DIR"], RESULTS), "ab")
     progress, marker = mmap.mmap(-1, _PROGRESS.size), os.urandom(12)
     streams = [Stream(1, marker), Stream(2, marker)]
@@ -349,7 +393,11 @@ def main():
     length, _, is_done = _PROGRESS.unpack(progress)
     results.truncate(length)
     if not is_done:
-        how = f"signal {os.WTERMSIG(status)}" if os.WIFSIGNALED(status) else f"exit code {os.WEXITSTATUS(status)}"
+        how = (
+            f"signal {os.WTERMSIG(status)}"
+            if os.WIFSIGNALED(status)
+            else f"exit code {os.WEXITSTATUS(status)}"
+        )
         why = f"took longer than {setup['time_limit']:g} s" if is_late else f"ended with {how}"
         pickle.dump(("ended", why), results)
         if length > 0:

@@ -30,7 +30,10 @@ _REUSE_SECONDS = 6 * 3_600
 _stored: dict[tuple[Any, str], tuple[str, float]] = {}
 
 # The arguments of Python that start `runner.py`.
-ARGUMENTS = ["-c", f"import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']+'/{DIRECTORY}/code'); import zg_runner as r; r.main()"]
+ARGUMENTS = [
+    "-c",
+    f"import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']+'/{DIRECTORY}/code'); import zg_runner as r; r.main()",
+]
 
 
 class ProcessSettings(NamedTuple):
@@ -57,9 +60,17 @@ def store(client: Client, batches: list[Batch], start: ProcessSettings) -> list[
         return address
 
     def plain(value: Pickled) -> tuple:
-        return [name(part) if isinstance(part, Blob) else part for part in value.parts], [*map(name, value.buffers)]
+        return [name(part) if isinstance(part, Blob) else part for part in value.parts], [
+            *map(name, value.buffers)
+        ]
 
-    setup = append({**_setup(), **start._asdict(), "initializer": start.initializer and plain(start.initializer)})
+    setup = append(
+        {
+            **_setup(),
+            **start._asdict(),
+            "initializer": start.initializer and plain(start.initializer),
+        }
+    )
     functions: dict[Pickled, tuple[int, int]] = {}
     places = []
     for batch in batches:
@@ -87,7 +98,10 @@ def records(content: bytes) -> Iterator[tuple]:
 def _setup() -> dict[str, Any]:
     """What a process needs to resemble this one."""
     library = os.path.dirname(os.__file__)
-    first = {os.path.abspath(path) for path in sys.path[: sys.path.index(library) if library in sys.path else None]}
+    first = {
+        os.path.abspath(path)
+        for path in sys.path[: sys.path.index(library) if library in sys.path else None]
+    }
     return {
         "version": tuple(sys.version_info[:2]),
         "folder": os.getcwd(),
@@ -107,13 +121,26 @@ def _put(client: Client, blob: Blob) -> str:
 @functools.lru_cache(maxsize=None)
 def _code() -> Blob:
     """The runner and cloudpickle as a zip archive, because workers may lack cloudpickle or have another version."""
-    sources = {f"cloudpickle/{path.name}": path for path in sorted(Path(cloudpickle.__file__).parent.glob("*.py"))}
+    sources = {
+        f"cloudpickle/{path.name}": path
+        for path in sorted(Path(cloudpickle.__file__).parent.glob("*.py"))
+    }
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w") as archive:
-        for name, path in {**sources, "zg_runner.py": Path(__file__).with_name("runner.py")}.items():
+        for name, path in {
+            **sources,
+            "zg_runner.py": Path(__file__).with_name("runner.py"),
+        }.items():
             source = path.read_bytes()
             archive.writestr(zipfile.ZipInfo(name), source)
             # Each process would compile the sources again. This is the format of PEP 552, with an unchecked hash.
-            header = importlib.util.MAGIC_NUMBER + (1).to_bytes(4, "little") + importlib.util.source_hash(source)
-            archive.writestr(zipfile.ZipInfo(name + "c"), header + marshal.dumps(compile(source, name, "exec", dont_inherit=True)))
+            header = (
+                importlib.util.MAGIC_NUMBER
+                + (1).to_bytes(4, "little")
+                + importlib.util.source_hash(source)
+            )
+            archive.writestr(
+                zipfile.ZipInfo(name + "c"),
+                header + marshal.dumps(compile(source, name, "exec", dont_inherit=True)),
+            )
     return Blob(content.getvalue())

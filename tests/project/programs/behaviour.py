@@ -54,16 +54,26 @@ def test_short_calls_share_a_few_processes_although_the_cluster_is_full():
 
 def test_slow_calls_after_fast_ones_are_spread():
     with Executor() as executor:
-        ran_in = list(executor.map(lambda seconds: time.sleep(seconds) or process(), [0] * 8 + [0.6] * 16))
+        ran_in = list(
+            executor.map(lambda seconds: time.sleep(seconds) or process(), [0] * 8 + [0.6] * 16)
+        )
     assert max(map(ran_in[8:].count, ran_in)) <= 3
 
 
 def test_repeated_submits_are_batched_and_store_a_large_buffer_once():
     array, text = numpy.arange(1e6), os.urandom(2_000_000)
     with Executor() as executor:
-        futures = [executor.submit(functools.partial(lambda i, a: a[i] + len(text), i), array) for i in range(100)]
+        futures = [
+            executor.submit(functools.partial(lambda i, a: a[i] + len(text), i), array)
+            for i in range(100)
+        ]
         assert [future.result() for future in futures] == [2e6 + i for i in range(100)]
-        inputs = {word for job in jobs_of(futures) for word in job["spec"]["input"] if ":.ziggurat/" in word}
+        inputs = {
+            word
+            for job in jobs_of(futures)
+            for word in job["spec"]["input"]
+            if ":.ziggurat/" in word
+        }
         assert len([word for word in inputs if not word.endswith(("/code", "/calls"))]) == 2
         assert len(jobs_of(futures)) < 20
         # A change between the sampled ends is noticed, and a call's own change stays in that call.
@@ -75,22 +85,44 @@ def test_repeated_submits_are_batched_and_store_a_large_buffer_once():
 def test_a_call_that_ends_its_process_reruns_no_neighbour():
     def run(number):
         print(number)
-        return os._exit(7) if number == 150 else os.kill(os.getpid(), 9) if number == 250 else 1 / (number - 5)
+        return (
+            os._exit(7)
+            if number == 150
+            else os.kill(os.getpid(), 9)
+            if number == 250
+            else 1 / (number - 5)
+        )
 
     with Executor() as executor:
         futures = [executor.submit(run, number) for number in range(300)]
-    errors = {number: str(future.exception()) for number, future in enumerate(futures) if future.exception()}
-    assert list(errors) == [5, 150, 250] and "exit code 7" in errors[150] and "signal 9" in errors[250]
+    errors = {
+        number: str(future.exception())
+        for number, future in enumerate(futures)
+        if future.exception()
+    }
+    assert (
+        list(errors) == [5, 150, 250] and "exit code 7" in errors[150] and "signal 9" in errors[250]
+    )
     assert [future.log for future in futures] == [f"{number}\n" for number in range(300)]
-    numbers = range(min(future.job.number for future in futures), max(future.job.number for future in futures) + 1)
-    assert sorted(int(word) for job in numbers for word in zg("job", "logs", str(job)).split()) == list(range(300))
+    numbers = range(
+        min(future.job.number for future in futures),
+        max(future.job.number for future in futures) + 1,
+    )
+    assert sorted(
+        int(word) for job in numbers for word in zg("job", "logs", str(job)).split()
+    ) == list(range(300))
     explained = zg("job", "explain", str(futures[5].job.number))
     assert "calls failed: ZeroDivisionError" in explained and futures[5].job.info()["name"] == "run"
 
 
 def test_a_call_that_takes_too_much_memory_fails_alone():
     with Executor(mem="100MiB") as executor:
-        futures = [executor.submit(lambda n: len(b"x" * n) and time.sleep(n / 4e8), 400_000_000 if i == 50 else 1) for i in range(99)]
+        futures = [
+            executor.submit(
+                lambda n: len(b"x" * n) and time.sleep(n / 4e8), 400_000_000 if i == 50 else 1
+            )
+            for i in range(99)
+        ]
     assert [number for number, future in enumerate(futures) if future.exception()] == [50]
     assert "too much memory" in str(futures[50].exception())
 
@@ -115,7 +147,9 @@ def test_a_write_that_cannot_come_back_fails(tmp_path):
         ignore.write("*.log"), old.write("history")
     with Executor() as executor:
         write = executor.submit(lambda: open("old.log", "w").write("new"))
-        assign = executor.submit(lambda mapped: mapped.fill(1), numpy.memmap(tmp_path / "m", mode="w+", shape=4))
+        assign = executor.submit(
+            lambda mapped: mapped.fill(1), numpy.memmap(tmp_path / "m", mode="w+", shape=4)
+        )
     assert "old.log" in str(write.exception()) and open("old.log").read() == "history"
     assert "read-only" in str(assign.exception())
 
@@ -130,7 +164,12 @@ def test_a_canceled_call_never_runs():
 
 @pytest.mark.parametrize(
     "options, cause",
-    [({"initializer": lambda: 1 / 0}, "ZeroDivisionError"), ({"cpu": 2}, "cpu"), ({"python": "/no/python"}, "/no/python"), ({"input": ["none"]}, "none")],
+    [
+        ({"initializer": lambda: 1 / 0}, "ZeroDivisionError"),
+        ({"cpu": 2}, "cpu"),
+        ({"python": "/no/python"}, "/no/python"),
+        ({"input": ["none"]}, "none"),
+    ],
     ids=["initializer", "option", "python", "input"],
 )
 def test_any_other_error_breaks_the_executor(options, cause):

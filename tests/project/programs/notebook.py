@@ -21,18 +21,31 @@ def live():
 
 
 try:
-    run("import numpy, local, time; from ziggurat import Executor; array = numpy.random.rand(100, 125_000)")
+    run(
+        "import numpy, local, time; from ziggurat import Executor; array = numpy.random.rand(100, 125_000)"
+    )
     cell = """with Executor() as executor:
         sums = list(executor.map(local.total, [array] * 100, range(100), progress=True))
 assert numpy.allclose(sums, array.sum(axis=1))"""
     updates = [message for message in run(cell) if message["msg_type"] == "update_display_data"]
     assert '<progress value="100" max="100">' in updates[-1]["content"]["data"]["text/html"]
     run("import ziggurat; put, sizes = ziggurat.Client.put, []")
-    run("ziggurat.Client.put = lambda self, content, *rest: sizes.append(len(content)) or put(self, content, *rest)")
+    run(
+        "ziggurat.Client.put = lambda self, content, *rest: sizes.append(len(content)) or put(self, content, *rest)"
+    )
     run(cell + "\nassert 0 < sum(sizes) < 1e6, sizes")
     jobs = [client.job(job["number"]) for job in client.jobs(all=True) if job["name"] == "total"]
     inputs = {word for job in jobs for word in job.info()["spec"]["input"]}
-    assert len([word for word in inputs if ":.ziggurat/" in word and not word.endswith(("/code", "/calls"))]) == 1
+    assert (
+        len(
+            [
+                word
+                for word in inputs
+                if ":.ziggurat/" in word and not word.endswith(("/code", "/calls"))
+            ]
+        )
+        == 1
+    )
 
     kernel.execute("with Executor() as executor: list(executor.map(time.sleep, [1000] * 100))")
     while not live():

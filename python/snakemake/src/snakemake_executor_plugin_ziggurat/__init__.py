@@ -25,7 +25,11 @@ _PAUSE = 0.5
 _ERROR_LINES = 25
 # A chunk has ended if its state in `Job.states` is at least this number.
 _FINISHED = 2
-_CAUSES = {"oom": "took more memory than mem_mb", "timeout": "took longer than its runtime", "worker_lost": "lost its workers"}
+_CAUSES = {
+    "oom": "took more memory than mem_mb",
+    "timeout": "took longer than its runtime",
+    "worker_lost": "lost its workers",
+}
 
 
 @dataclass
@@ -36,7 +40,9 @@ class ExecutorSettings(ExecutorSettingsBase):
     )
     options: Optional[str] = field(
         default=None,
-        metadata={"help": "Further options of zg submit for all jobs, as JSON, such as '{\"priority\": -1}'."},
+        metadata={
+            "help": "Further options of zg submit for all jobs, as JSON, such as '{\"priority\": -1}'."
+        },
     )
 
 
@@ -89,7 +95,9 @@ class Executor(RemoteExecutor):
 
     def submit(self, jobs: list[JobExecutorInterface]) -> None:
         flags = {"name": jobs[0].name[:60], "cpus": str(max(1, jobs[0].threads))}
-        flags = {name: value for name, value in flags.items() if name not in self.options} | {"env": self.envvars()}
+        flags = {name: value for name, value in flags.items() if name not in self.options} | {
+            "env": self.envvars()
+        }
         if memory := max(_resource(job, "mem_mb") for job in jobs):
             flags["mem"] = f"{memory + _OWN_MEMORY_MIB}MiB"
         if minutes := max(_resource(job, "runtime") for job in jobs):
@@ -97,17 +105,29 @@ class Executor(RemoteExecutor):
         waiting = iter(jobs)
         try:
             if self.transfer is None:
-                self.transfer = Transfer(self.client, self.settings.python, self.options, self.dag.get_sources())
-            for array, count in self.transfer.submit([Step(self.format_job_exec(job), _inputs(job)) for job in jobs], flags):
-                self.logger.info(f"Submitted {count} job(s) of {jobs[0].name} as Ziggurat job {array.number}.")
+                self.transfer = Transfer(
+                    self.client, self.settings.python, self.options, self.dag.get_sources()
+                )
+            for array, count in self.transfer.submit(
+                [Step(self.format_job_exec(job), _inputs(job)) for job in jobs], flags
+            ):
+                self.logger.info(
+                    f"Submitted {count} job(s) of {jobs[0].name} as Ziggurat job {array.number}."
+                )
                 for chunk, job in zip(range(1, count + 1), waiting):
-                    info = SubmittedJobInfo(job, f"{array.number}.{chunk}", {"array": array, "chunk": chunk})
+                    info = SubmittedJobInfo(
+                        job, f"{array.number}.{chunk}", {"array": array, "chunk": chunk}
+                    )
                     self.report_job_submission(info)
         except (ZigguratError, OSError) as error:
             for job in waiting:
-                self.report_job_error(SubmittedJobInfo(job), msg=f"Cannot submit the job to Ziggurat: {error}. ")
+                self.report_job_error(
+                    SubmittedJobInfo(job), msg=f"Cannot submit the job to Ziggurat: {error}. "
+                )
 
-    async def check_active_jobs(self, active_jobs: list[SubmittedJobInfo]) -> AsyncGenerator[SubmittedJobInfo, None]:
+    async def check_active_jobs(
+        self, active_jobs: list[SubmittedJobInfo]
+    ) -> AsyncGenerator[SubmittedJobInfo, None]:
         states: dict[Job, bytes] = {}
         is_reachable = True
         for info in active_jobs:
@@ -124,7 +144,10 @@ class Executor(RemoteExecutor):
                     self.logger.warning(f"Ziggurat is not responding: {error}. Trying again.")
                     is_reachable = False
                 else:
-                    self.report_job_error(info, msg=f"Cannot fetch the results of Ziggurat job {info.external_jobid}: {error}. ")
+                    self.report_job_error(
+                        info,
+                        msg=f"Cannot fetch the results of Ziggurat job {info.external_jobid}: {error}. ",
+                    )
                     continue
             yield info
 
@@ -133,20 +156,30 @@ class Executor(RemoteExecutor):
         if row["state"] != "finished":
             if row["state"] == "failed":
                 self.transfer.fetch(array, row, _local(info.job.log))
-            why = _CAUSES.get(row["cause"], "failed") if row["state"] == "failed" else f"was {row['state']}"
+            why = (
+                _CAUSES.get(row["cause"], "failed")
+                if row["state"] == "failed"
+                else f"was {row['state']}"
+            )
             lines = array.log(chunk, "stderr").splitlines()[-_ERROR_LINES:]
             end = "".join(f"        {line}\n" for line in lines)
             message = f"Ziggurat job {info.external_jobid} {why}. See: zg job logs --stderr {info.external_jobid}\n{end}"
             return self.report_job_error(info, msg=message)
         self.transfer.fetch(array, row, _products(info.job))
         unneeded = set(self.dag.get_unneeded_temp_files(info.job))
-        missing = [path for path in _local(info.job.output) if path not in unneeded and not os.path.lexists(path)]
+        missing = [
+            path
+            for path in _local(info.job.output)
+            if path not in unneeded and not os.path.lexists(path)
+        ]
         if missing:
             message = f"{missing[0]} was written on a worker, outside of the working directory: use a path in it. "
             return self.report_job_error(info, msg=message)
         self.report_job_success(info)
 
-    def print_job_error(self, job_info: SubmittedJobInfo, msg: Optional[str] = None, **kwargs: Any) -> None:
+    def print_job_error(
+        self, job_info: SubmittedJobInfo, msg: Optional[str] = None, **kwargs: Any
+    ) -> None:
         # Snakemake drops the message of a group.
         if msg and job_info.job.is_group():
             self.logger.error(msg)
@@ -164,7 +197,9 @@ def _parse_options(text: Optional[str]) -> dict[str, Any]:
     except ValueError:
         options = None
     if not isinstance(options, dict):
-        raise WorkflowError(f"--ziggurat-options: {text} is not a JSON object such as {{\"priority\": -1}}")
+        raise WorkflowError(
+            f'--ziggurat-options: {text} is not a JSON object such as {{"priority": -1}}'
+        )
     return options
 
 
@@ -186,7 +221,9 @@ def _local(files: Any) -> list[str]:
 
 def _inputs(job: JobExecutorInterface) -> list[str]:
     updated = [file for member in _members(job) for file in member.output if "update" in file.flags]
-    return [path for path in _local([*job.input, *updated]) if is_sent(path) and os.path.exists(path)]
+    return [
+        path for path in _local([*job.input, *updated]) if is_sent(path) and os.path.exists(path)
+    ]
 
 
 def _products(job: JobExecutorInterface) -> list[str]:

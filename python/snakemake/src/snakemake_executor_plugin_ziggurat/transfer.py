@@ -49,7 +49,9 @@ def is_sent(path: str) -> bool:
 class Transfer:
     """The transfers of one run of a workflow. `sources` are the files that all of its jobs get."""
 
-    def __init__(self, client: Client, python: Optional[str], options: dict[str, Any], sources: Iterable[str]) -> None:
+    def __init__(
+        self, client: Client, python: Optional[str], options: dict[str, Any], sources: Iterable[str]
+    ) -> None:
         self.client, self.project = client, Project(client, python, options)
         self.arrays: list[Job] = []
         self.sources = {os.path.abspath(path) for path in sources}
@@ -81,30 +83,53 @@ class Transfer:
                     raise
         command = ["bash", "-c", _SCRIPT, self.project.python]
         key = os.urandom(16).hex()
-        self.arrays.append(self.client.submit_definition({**definition, "command": command, "idempotency_key": key}))
+        self.arrays.append(
+            self.client.submit_definition(
+                {**definition, "command": command, "idempotency_key": key}
+            )
+        )
         return self.arrays[-1]
 
     def _define(self, steps: list[Step], flags: dict[str, Any]) -> dict[str, Any]:
         paths = self.sources.union(os.path.abspath(path) for step in steps for path in step.inputs)
         names = sorted(f"./{os.path.relpath(path)}" for path in paths if _is_inside(path))
         # A file outside the folder gets its own path only as the input of a single chunk, so each needs a column.
-        shared = {path for path in self.sources if not _is_inside(path) and not path.startswith(self.project.libraries())}
+        shared = {
+            path
+            for path in self.sources
+            if not _is_inside(path) and not path.startswith(self.project.libraries())
+        }
         shared = set(filter(os.path.exists, shared))
-        outside = [sorted(shared.union(os.path.abspath(path) for path in step.inputs if not _is_inside(path))) for step in steps]
+        outside = [
+            sorted(
+                shared.union(os.path.abspath(path) for path in step.inputs if not _is_inside(path))
+            )
+            for step in steps
+        ]
         longest = max(outside, key=len)
         columns = [f"input{position}" for position in range(len(longest))]
         with tempfile.NamedTemporaryFile("w", suffix=".jsonl") as table:
             for step, own in zip(steps, outside):
-                print(json.dumps({"command": step.command, **dict(zip(columns, own + longest[len(own) :]))}), file=table)
+                print(
+                    json.dumps(
+                        {"command": step.command, **dict(zip(columns, own + longest[len(own) :]))}
+                    ),
+                    file=table,
+                )
             table.flush()
             inputs = [*(f"{{{column}}}" for column in columns), *self._reused(names)]
             return self.project.define(names, **flags, each_row=table.name, input=inputs)
 
     def _reused(self, names: list[str]) -> list[str]:
         """The inputs for the fetched outputs that have not changed. Those that the array reads come first."""
+
         def is_current(path: str) -> bool:
             version, _, fetched_at = self.fetched[path]
-            return os.path.isfile(path) and _version(path) == version and time.monotonic() - fetched_at < _REUSE_SECONDS
+            return (
+                os.path.isfile(path)
+                and _version(path) == version
+                and time.monotonic() - fetched_at < _REUSE_SECONDS
+            )
 
         self.fetched = {path: known for path, known in self.fetched.items() if is_current(path)}
         needed = {name[2:] for name in names}
@@ -126,7 +151,9 @@ class Transfer:
             for output in row["outputs"] or []:
                 path = output["name"]
                 # A stored file would lose its execute permission.
-                is_plain = path in paths and os.path.isfile(path) and not os.stat(path).st_mode & 0o111
+                is_plain = (
+                    path in paths and os.path.isfile(path) and not os.stat(path).st_mode & 0o111
+                )
                 if is_plain and output["length"] >= _LARGE and output["file"]:
                     self.fetched[path] = _version(path), output["file"], time.monotonic()
 

@@ -14,5 +14,7 @@ if __name__ == "__main__":
 
         backend = "ziggurat"
     with joblib.parallel_config(backend):
-        search = GridSearchCV(SVC(), {"C": [0.1, 10], "gamma": [0.001, 0.01]}, cv=2, n_jobs=2).fit(*load_digits(return_X_y=True))
+        search = GridSearchCV(SVC(), {"C": [0.1, 10], "gamma": [0.001, 0.01]}, cv=2, n_jobs=2).fit(
+            *load_digits(return_X_y=True)
+        )
     print(search.best_params_, search.cv_results_["mean_test_score"])

@@ -43,7 +43,10 @@ def nested(method):
 if __name__ == "__main__":
     with Executor(max_workers=2, initializer=start, initargs=(10,)) as executor:
         futures = [executor.submit(move, Point(x)) for x in range(40)]
-        print([future.exception() or future.result() for future in futures], type(futures[3].exception()) is Odd)
+        print(
+            [future.exception() or future.result() for future in futures],
+            type(futures[3].exception()) is Odd,
+        )
         print(list(executor.map(nested, ["fork", "spawn"])))
     SCALE = 2
     print(futures[0].result() == Point(110), futures[0].result().scaled())

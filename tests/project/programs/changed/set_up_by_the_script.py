@@ -57,6 +57,13 @@ def fails():
 if __name__ == "__main__":
     LATER = 1
     with Executor(2, initializer=start) as executor:
-        print(executor.submit(settings).result(), executor.submit(fibonacci, 50).result(), executor.submit(name, Color.RED).result())
+        print(
+            executor.submit(settings).result(),
+            executor.submit(fibonacci, 50).result(),
+            executor.submit(name, Color.RED).result(),
+        )
         print(len(set(executor.map(counts, range(200)))))
-        print('raise ValueError("here")' in "".join(traceback.format_exception(executor.submit(fails).exception())))
+        print(
+            'raise ValueError("here")'
+            in "".join(traceback.format_exception(executor.submit(fails).exception()))
+        )
