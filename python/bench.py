@@ -1,6 +1,8 @@
-"""Times 10,000 calls of one millisecond, and single calls, on Ziggurat, Dask, Ray and a local pool in turns.
+"""Times 10,000 calls of one millisecond, and single calls, on Ziggurat, Dask, Ray and a local pool
+in turns.
 
-Start a cluster with `zg dev --workers N --cpus 1`, N being the number of this machine's CPUs. Needs `distributed` and `ray`.
+Start a cluster with `zg dev --workers N --cpus 1`, N being the number of this machine's CPUs. Needs
+`distributed` and `ray`.
 """
 
 import os
@@ -51,10 +53,12 @@ def main():
                 "local pool": lambda numbers: pool.map(work, numbers, chunksize=100),
             }
             one, many = medians(tools, 1, SINGLE_ROUNDS), medians(tools, CALLS, ROUNDS)
+
     for name in tools:
         ratio = many[name] / many["Ziggurat"]
         print(
-            f"{name}: {CALLS:,} calls {many[name]:.1f} s ({ratio:.2f} times Ziggurat's), one call {one[name] * 1000:.0f} ms"
+            f"{name}: {CALLS:,} calls {many[name]:.1f} s ({ratio:.2f} times Ziggurat's), "
+            f"one call {one[name] * 1000:.0f} ms"
         )
 
 

@@ -1,10 +1,12 @@
 """Fetches a file from a storage node using only the original protocol (message kinds 1 to 4).
 
-    seed_peer.py make DIR NAME                  creates DIR/NAME.key and DIR/NAME.key_secret (ZeroMQ certificate files)
+    seed_peer.py make DIR NAME                  creates DIR/NAME.key and DIR/NAME.key_secret
+                                                (ZeroMQ certificate files)
     seed_peer.py fetch ENDPOINT SERVER.key MY.key_secret FILE_UUID OUTPUT [req]
 
-`fetch` sends the short file_request (41 bytes) from a DEALER or REQ socket, and writes the content to OUTPUT. It prints
-the sizes of the frames and the fields of the response as one line of JSON. The exit code is 3 if the answer is an error.
+`fetch` sends the short file_request (41 bytes) from a DEALER or REQ socket, and writes the content
+to OUTPUT. It prints the sizes of the frames and the fields of the response as one line of JSON. The
+exit code is 3 if the answer is an error.
 """
 
 import json

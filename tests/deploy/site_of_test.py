@@ -82,7 +82,10 @@ class SiteShell(Shell):
     timeout = 900
 
     def expect_once_each(self, job, count):
-        """Checks a job whose chunks print their numbers. Returns how many of them were started again."""
+        """Checks a job whose chunks print their numbers.
+
+        Returns how many of them were started again.
+        """
         self.ok(f"zg job wait {job} --timeout 14m")
         chunks = self.json(f"chunk list {job}", "chunks")
         assert [chunk["state"] for chunk in chunks] == ["finished"] * count, len(chunks)

@@ -9,7 +9,8 @@ from lab import REPOSITORY, until
 pytestmark = pytest.mark.packages
 
 FOLDERS = ["dispatchers", "workers", "storage"]
-# Docker 20 asks for all capabilities for a privileged container, and fails on machines whose root lacks this one.
+# Docker 20 asks for all capabilities for a privileged container, and fails on machines whose root
+# lacks this one.
 RUNC = """#!/bin/sh
 [ ! -e config.json ] || sed -i 's/"CAP_SYS_RESOURCE",//g' config.json
 exec /usr/sbin/runc "$@"
@@ -29,9 +30,11 @@ def test_the_compose_files_run_the_sample(site):
     root.ok(f"docker load --input {site.package('*-image.tar')}")
 
     shutil.copytree(REPOSITORY / "actors", root.home / "actors")
-    # There is no registry here, so the gateway takes the image from this machine, as its comment offers.
-    root.ok("""tar -C /bin -c busybox | docker import --change 'CMD ["/busybox", "echo", "hello"]' - hello-world
-               sed -i 's/# volumes:/volumes:/' actors/dispatchers/docker-compose.yml""")
+    # There is no registry here, so the gateway takes the image from this machine, as its comment
+    # offers.
+    change = 'CMD ["/busybox", "echo", "hello"]'
+    root.ok(f"tar -C /bin -c busybox | docker import --change '{change}' - hello-world")
+    root.ok("sed -i 's/# volumes:/volumes:/' actors/dispatchers/docker-compose.yml")
 
     try:
         for folder in FOLDERS:
@@ -41,13 +44,15 @@ def test_the_compose_files_run_the_sample(site):
         token = root.ok(f"{zg} token new write").strip()
         print(
             root.ok(
-                f"ZG_URL=http://127.0.0.1:7700 ZG_TOKEN={token} {REPOSITORY}/actors/sample_submit.sh hello-world"
+                f"ZG_URL=http://127.0.0.1:7700 ZG_TOKEN={token} "
+                f"{REPOSITORY}/actors/sample_submit.sh hello-world"
             )[:200]
         )
     finally:
         for folder in FOLDERS:
             root.run(
-                f"cd actors/{folder} && docker-compose logs >{site.logs}/{folder}.log; docker-compose down -v"
+                f"cd actors/{folder} && docker-compose logs >{site.logs}/{folder}.log; "
+                "docker-compose down -v"
             )
         docker.terminate()
         docker.wait(timeout=60)

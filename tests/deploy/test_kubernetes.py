@@ -1,6 +1,8 @@
-"""Applies examples/kubernetes to a real Kubernetes node, and gets further workers from it with `zg alloc`.
+"""Applies examples/kubernetes to a real Kubernetes node, and gets further workers from it with `zg
+alloc`.
 
-The node has neither cluster DNS nor a storage class. This test answers for the servers' names, and makes their volumes.
+The node has neither cluster DNS nor a storage class. This test answers for the servers' names, and
+makes their volumes.
 """
 
 import json
@@ -19,7 +21,10 @@ pytestmark = pytest.mark.packages
 
 NODE = "10.99.0.1"
 VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-ALLOC = f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
+ALLOC = (
+    f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time 1m --max 3 "
+    "--idle 10s --interval 2s"
+)
 
 
 def prepare(site):
@@ -115,7 +120,9 @@ def test_kubernetes_runs_a_cluster_and_allocates_workers(site):
             allocations(root)
         finally:
             root.run(
-                "kubectl get pods -o wide >../logs/pods.log; kubectl logs --prefix --tail=200 --selector app.kubernetes.io/name >../logs/containers.log"
+                "kubectl get pods -o wide >../logs/pods.log; "
+                "kubectl logs --prefix --tail=200 "
+                "--selector app.kubernetes.io/name >../logs/containers.log"
             )
             root.run("kubectl delete statefulsets,deployments,pods --all --timeout 100s")
 
@@ -132,13 +139,15 @@ def deployment(root):
         (node["cpus"], node["memory_bytes"], node["sandbox"]) for node in root.nodes("worker")
     } == {(2, 4 << 30, "full")}
     root.ok(
-        "mkdir -p job; cd job; echo kept >data; zg run --name before --array 1-20 --input data -- cp data result"
+        "mkdir -p job; cd job; echo kept >data; "
+        "zg run --name before --array 1-20 --input data -- cp data result"
     )
 
     # The servers are deleted together, so only their volumes have the data. All get new addresses.
     before = {node["id"] for node in root.nodes() if node["role"] != "worker"}
     root.ok(
-        r"for file in ../volume*/server/master/settings.toml; do printf '[timings]\nguest_silence_ms = 30000\n' >>$file; done"
+        r"for file in ../volume*/server/master/settings.toml; do printf '[timings]\n"
+        r"guest_silence_ms = 30000\n' >>$file; done"
     )
     root.ok("kubectl delete pods --selector app.kubernetes.io/name=ziggurat-server")
     until("all are back", lambda: len(root.nodes()) == 11)
@@ -151,11 +160,14 @@ def deployment(root):
 
 
 def allocations(root):
-    pods = lambda: root.ok(
-        "kubectl get pods --selector app.kubernetes.io/managed-by=zg-alloc --output name"
-    ).split()
+    def pods():
+        return root.ok(
+            "kubectl get pods --selector app.kubernetes.io/managed-by=zg-alloc --output name"
+        ).split()
+
     root.ok(
-        "cd job; zg submit --name work --array 1-2000 --cpus 0.25 --input data --shell 'sleep 0.2; test -s data && echo $ZG_CHUNK'"
+        "cd job; zg submit --name work --array 1-2000 --cpus 0.25 --input data "
+        "--shell 'sleep 0.2; test -s data && echo $ZG_CHUNK'"
     )
     wrong = root.start("wrong", f"{ALLOC} --program /nowhere/zg")
     until("it shows the log of a failed pod", lambda: "/nowhere/zg: not found" in root.log("wrong"))
@@ -163,8 +175,13 @@ def allocations(root):
     until("its pods are gone", lambda: not pods())
 
     allocator = root.start("alloc", ALLOC)
-    busy = lambda: [node for node in root.nodes("worker") if node["chunks_running"]]
-    pod_of = lambda node: node["name"].rsplit("-", 1)[0]
+
+    def busy():
+        return [node for node in root.nodes("worker") if node["chunks_running"]]
+
+    def pod_of(node):
+        return node["name"].rsplit("-", 1)[0]
+
     until("a pod runs chunks", busy)
     allocator.kill()
     allocator = root.start("alloc", ALLOC)
@@ -184,7 +201,8 @@ def allocations(root):
     ask = f"kubectl get pod {killed} -o jsonpath='{{.status.containerStatuses[0].containerID}}'"
     container = until("Kubernetes knows its container", lambda: root.ok(ask))
     root.ok(
-        f"ctr --address c.sock --namespace k8s.io tasks kill --signal KILL {container.split('//')[1]}"
+        "ctr --address c.sock --namespace k8s.io tasks kill "
+        f"--signal KILL {container.split('//')[1]}"
     )
 
     repeated = root.expect_once_each("work", 2000)

@@ -1,4 +1,6 @@
-"""Ten machines as network namespaces, of an ordinary user: they become a cluster, move, and lose their DNS server."""
+"""Ten machines as network namespaces, of an ordinary user: they become a cluster, move, and lose
+their DNS server.
+"""
 
 import shutil
 import socket
@@ -18,7 +20,8 @@ class Network:
     def __init__(self, site):
         self.root = site.root
         site.root.ok(
-            "ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; ip link set bridge up"
+            "ip link add bridge type bridge; ip address add 10.77.0.1/16 dev bridge; "
+            "ip link set bridge up"
         )
 
         # The DNS server never answers.
@@ -31,7 +34,8 @@ class Network:
         self.addresses = {}
         self.machines = {}
         for name in NAMES:
-            site.root.ok(f"""ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}
+            site.root.ok(f"""ip netns add {name}
+                ip link add {name} type veth peer name eth0 netns {name}
                 ip link set {name} master bridge up; ip -n {name} link set eth0 up
                 ip -n {name} link set lo up""")
             on_it = [
@@ -51,7 +55,8 @@ class Network:
     def move(self, name, subnet):
         self.addresses[name] = f"10.77.{subnet}.{NAMES.index(name) + 1}"
         self.root.ok(
-            f"ip -n {name} address flush eth0; ip -n {name} address add {self.addresses[name]}/16 dev eth0"
+            f"ip -n {name} address flush eth0; "
+            f"ip -n {name} address add {self.addresses[name]}/16 dev eth0"
         )
         self.publish()
 

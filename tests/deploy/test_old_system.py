@@ -1,4 +1,6 @@
-"""An ordinary user installs the wheel in a system with glibc 2.17 and without libzmq, and follows the tutorial."""
+"""An ordinary user installs the wheel in a system with glibc 2.17 and without libzmq, and follows
+the tutorial.
+"""
 
 import shutil
 
@@ -9,8 +11,8 @@ from site_of_test import NOBODY, run
 
 pytestmark = pytest.mark.packages
 
-# Runs the line $1 as Ann. The working directory is her project, three levels below the system's root.
-# A process that is only in a chroot cannot create user namespaces.
+# Runs the line $1 as Ann. The working directory is her project, three levels below the system's
+# root. A process that is only in a chroot cannot create user namespaces.
 ENTER = """
 cd ../../..; mount --bind . .; cd "$PWD"
 for d in dev proc sys; do mount --rbind /$d $d; done

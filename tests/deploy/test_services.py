@@ -1,4 +1,4 @@
-"""Installs the Debian package in a container with systemd, and runs a server and workers as units."""
+"""Installs the Debian package in a container with systemd, and runs a cluster as units."""
 
 import shutil
 
@@ -32,7 +32,10 @@ def prepare(site):
 def test_the_deb_runs_and_upgrades_as_systemd_units(site):
     prepare(site)
     host = site.shell("host")
-    options = "--quiet --boot --register=no --keep-unit --console=passive --resolv-conf=off --directory ../root"
+    options = (
+        "--quiet --boot --register=no --keep-unit --console=passive --resolv-conf=off "
+        "--directory ../root"
+    )
     container = host.start("nspawn", f"systemd-nspawn {options}")
 
     find = 'pgrep --parent "$(pgrep --oldest --exact systemd-nspawn)" --exact systemd'
@@ -55,21 +58,26 @@ def test_the_deb_runs_and_upgrades_as_systemd_units(site):
 def check_units(root, inside):
     root.ok("dpkg --install /ziggurat.deb; zg server init --service --address 127.0.0.1")
     root.ok(
-        "zg invite worker --uses 2; zg invite master; zg join worker.invitation --service --label 'site=north'"
+        "zg invite worker --uses 2; zg invite master; "
+        "zg join worker.invitation --service --label 'site=north'"
     )
     assert root.ok("zg run --require site=north -- echo hello") == "hello\n"
     root.fails("zg join worker.invitation --service --dir /srv/other", "is not for /srv/other")
 
     pids = [node["pid"] for node in root.nodes()]
     root.ok(
-        "systemctl kill --signal=HUP ziggurat-server; systemctl kill --kill-whom=main --signal=HUP ziggurat-worker"
+        "systemctl kill --signal=HUP ziggurat-server; "
+        "systemctl kill --kill-whom=main --signal=HUP ziggurat-worker"
     )
     assert (
         root.ok("zg run -- echo hello") == "hello\n"
         and [node["pid"] for node in root.nodes()] == pids
     )
     root.ok(f"kill -9 {root.nodes('storage')[0]['pid']}")
-    warnings = lambda: root.ok("journalctl --unit ziggurat-server --priority warning --output cat")
+
+    def warnings():
+        return root.ok("journalctl --unit ziggurat-server --priority warning --output cat")
+
     until("the journal has a warning", lambda: "storage exited (signal 9)" in warnings())
     assert "leading in term" not in warnings() and "leading in term" in root.ok(
         "journalctl --unit ziggurat-server"
@@ -85,7 +93,8 @@ def check_units(root, inside):
     )
 
     root.ok(
-        "useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; loginctl enable-linger ann"
+        "useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; "
+        "loginctl enable-linger ann"
     )
     variables = {"HOME": "/home/ann", "PATH": "/usr/bin", "XDG_RUNTIME_DIR": "/run/user/1000"}
     ann = root.machine.shell(
@@ -104,7 +113,8 @@ def check_upgrade(root):
     chunk = root.ok("pidof sleep")
 
     root.ok(
-        "cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; mv /usr/bin/zg.new /usr/bin/zg"
+        "cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; "
+        "mv /usr/bin/zg.new /usr/bin/zg"
     )
     root.ok("systemctl restart ziggurat-server")
     until(

@@ -1,4 +1,6 @@
-"""An ordinary user gets workers from a real Slurm, whose allocations time out, are canceled and are killed."""
+"""An ordinary user gets workers from a real Slurm, whose allocations time out, are canceled and are
+killed.
+"""
 
 import pytest
 
@@ -39,7 +41,8 @@ def start_slurm(site):
     root.ok("mkdir state spool; mungekey --create --keyfile munge.key")
     root.start(
         "munge",
-        "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed",
+        "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket "
+        "--pid-file munge.pid --seed-file seed",
     )
     until("munge listens", (root.home / "munge.socket").exists)
     root.start("slurmctld", "slurmctld -D")
@@ -67,7 +70,8 @@ def test_workers_come_and_go_in_slurm(site):
 def queue(user, state="all"):
     """The ids of the allocations that have not ended."""
     return user.ok(
-        f"squeue --noheader --format %i --states {'pending,running,completing' if state == 'all' else state}"
+        "squeue --noheader --format %i "
+        f"--states {'pending,running,completing' if state == 'all' else state}"
     ).split()
 
 
@@ -89,7 +93,8 @@ def workers_by_hand(user):
 
 def allocations(user):
     user.ok(
-        "zg submit --name work --array 1-2000 --input input --shell 'sleep 0.4; test -s input && echo $ZG_CHUNK'"
+        "zg submit --name work --array 1-2000 --input input --shell 'sleep 0.4; test -s input && "
+        "echo $ZG_CHUNK'"
     )
     wrong = user.start("wrong", f"{ALLOC} nowhere")
     until("it has failed twice", lambda: user.log("wrong").count("invalid partition") == 2)
@@ -112,13 +117,17 @@ def allocations(user):
 
     def disturb(how):
         """Ends a worker that runs chunks, and waits for its successor."""
+
         # An allocation that comes and goes between two polls counts as failed.
-        is_busy = lambda node: (
-            node["chunks_running"] and f"the worker {node['name']}\n" in user.log("alloc")
-        )
+        def is_busy(node):
+            return node["chunks_running"] and f"the worker {node['name']}\n" in user.log("alloc")
+
         victim = until("a worker is busy", lambda: list(filter(is_busy, user.nodes("worker"))))[0]
         how(victim)
-        others = lambda: [node for node in user.nodes("worker") if node["name"] != victim["name"]]
+
+        def others():
+            return [node for node in user.nodes("worker") if node["name"] != victim["name"]]
+
         until("it is replaced", lambda: len(others()) == 2)
 
     disturb(lambda node: user.ok(f"scancel {node['name'].removeprefix('node-')}"))
@@ -140,5 +149,6 @@ def allocations(user):
         "scontrol --oneliner show jobs | grep -c 'JobState=COMPLETED.*RunTime=00:00:5[0-9]'"
     )
     print(
-        f"slurm: {logs.count('submitted')} allocations, {ends.strip()} reached their end, {repeated} chunks ran again"
+        f"slurm: {logs.count('submitted')} allocations, {ends.strip()} reached their end, "
+        f"{repeated} chunks ran again"
     )

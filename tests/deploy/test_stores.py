@@ -1,8 +1,12 @@
-"""URLs against real servers: SeaweedFS for S3, and HDFS. Their own clients write and read the objects."""
+"""URLs against real servers: SeaweedFS for S3, and HDFS.
+
+Their own clients write and read the objects.
+"""
 
 import hashlib
 import json
 import os
+import shlex
 import sys
 import time
 
@@ -74,10 +78,14 @@ class SeaweedFS:
         self.servers = [
             self.shell.start(
                 "weed",
-                "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 -master.volumeSizeLimitMB=100 -s3 -s3.config=users.json",
+                "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 "
+                "-master.volumeSizeLimitMB=100 -s3 -s3.config=users.json",
             )
         ]
-        probe = "rclone -q --retries 1 --low-level-retries 1 mkdir s3:bucket && echo x | rclone -q rcat s3:bucket/probe"
+        probe = (
+            "rclone -q --retries 1 --low-level-retries 1 mkdir s3:bucket && "
+            "echo x | rclone -q rcat s3:bucket/probe"
+        )
         until("S3 answers", lambda: self.shell.run(probe).code == 0)
 
     def upload(self, directory, prefix):
@@ -119,7 +127,10 @@ class Hdfs:
             (home / "conf" / name).write_text(f"<configuration>{properties}</configuration>")
 
         opens = " ".join(f"--add-opens {package}=ALL-UNNAMED" for package in OPENED)
-        self.java = f"java -Xmx256m {opens} -cp '{home}/conf:{site.cache}/{SPARK}/deps/jars/*' org.apache.hadoop"
+        self.java = (
+            f"java -Xmx256m {opens} -cp '{home}/conf:{site.cache}/{SPARK}/deps/jars/*' "
+            "org.apache.hadoop"
+        )
         self.shell.ok(f"{self.java}.hdfs.server.namenode.NameNode -format -nonInteractive")
         self.start()
 
@@ -138,7 +149,8 @@ class Hdfs:
 
     def upload(self, directory, prefix):
         self.shell.ok(
-            f"{self.java}.fs.FsShell -mkdir -p /{prefix}; {self.java}.fs.FsShell -put -f {directory}/* /{prefix}"
+            f"{self.java}.fs.FsShell -mkdir -p /{prefix}; "
+            f"{self.java}.fs.FsShell -put -f {directory}/* /{prefix}"
         )
 
     def download(self, prefix, directory):
@@ -210,7 +222,9 @@ def imports(ann, store, local):
 
 
 def objects_of_chunks(ann, store, local):
-    stored = lambda: sum(file["length"] for file in ann.json("file ls --all", "files"))
+    def stored():
+        return sum(file["length"] for file in ann.json("file ls --all", "files"))
+
     before = stored()
     printed = ann.ok(
         f"zg run {store.options} --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort"
@@ -222,21 +236,27 @@ def objects_of_chunks(ann, store, local):
 def expect_objects(ann, store, local, prefix):
     store.download(prefix, local / prefix)
     ann.ok(
-        f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; diff -r {local}/{prefix} {local}/got-{prefix}"
+        f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; "
+        f"diff -r {local}/{prefix} {local}/got-{prefix}"
     )
 
 
 def puts(ann, store, local):
     # Each first attempt fails, after it has written a file.
-    script = "mkdir d; echo $ZG_CHUNK > 'd/a b'; head -c $((ZG_CHUNK * 2))M /dev/urandom > r; [ $ZG_ATTEMPT = 2 ] || { touch lost; exit 1; }"
+    script = (
+        "mkdir d; echo $ZG_CHUNK > 'd/a b'; head -c $((ZG_CHUNK * 2))M /dev/urandom > r; "
+        "[ $ZG_ATTEMPT = 2 ] || { touch lost; exit 1; }"
+    )
     ann.ok(
-        f'''zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out --shell "$(cat <<'E'\n{script}\nE\n)"'''
+        f"zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out "
+        f"--shell {shlex.quote(script)}"
     )
     expect_objects(ann, store, local, "out")
     assert len(list((local / "out").rglob("*"))) == 10 * 4
 
     ann.ok(
-        f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'"
+        f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge "
+        f"--shell 'echo {{n}} > {{n}}.txt'"
     )
     expect_objects(ann, store, local, "merged")
 
@@ -256,15 +276,21 @@ def puts(ann, store, local):
 
 
 def outages(ann, store, local):
-    """Stops the store, and kills a worker, while an import, a job with objects and a put are under way."""
+    """Stops the store, and kills a worker, while an import, a job with objects and a put are under
+    way.
+    """
     (local / "second").mkdir()
     for number in range(SMALL_OBJECTS):
         (local / f"second/{number}").write_text(f"{number}\n")
     store.upload(local / "second", "second")
-    options = f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' --put {store.url}/copies"
+    options = (
+        f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' "
+        f"--put {store.url}/copies"
+    )
     client = ann.start(
         "client",
-        f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'",
+        f"zg run --hold {options} --shell 'sleep 1; "
+        f"cat {{file}} second/* | md5sum > {{file.stem}}.sum'",
     )
 
     def disturb(find):

@@ -115,7 +115,7 @@ class Cluster(AbstractContextManager):
         return process
 
     def login(self, name):
-        """Returns an ordinary user of the laptop, in a new home, logged in to the account `name`."""
+        """Returns an ordinary user of the laptop, in a new home, logged in to this account."""
         person = self.laptop.shell(f"{next(self._home_numbers)}/{name}", name, Person)
         log_in(self.operator, person, name)
         return person

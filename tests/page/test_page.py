@@ -1,9 +1,10 @@
 """Uses the web page in a real browser, as a person does.
 
-Elements are found by the role and name that a screen reader announces, so a button without a name fails here, as does
-every error in the browser's console.
+Elements are found by the role and name that a screen reader announces, so a button without a name
+fails here, as does every error in the browser's console.
 
-These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet. The first two expect a cluster without jobs.
+These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet. The
+first two expect a cluster without jobs.
 """
 
 import re
@@ -32,7 +33,8 @@ echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' > manifest.json
 tar -cf ../image.tar config.json layer.tar manifest.json
 """
 
-# Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs that the gateway reports.
+# Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs
+# that the gateway reports.
 SLOW_NETWORK = """
     const [pattern, isOpen] = arguments;
     const [original, source] = [fetch, new EventSource('api/v1/events')];
@@ -108,9 +110,10 @@ def test_runs_an_image(person, dev):
     person.press("button", "Run")
     person.sees("Job 1 hello", "running")
     person.sees("Job 1 hello", "5 finished")
-    chunks = lambda: [
-        row for row in person.rows("Results") if "finished" in row and "worker" in row
-    ]
+
+    def chunks():
+        return [row for row in person.rows("Results") if "finished" in row and "worker" in row]
+
     person.until("five results", lambda: len(chunks()) == 5)
 
     person.press("link", "task 1")
@@ -136,10 +139,15 @@ def test_submits_a_job_and_follows_its_output(person):
 
 def test_looks_at_what_a_job_made(person):
     person.press("link", "Run")
-    picture = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><rect width="40" height="30"/></svg>'
+    picture = (
+        '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><rect width="40" '
+        'height="30"/></svg>'
+    )
     table = 'name,said\\nalice,"well, yes"\\n'
     person.fill(
-        Command=f"sh -c 'echo \"$1\" > picture.svg; printf \"$2\" > table.csv' sh '{picture}' '{table}'"
+        Command=(
+            f"sh -c 'echo \"$1\" > picture.svg; printf \"$2\" > table.csv' sh '{picture}' '{table}'"
+        )
     )
     person.press("button", "Submit")
     person.sees("finished", "picture.svg", "table.csv")
@@ -152,7 +160,10 @@ def test_looks_at_what_a_job_made(person):
 def submit_a_job_that_fails_once(person):
     person.press("link", "Run")
     person.click("details summary")
-    script = "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; test $ZG_ATTEMPT = 2"
+    script = (
+        "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; "
+        "test $ZG_ATTEMPT = 2"
+    )
     person.fill(Command=f'sh -c "{script}"', Retries="1")
     person.press("button", "Submit")
     person.sees("finished", "\n100%\nred\ntry 2")
@@ -160,7 +171,10 @@ def submit_a_job_that_fails_once(person):
 
 def test_reads_the_log_of_each_attempt(person):
     submit_a_job_that_fails_once(person)
-    red = lambda: [it.text for it in person.browser.find_elements("css selector", "pre .colour1")]
+
+    def red():
+        return [it.text for it in person.browser.find_elements("css selector", "pre .colour1")]
+
     assert person.until("coloured text", red) == ["red"]
     person.click("select option[value='1']")
     person.sees("\n100%\nred\ntry 1")
@@ -259,8 +273,11 @@ def test_sees_the_last_minutes_after_a_reload(person):
         "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
     )
     person.until("plot", lambda: person.browser.execute_script(samples) > 6)
+
     # Without events, the page cannot collect new samples.
-    block = lambda urls: person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
+    def block(urls):
+        return person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
+
     person.browser.execute_cdp_cmd("Network.enable", {})
     block(["*/api/v1/events"])
     person.browser.refresh()
@@ -294,7 +311,10 @@ def test_opens_every_view(person):
     # The other views are not in the menu. Their modules must at least load.
     names = [path.name for path in (REPOSITORY / "crates/gateway/src/page").glob("*.js")]
     assert "nodes.js" in names
-    load = "return Promise.all(arguments[0].map((name) => import(new URL(name, document.querySelector('script[src]').src))))"
+    load = (
+        "return Promise.all(arguments[0].map((name) => import(new URL(name, "
+        "document.querySelector('script[src]').src))))"
+    )
     person.browser.execute_script(f"{load}.then(() => null)", names)
 
 

@@ -1,4 +1,5 @@
-"""Looks at each view of the web page as a user and as an operator, at the width of a phone and of a desktop.
+"""Looks at each view of the web page as a user and as an operator, at the width of a phone and of a
+desktop.
 
 These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet.
 """
@@ -22,12 +23,15 @@ RUNNER = """
 import os, sys
 def main():
     if os.environ["ZG_CHUNK"] == "2":
-        sys.exit("Traceback (most recent call last):\\n  File calls.py\\n1 of 9 calls failed: ZeroDivisionError")
+        sys.exit("Traceback (most recent call last):\\n  File calls.py\\n"
+                 "1 of 9 calls failed: ZeroDivisionError")
 """
 
 
 class Viewer(Visitor):
-    """Reads the page with scripts, because asking the driver about each of hundreds of elements is slow."""
+    """Reads the page with scripts, because asking the driver about each of hundreds of elements is
+    slow.
+    """
 
     def text(self):
         return " ".join(self.browser.execute_script("return document.body.innerText").split())

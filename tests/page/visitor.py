@@ -69,25 +69,32 @@ class Visitor:
 
     def texts(self, selector):
         """The texts of the visible elements that match."""
-        script = "return [...document.querySelectorAll(arguments[0])].filter((it) => it.checkVisibility())"
+        script = (
+            "return [...document.querySelectorAll(arguments[0])].filter((it) => "
+            "it.checkVisibility())"
+        )
         return [
             " ".join(text.split())
             for text in self.browser.execute_script(f"{script}.map((it) => it.innerText)", selector)
         ]
 
     def find(self, role, name):
-        named = lambda: [
-            it
-            for it in self.browser.find_elements("css selector", TAGS[role])
-            if it.accessible_name == name
-        ]
+        def named():
+            return [
+                it
+                for it in self.browser.find_elements("css selector", TAGS[role])
+                if it.accessible_name == name
+            ]
+
         return self.until(f"{role} '{name}'", named)[0]
 
     def press(self, role, name):
         self.until(f"{role} '{name}' that stays", lambda: self.find(role, name).click() or True)
 
     def click(self, selector):
-        found = lambda: self.browser.find_elements("css selector", selector)
+        def found():
+            return self.browser.find_elements("css selector", selector)
+
         self.until(selector, lambda: any(it.click() or True for it in found()))
 
     def fill(self, **fields):

@@ -14,7 +14,8 @@ class Runs:
         words = {word for word in self.ann.ok(line).split() if len(word) == 36}
         new = words - self.seen
         assert len(new) == count, (
-            f"{line}\n{len(new)} of {len(words)} ran, not {count}\n{self.ann.ok('zg job explain last')}"
+            f"{line}\n{len(new)} of {len(words)} ran, not {count}\n"
+            f"{self.ann.ok('zg job explain last')}"
         )
         self.seen |= words
 
@@ -45,12 +46,14 @@ def test_a_thousand_files_and_one_more_run_one_chunk(ann):
 
     # The last job holds the results itself.
     ann.ok(
-        "for job in $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | sort -n | tail -4 | head -3); do zg job forget $job; done"
+        "for job in $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 "
+        "| sort -n | tail -4 | head -3); do zg job forget $job; done"
     )
     ann.ok("rm -r out")
     runs.expect(0, line)
     ann.ok(
-        'for file in data/*; do name=${file#data/}; cat "$file" "$file" | cmp - "out/${name%.csv}.txt" || exit; done'
+        "for file in data/*; do name=${file#data/}; "
+        'cat "$file" "$file" | cmp - "out/${name%.csv}.txt" || exit; done'
     )
 
 
@@ -74,7 +77,8 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     def run(count, options="", arguments="{name}"):
         runs.expect(
             count,
-            f"zg run --cache --name parts --each-row rows.csv --input 'in/{{name}}' --get got --force {options} -- ./work.sh {arguments}",
+            f"zg run --cache --name parts --each-row rows.csv --input 'in/{{name}}' --get got "
+            f"--force {options} -- ./work.sh {arguments}",
         )
 
     def change(count, command, reason=None, options=""):
@@ -194,7 +198,8 @@ def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
         for name, count in zip(["one", "two", "three"], counts):
             runs.expect(count, f"zg job logs {name}")
         ann.ok(
-            "for file in samples/*; do cat $file $file | tr a-z A-Z | rev | cmp - out/$(basename $file .txt).twice || exit; done"
+            "for file in samples/*; do cat $file $file | tr a-z A-Z | rev "
+            "| cmp - out/$(basename $file .txt).twice || exit; done"
         )
 
     run(20, 20, 20)
@@ -224,7 +229,8 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
     # The same command with other values is another command.
     for source, target in [("model", "copy"), ("copy", "second")]:
         ann.ok(
-            f"zg run --cache --get . --merge --param s={source} --param t={target} -- cp {{s}} {{t}} && cmp model {target}"
+            f"zg run --cache --get . --merge --param s={source} --param t={target} "
+            f"-- cp {{s}} {{t}} && cmp model {target}"
         )
 
     # The results of all chunks of an array, in a summary.

@@ -1,8 +1,11 @@
-"""Programs that were written for `ProcessPoolExecutor`, on workers that see none of the user's files.
+"""Programs that were written for `ProcessPoolExecutor`, on workers that see none of the user's
+files.
 
-The programs are in `programs/`. Those of `changed/` run with a local pool and with ours, and must print and write the same.
+The programs are in `programs/`. Those of `changed/` run with a local pool and with ours, and must
+print and write the same.
 
-These tests keep `zg dev`, because Python needs the gateway, which a user cannot reach from another machine yet.
+These tests keep `zg dev`, because Python needs the gateway, which a user cannot reach from another
+machine yet.
 """
 
 import ast
@@ -110,7 +113,10 @@ def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
 def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.write(
         {
-            "a.py": f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: open('in').read()).result())",
+            "a.py": (
+                f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: "
+                "open('in').read()).result())"
+            ),
             "in": "x",
         }
     )
@@ -144,7 +150,10 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     # Only the imported modules leave a home directory.
     ann.write(
         {
-            "../mine.py": "import os\ndef ls(): return [name for name in sorted(os.listdir()) if name[0].isalpha()]\n",
+            "../mine.py": (
+                "import os\ndef ls(): return [name for name in sorted(os.listdir()) if "
+                "name[0].isalpha()]\n"
+            ),
             "../b.py": f"import mine\n{OURS}\nprint(Executor().submit(mine.ls).result())",
         }
     )
@@ -152,7 +161,10 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
 
 
 def test_snakemake_takes_the_project_along(ann):
-    rules = "import lib\nrule all:\n  input: 'data/in'\n  output: 'out/n'\n  run: open(output[0], 'w').write(lib.f(input[0]))\n"
+    rules = (
+        "import lib\nrule all:\n  input: 'data/in'\n  output: 'out/n'\n"
+        "  run: open(output[0], 'w').write(lib.f(input[0]))\n"
+    )
     ann.write(
         {
             "Snakefile": rules,

@@ -1,4 +1,7 @@
-"""Projects of several kinds. Each command must do through `zg run` what it does locally, also after an edit."""
+"""Projects of several kinds.
+
+Each command must do through `zg run` what it does locally, also after an edit.
+"""
 
 import re
 import shutil
@@ -7,7 +10,10 @@ import pytest
 
 from lab import REPOSITORY
 
-PACKAGE = '[build-system]\nrequires = ["setuptools"]\nbuild-backend = "setuptools.build_meta"\n[project]\nname = "{}"\nversion = "1"\n'
+PACKAGE = (
+    '[build-system]\nrequires = ["setuptools"]\nbuild-backend = "setuptools.build_meta"\n'
+    '[project]\nname = "{}"\nversion = "1"\n'
+)
 TRAIN = """#!/usr/bin/env python3
 import json, os, sys
 import numpy, inner, outer, model
@@ -84,7 +90,8 @@ def test_a_venv_with_numpy_and_editable_packages(ann):
 
     ann.profile = ""
     ann.ok(
-        "zg run --no-input --software .venv -- python -c 'import numpy; print(numpy.ones(2).sum())'",
+        "zg run --no-input --software .venv -- python -c 'import numpy; "
+        "print(numpy.ones(2).sum())'",
         "2.0\n",
     )
     ann.ok("mv .venv/lib/python3* .venv/lib/python3.2")
@@ -112,7 +119,10 @@ def test_a_conda_environment(ann):
     )
     ann.write(
         {
-            "job.py": "import sqlite3, ssl, sys\nprint(sys.version, sys.prefix, ssl.create_default_context().cert_store_stats())\n"
+            "job.py": (
+                "import sqlite3, ssl, sys\n"
+                "print(sys.version, sys.prefix, ssl.create_default_context().cert_store_stats())\n"
+            )
         }
     )
     ann.profile = f"export PATH={prefix}/bin:$PATH CONDA_PREFIX={prefix}; "
@@ -130,7 +140,8 @@ def test_a_conda_environment(ann):
         "is not installed on the worker",
     )
     ann.ok(
-        f"zg run --software {prefix} -- sh -c 'python job.py > /dev/null; ls {prefix} | grep -cx -e pkgs -e bin'",
+        f"zg run --software {prefix} -- sh -c 'python job.py > /dev/null; "
+        f"ls {prefix} | grep -cx -e pkgs -e bin'",
         "1\n",
     )
 
@@ -138,7 +149,11 @@ def test_a_conda_environment(ann):
 def test_an_environment_that_a_job_has_built(ann):
     ann.write(
         {
-            "build.sh": '#!/bin/sh\nmkdir -p env/bin; printf \'#!/bin/sh\\ncat "%s/env/word"\' "$PWD" > env/bin/say; chmod +x env/bin/say; echo hi > env/word\n'
+            "build.sh": (
+                "#!/bin/sh\nmkdir -p env/bin; "
+                'printf \'#!/bin/sh\\ncat "%s/env/word"\' "$PWD" > env/bin/say; '
+                "chmod +x env/bin/say; echo hi > env/word\n"
+            )
         }
     )
     ann.ok("zg submit --name build --begin 1s -- ./build.sh")
@@ -161,7 +176,8 @@ def test_make_rebuilds_what_was_edited(ann):
     ann.ok("sed -i s/two/six/ src/main.c")
     ann.ok("zg run --input '*' -- sh -c 'make -s; ./prog'", "six\n")
     ann.ok(
-        "zg run --input $(echo 'int main() { return 7; }' | zg file put -):src/main.c -- sh -c 'make -s; ./prog; echo $?'",
+        "zg run --input $(echo 'int main() { return 7; "
+        "}' | zg file put -):src/main.c -- sh -c 'make -s; ./prog; echo $?'",
         "7\n",
     )
     ann.ok("zg -q run --get got -- make -s link > /dev/null; readlink got/link", "prog\n")
@@ -169,7 +185,10 @@ def test_make_rebuilds_what_was_edited(ann):
 
 
 def test_an_r_script_with_a_library_of_functions(ann):
-    script = 'source("R/lib.R"); x <- read.csv("data.csv"); print(f(x$a)); message(getwd()); write.csv(x * 2, "twice.csv")\n'
+    script = (
+        'source("R/lib.R"); x <- read.csv("data.csv"); print(f(x$a)); message(getwd()); '
+        'write.csv(x * 2, "twice.csv")\n'
+    )
     ann.write({"analyse.R": script, "R/lib.R": "f <- sum\n", "data.csv": "a\n1\n2\n"})
     ann.compare("Rscript analyse.R")
     ann.ok("echo 'f <- mean' > R/lib.R")
@@ -179,14 +198,16 @@ def test_an_r_script_with_a_library_of_functions(ann):
 
 def test_sqlite_leaves_results_only_if_it_writes(ann):
     ann.ok(
-        "mkdir db; sqlite3 db/big.db 'create table t as select value, randomblob(1000) from generate_series(1, 2000)'"
+        "mkdir db; sqlite3 db/big.db 'create table t as select value, "
+        "randomblob(1000) from generate_series(1, 2000)'"
     )
     ann.compare("sqlite3 db/big.db 'select count(*) from t'")
     ann.ok("zg -q run --array 1-10 -- sqlite3 db/big.db 'select 1' > /dev/null; zg job ls last", "")
     ann.compare("sqlite3 db/big.db 'delete from t where value > 5'")
     ann.compare("sqlite3 db/big.db 'select count(*) from t'")
     ann.compare(
-        "sh -c 'cp -p db/big.db /tmp/$$; printf X | dd of=db/big.db conv=notrunc status=none; touch -r /tmp/$$ db/big.db; rm /tmp/$$'"
+        "sh -c 'cp -p db/big.db /tmp/$$; printf X | dd of=db/big.db conv=notrunc status=none; "
+        "touch -r /tmp/$$ db/big.db; rm /tmp/$$'"
     )
 
 
@@ -309,7 +330,9 @@ def test_surprises_are_named(ann):
 
     ann.write(
         {
-            "w.sh": "#!/bin/sh\nPATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix)'\n"
+            "w.sh": (
+                "#!/bin/sh\nPATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix)'\n"
+            )
         }
     )
     ann.ok("python3 -m venv --without-pip .venv")
@@ -320,11 +343,13 @@ def test_surprises_are_named(ann):
 def test_a_get_replaces_only_what_is_on_the_cluster(ann):
     ann.write({"in": "1\n", "mine": "precious\n"})
     ann.ok(
-        "zg -q run --get . -- sh -c 'echo 2 >> in; echo a > out'; zg -q run --get . -- sh -c 'echo b > o$(echo ut)'; cat in out",
+        "zg -q run --get . -- sh -c 'echo 2 >> in; echo a > out'; zg -q run --get . "
+        "-- sh -c 'echo b > o$(echo ut)'; cat in out",
         "1\n2\nb\n",
     )
     ann.ok(
-        "zg -q run -- sh -c 'echo 3 >> in; echo c > out; echo > m$(echo ine)'; echo edit | tee -a in out"
+        "zg -q run -- sh -c 'echo 3 >> in; echo c > out; echo > m$(echo ine)'; "
+        "echo edit | tee -a in out"
     )
     ann.fails(
         "zg job get last .",

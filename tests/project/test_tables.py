@@ -102,7 +102,10 @@ def test_each_chunk_gets_only_its_own_files(ann):
         }
     )
 
-    convert = "zg run --each-file 'clips/*.avi' --output {file.dir}/{file.stem}.mp4 --get . --merge --shell './convert.sh {file} {file.dir}/{file.stem}.mp4'"
+    convert = (
+        "zg run --each-file 'clips/*.avi' --output {file.dir}/{file.stem}.mp4 --get . "
+        "--merge --shell './convert.sh {file} {file.dir}/{file.stem}.mp4'"
+    )
     ann.ok(convert, "1\n" * 206)
     ann.ok("sed -i s/rev/cat/ convert.sh")
     ann.ok(convert)
@@ -147,7 +150,8 @@ def test_mistakes_with_columns_are_named(ann):
     ann.fails("zg run --param x=1 --param x=2 -- true", "two columns")
     ann.fails("zg run --param x=1,2 --array 0-1 -- true", "rows 1 to 2")
     ann.ok(
-        "zg run --param x=5 --env 'E={x}%' -- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}",
+        "zg run --param x=5 --env 'E={x}%' "
+        "-- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}",
         "{x} ${x} {y} 5% 5\n",
     )
 
@@ -155,7 +159,10 @@ def test_mistakes_with_columns_are_named(ann):
 def test_fix_the_script_and_go_on(ann):
     ann.write(
         {
-            "work.sh": '#!/bin/sh\n[ $(($1 % 100)) = 7 ] && echo "bad $1" >&2 && exit 3\necho "$1 old" | tee o\n',
+            "work.sh": (
+                '#!/bin/sh\n[ $(($1 % 100)) = 7 ] && echo "bad $1" >&2 && exit 3\n'
+                'echo "$1 old" | tee o\n'
+            ),
             "rows": "".join(f"{number} {'x' * 99}\n" for number in range(1, 301)),
         }
     )
@@ -182,7 +189,8 @@ def test_fix_the_script_and_go_on(ann):
     )
     ann.ok(f"zg run --resume -k --name whole {command}", expected)
     ann.ok(
-        "zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 | tail -3 | head -2 | paste -sd,)"
+        "zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 "
+        "| tail -3 | head -2 | paste -sd,)"
     )
     ann.ok("zg run --input job:whole -- sh -c 'cat whole/*/o'", expected)
 

@@ -1,4 +1,7 @@
-"""URLs on a web server, which counts what it sends. `../deploy/test_stores.py` tries S3 and HDFS."""
+"""URLs on a web server, which counts what it sends.
+
+`../deploy/test_stores.py` tries S3 and HDFS.
+"""
 
 import hashlib
 import http.server
@@ -16,7 +19,8 @@ class Origin(http.server.ThreadingHTTPServer):
         self.files = {}
         self.downloads = Counter()
         self.has_etags = True
-        # Called with the handler of each download, before the answer. If it returns True, it has answered.
+        # Called with the handler of each download, before the answer. If it returns True, it has
+        # answered.
         self.interfere = lambda handler: False
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -77,7 +81,10 @@ def test_a_file_on_the_web_is_downloaded_once_for_each_version(ann, origin):
 
 def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
     origin.files["/t.csv"] = b"1,2\n"
-    line = f"zg run --cache --each-file {origin.url}/t.csv --get got --force --shell 'tr , + < {{file}} > {{file.stem}}.sum'"
+    line = (
+        f"zg run --cache --each-file {origin.url}/t.csv --get got --force "
+        f"--shell 'tr , + < {{file}} > {{file.stem}}.sum'"
+    )
     for downloads, content in [(1, b"1,2\n"), (1, b"1,2\n"), (2, b"3,4\n")]:
         origin.files["/t.csv"] = content
         ann.ok(

@@ -1,4 +1,5 @@
-"""Two clusters that look alike: one node with 32 CPUs, 32,000 MiB, two GPUs, the feature `fast` and two licenses.
+"""Two clusters that look alike: one node with 32 CPUs, 32,000 MiB, two GPUs, the feature `fast` and
+two licenses.
 
 Each function is a context that yields the shell of the user `nobody`.
 """
@@ -50,7 +51,10 @@ StorageHost=127.0.0.1
 StorageUser=root
 """
 NVIDIA_SMI = """#!/bin/sh
-for n in 0 1; do printf 'GPU 0:%s\\n  Product Name : A100\\n  GPU UUID : GPU-%s\\n  Minor Number : %s\\n' $n $n $n; done
+for n in 0 1; do
+  printf 'GPU 0:%s\\n  Product Name : A100\\n  GPU UUID : GPU-%s\\n  Minor Number : %s\\n' \\
+    $n $n $n
+done
 """
 
 
@@ -77,7 +81,8 @@ def real_slurm():
         root.ok("mungekey --create --keyfile munge.key")
         root.start(
             "munge",
-            "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket --pid-file munge.pid --seed-file seed",
+            "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket "
+            "--pid-file munge.pid --seed-file seed",
         )
         until("munge listens", (root.home / "munge.socket").exists)
 

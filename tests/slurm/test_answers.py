@@ -1,4 +1,5 @@
-"""Runs small shell scripts against Slurm's commands, and compares what they print with the answers of a real Slurm.
+"""Runs small shell scripts against Slurm's commands, and compares what they print with the answers
+of a real Slurm.
 
 `pytest -m real_slurm` checks the recorded answers against Debian's Slurm, and with `--record` it
 renews them. The files `*.cases` consist of:

@@ -1,4 +1,6 @@
-"""Generates two clients from the OpenAPI document, and uses each to store a file, run an array on it and read the results."""
+"""Generates two clients from the OpenAPI document, and uses each to store a file, run an array on
+it and read the results.
+"""
 
 import importlib
 import inspect

@@ -1,7 +1,9 @@
-"""A load balancer that implements only the original protocol (the "seed"), without any code from this project.
+"""A load balancer that implements only the original protocol (the "seed"), without any code from
+this project.
 
-It binds a CURVE socket with a certificate in the zcert format, waits for a worker's first message, sends one bare
-57-byte worker_request followed by the program, and prints every worker_status that comes back.
+It binds a CURVE socket with a certificate in the zcert format, waits for a worker's first message,
+sends one bare 57-byte worker_request followed by the program, and prints every worker_status that
+comes back.
 
 usage: seed_load_balancer.py DIRECTORY PROGRAM
 """

@@ -1,7 +1,8 @@
 """A second implementation of the ledger's encodings, written from the ledger spec alone.
 
-It shows that the document is enough to sign commands without our client. `vectors` prints the document's test vectors
-with their names; `command` writes the bytes of a signed command for any cluster.
+It shows that the document is enough to sign commands without our client. `vectors` prints the
+document's test vectors with their names; `command` writes the bytes of a signed command for any
+cluster.
 
 usage: second.py vectors
        second.py command CLUSTER ACCOUNT NONCE SECRET ACTION ARGUMENTS

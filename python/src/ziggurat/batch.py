@@ -1,7 +1,9 @@
-"""Decides which calls run in the same process, and how many processes are outstanding. No I/O, no clock.
+"""Decides which calls run in the same process, and how many processes are outstanding. No I/O, no
+clock.
 
-A process for each call would cost more than a short call itself. So the first calls of a function run alone, and later
-ones in batches of about a second. A process returns the rest of its batch if the calls turn out to take longer.
+A process for each call would cost more than a short call itself. So the first calls of a function
+run alone, and later ones in batches of about a second. A process returns the rest of its batch if
+the calls turn out to take longer.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ _SECONDS = 1.0
 _SECONDS_MAX = 30.0
 # Batches per second that one client can collect with ease.
 _RATE_MAX = 50
-# Maximum number of outstanding calls whose duration is unknown. Short calls are spread over as many processes.
+# Maximum number of outstanding calls whose duration is unknown. Short calls are spread over as many
+# processes.
 _PROBES_MAX = 8
 # Further processes must each have this many seconds of work.
 _SECONDS_MIN = 0.1
@@ -46,7 +49,10 @@ class Batcher:
         self._start_seconds = 0.0
 
     def measured(self, kind: Kind, seconds: list[float], was_late: bool) -> None:
-        """Takes the durations of the calls of a batch. An estimate rises at once, and falls slowly."""
+        """Takes the durations of the calls of a batch.
+
+        An estimate rises at once, and falls slowly.
+        """
         mean = max(seconds) if was_late else sum(seconds) / len(seconds)
         self._seconds[kind] = max(mean, (self._seconds.get(kind, mean) + mean) / 2, 1e-6)
 
@@ -58,7 +64,10 @@ class Batcher:
         self._seconds.setdefault(kind, _SECONDS_MAX)
 
     def wave(self, waiting: deque[Call], outstanding: list[Batch], slots: int) -> list[Batch]:
-        """Takes the next batches from `waiting`, and marks their calls as running. `slots` is the size of the cluster."""
+        """Takes the next batches from `waiting`, and marks their calls as running.
+
+        `slots` is the size of the cluster.
+        """
         room = (
             min(slots, self._max_workers - len(outstanding))
             if len(outstanding) <= (_WAVES_MAX - 1) * slots

@@ -1,6 +1,7 @@
 """A call, its future, and its pickled function and arguments.
 
-Large buffers are kept apart from the pickles, so that each is held and stored once however many calls use it.
+Large buffers are kept apart from the pickles, so that each is held and stored once however many
+calls use it.
 """
 
 from __future__ import annotations
@@ -29,13 +30,19 @@ _SAMPLE_SIZE = 4_096
 
 
 class CallFuture(concurrent.futures.Future):
-    """The future of a call. `job` is the job that runs it, once there is one, and `log` is what it has printed."""
+    """The future of a call.
+
+    `job` is the job that runs it, once there is one, and `log` is what it has printed.
+    """
 
     job: Optional[Job] = None
     log: str = ""
 
     def cancel(self) -> bool:
-        """Returns True only if the call will never run. A call in a submitted job counts as running."""
+        """Returns True only if the call will never run.
+
+        A call in a submitted job counts as running.
+        """
         if not super().cancel():
             return False
         # Otherwise `wait` would not return until the call's turn has come.
@@ -43,7 +50,10 @@ class CallFuture(concurrent.futures.Future):
         return True
 
     def _begin(self) -> bool:
-        """Marks the call as running, unless it was canceled. Any thread may call this, any number of times."""
+        """Marks the call as running, unless it was canceled.
+
+        Any thread may call this, any number of times.
+        """
         with self._condition:
             if self.__dict__.setdefault("_has_begun", False):
                 return self.running()
@@ -84,7 +94,9 @@ class Pickled(NamedTuple):
 
 
 class _MainGlobals(dict):
-    """Stands for the global variables of `__main__`, so that the functions of a script share them on a worker too."""
+    """Stands for the global variables of `__main__`, so that the functions of a script share them
+    on a worker too.
+    """
 
     def __reduce__(self) -> tuple:
         return vars, (_Result(importlib.import_module, "__main__"),)
@@ -146,6 +158,7 @@ class _Pickler(cloudpickle.CloudPickler):
         # A forked process has its own copy of a lock too.
         if kind in _LOCKS:
             return _LOCKS[kind], ()
+
         # Writes would not reach the file, so they must fail.
         if kind.__name__ == "memmap" and kind.__module__.startswith("numpy"):
             array = (
@@ -155,11 +168,12 @@ class _Pickler(cloudpickle.CloudPickler):
             )
             array.flags.writeable = False
             return array.__reduce_ex__(5)
+
         return super().reducer_override(value)
 
 
 def pickled(value: Any, imports_script: bool) -> Pickled:
-    """If the workers import the script, its functions can also be sent by name, as in a local pool."""
+    """If the workers import the script, its functions can be sent by name, as in a local pool."""
     try:
         return _by_value(value)
     except (TypeError, pickle.PicklingError) as error:

@@ -45,8 +45,8 @@ class _Owner:
 class Client:
     """A connection to a cluster.
 
-    `url` is the address of its gateway, and `token` comes from `zg token new`. The defaults are $ZG_URL and $ZG_TOKEN,
-    and then those of the cluster that `zg` uses. Threads can share a client.
+    `url` is the address of its gateway, and `token` comes from `zg token new`. The defaults are
+    $ZG_URL and $ZG_TOKEN, and then those of the cluster that `zg` uses. Threads can share a client.
     """
 
     def __init__(self, url: Optional[str] = None, token: Optional[str] = None) -> None:
@@ -113,9 +113,11 @@ class Client:
         query: Optional[dict[str, Any]] = None,
         to: Optional[BinaryIO] = None,
     ) -> Any:
-        """Sends a request to `/api/v1` + path. Returns the parsed JSON, or the bytes of any other response.
+        """Sends a request to `/api/v1` + path. Returns the parsed JSON, or the bytes of any other
+        response.
 
-        With `to`, the response replaces the content of this file instead. Files do not have to fit into memory.
+        With `to`, the response replaces the content of this file instead. Files do not have to fit
+        into memory.
         """
         headers = {"Authorization": f"Bearer {self._token}"}
         if isinstance(body, dict):
@@ -138,15 +140,18 @@ class Client:
         connection = getattr(self._connections, "open", None)
         if connection is None:
             connection = self._kind(self._host, timeout=self._timeout, blocksize=_BLOCK_SIZE)
-            # The connection is closed when its thread or this client ends, or another one replaces it.
+            # The connection is closed when its thread or this client ends, or another one replaces
+            # it.
             self._connections.owner = _Owner(connection)
         # A connection is used again only after a complete response.
         self._connections.open = None
+
         if hasattr(body, "seek"):
             headers = {**headers, "Content-Length": str(body.seek(0, os.SEEK_END))}
             body.seek(0)
         with self._connected():
-            # The gateway may refuse a request, and close the connection, before it has read the body.
+            # The gateway may refuse a request, and close the connection, before it has read the
+            # body.
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                 connection.request(method, path, body, headers)
             response = connection.getresponse()
@@ -154,6 +159,7 @@ class Client:
         if to is not None and response.status < 300:
             self._receive(response, to)
         self._connections.open = connection
+
         if response.status >= 300:
             raise _error(response.status, content)
         return (
@@ -176,7 +182,9 @@ class Client:
 
     @contextlib.contextmanager
     def _connected(self) -> Iterator[None]:
-        """Converts errors in the block to `ZigguratError`, to distinguish network errors from local file errors."""
+        """Converts errors in the block to `ZigguratError`, to distinguish network errors from local
+        file errors.
+        """
         try:
             yield
         except (OSError, http.client.HTTPException) as error:
@@ -184,10 +192,11 @@ class Client:
             raise ZigguratError(0, "gateway_unreachable", message) from None
 
     def submit(self, command: Optional[list[str]] = None, **flags: Any) -> Job:
-        """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`, `time_limit="1h"`.
+        """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`,
+        `time_limit="1h"`.
 
-        The folder and the environment are sent as by `zg submit`. `input` takes local paths too. The job goes on after
-        this program has ended.
+        The folder and the environment are sent as by `zg submit`. `input` takes local paths too.
+        The job goes on after this program has ended.
         """
         # A repeated request must not submit a second job.
         key = flags.pop("idempotency_key", None) or str(uuid.uuid4())
@@ -195,7 +204,10 @@ class Client:
         return self.submit_definition({**definition, "idempotency_key": key})
 
     def define(self, request: dict[str, Any], **options: Any) -> dict[str, Any]:
-        """Stores the local files that a job needs, and returns its definition. Without `zg`, those are only its inputs."""
+        """Stores the local files that a job needs, and returns its definition.
+
+        Without `zg`, those are only its inputs.
+        """
         zg = self.zg()
         if zg is not None:
             definition, notes = zg.store(request, **options)
@@ -229,7 +241,9 @@ class Client:
         return Job(self, submitted["id"], submitted["number"])
 
     def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:
-        """The number of processes with so many CPUs and GPUs that the workers can run at a time, and at least 1."""
+        """The number of processes with so many CPUs and GPUs that the workers can run at a time,
+        and at least 1.
+        """
 
         def slots(node: dict[str, Any]) -> int:
             by_cpus = int(node["cpus"] / cpus)
@@ -259,8 +273,8 @@ class Client:
     def put(self, content: Union[str, Path, bytes], name: Optional[str] = None) -> str:
         """Stores a local file, or bytes, and returns its address.
 
-        A named file is kept for at least a week, an unnamed file for a day after its last use. `name` defaults to
-        the name of the local file.
+        A named file is kept for at least a week, an unnamed file for a day after its last use.
+        `name` defaults to the name of the local file.
         """
         if isinstance(content, bytes):
             return self.request("POST", "/files", content, {"name": name} if name else None)["id"]
@@ -294,7 +308,10 @@ class Job:
         return self.client.request("GET", f"/jobs/{self.id}")
 
     def wait(self, timeout: Optional[float] = None) -> dict[str, Any]:
-        """Waits until the job has ended, for `timeout` seconds at most. Returns `info`, whose `exit` is 0 for success."""
+        """Waits until the job has ended, for `timeout` seconds at most.
+
+        Returns `info`, whose `exit` is 0 for success.
+        """
         end = None if timeout is None else time.monotonic() + timeout
         pause = 0.02
         while True:
@@ -311,7 +328,9 @@ class Job:
         self.client.request("POST", f"/jobs/{self.id}/cancel")
 
     def states(self) -> bytes:
-        """Returns a byte for each chunk: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted."""
+        """Returns a byte for each chunk: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5
+        aborted.
+        """
         return self.client.request("GET", f"/jobs/{self.id}/states")
 
     def chunk(self, number: int) -> dict[str, Any]:
@@ -326,7 +345,10 @@ class Job:
             query["after"] = page[-1]["chunk"]
 
     def log(self, chunk: Optional[int] = None, stream: str = "stdout") -> str:
-        """Returns what a chunk has written to `stdout` or `stderr`. The default is the first chunk."""
+        """Returns what a chunk has written to `stdout` or `stderr`.
+
+        The default is the first chunk.
+        """
         chunk = next(self.chunks())["chunk"] if chunk is None else chunk
         path = f"/jobs/{self.id}/chunks/{chunk}/logs"
         return self.client.request("GET", path, query={"stream": stream}).decode(errors="replace")

@@ -28,7 +28,8 @@ from .runner import RESULTS
 
 T = TypeVar("T")
 
-# Limits on the seconds between polls. In between, the pause is a twentieth of the time since the last news.
+# Limits on the seconds between polls. In between, the pause is a twentieth of the time since the
+# last news.
 _PAUSE_MIN, _PAUSE_MAX = 0.003, 0.5
 # Seconds after which a running call counts as slow, and after which the workers are counted again.
 _SLOW_SECONDS = 0.5
@@ -149,12 +150,15 @@ class Dispatcher:
                         )
 
     def cancel_jobs(self) -> None:
-        """Cancels the outstanding jobs, and prevents further ones. A signal handler may call this."""
+        """Cancels the outstanding jobs, and prevents further ones.
+
+        A signal handler may call this.
+        """
         self._is_stopped = True
         if self._submitting.acquire(timeout=_CANCEL_SECONDS):
             self._submitting.release()
-        # The waves stay listed until they are canceled. Otherwise the main thread could find none and end the process,
-        # while the dispatcher's thread is still canceling them.
+        # The waves stay listed until they are canceled. Otherwise the main thread could find none
+        # and end the process, while the dispatcher's thread is still canceling them.
         jobs = [running.job for running in self._waves]
         client = self.client.with_timeout(_CANCEL_SECONDS)
         for position, job in enumerate(jobs):
@@ -394,7 +398,9 @@ class Dispatcher:
         return []
 
     def _copy_files(self, running: _Wave, chunk: str, names: list[str]) -> Optional[CallError]:
-        """Copies the files that calls have written into the folder, where a local pool would have left them."""
+        """Copies the files that calls have written into the folder, where a local pool would have
+        left them.
+        """
         zg = self.client.zg()
         if zg is None:
             self._warn(
@@ -408,14 +414,18 @@ class Dispatcher:
                 os.path.join(running.folder, name)
             ):
                 self._warn(
-                    f"calls in several processes have written {name}; only the last version is kept",
+                    f"calls in several processes have written {name}; "
+                    "only the last version is kept",
                     once=name,
                 )
             self._copied_at[name] = time.monotonic()
         try:
             self._persist(lambda: zg.run("job", "get", chunk, ".", folder=running.folder))
         except ZigguratError as error:
-            hint = f"Delete the local files, send them with input=, or replace them: zg job get {chunk} . --force"
+            hint = (
+                "Delete the local files, send them with input=, or replace them: "
+                f"zg job get {chunk} . --force"
+            )
             return CallError(
                 f"cannot copy the files that the process of this call has written: {error}. {hint}"
             )
@@ -428,7 +438,8 @@ class Dispatcher:
         path = os.path.join(running.folder, name)
         if is_new and content and not name.endswith(".log") and os.path.exists(path):
             self._warn(
-                f"calls have appended to {name} without seeing its content, so a header may be repeated",
+                f"calls have appended to {name} without seeing its content, "
+                "so a header may be repeated",
                 once=name,
             )
         os.makedirs(os.path.dirname(path), exist_ok=True)

@@ -5,7 +5,10 @@ _BUSY = (429, 502, 503, 504)
 
 
 class ZigguratError(Exception):
-    """A request that failed. `status` is the HTTP status, or 0 without a response. `code` is a stable error code."""
+    """A request that failed.
+
+    `status` is the HTTP status, or 0 without a response. `code` is a stable error code.
+    """
 
     def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
         super().__init__(f"{message}. {hint}" if hint else message)
@@ -21,4 +24,6 @@ class ZigguratError(Exception):
 
 
 class CallError(Exception):
-    """A call whose process ended without a result, for example because it took too long or too much memory."""
+    """A call whose process ended without a result, for example because it took too long or too much
+    memory.
+    """

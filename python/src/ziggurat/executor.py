@@ -1,7 +1,8 @@
 """Functions on a cluster, with the interface of `concurrent.futures`.
 
-`call.py` pickles the calls, `batch.py` decides which share a process, `dispatcher.py` submits and watches their jobs, and
-`runner.py` runs them. This file has the interface, and ends the work when the program ends.
+`call.py` pickles the calls, `batch.py` decides which share a process, `dispatcher.py` submits and
+watches their jobs, and `runner.py` runs them. This file has the interface, and ends the work when
+the program ends.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ from .project import Project
 from .wave import ProcessSettings
 
 # The options of `zg submit` that an executor sets itself, or that have no meaning for calls.
-_RESERVED = """array command shell program program_file noop entries param table each_line each_file each_row replace jobs
-    output keep stdout stderr max_fails retry_on retry_wait signal idempotency_key redundancy""".split()
+_RESERVED = """array command shell program program_file noop entries param table
+    each_line each_file each_row replace jobs output keep stdout stderr max_fails retry_on
+    retry_wait signal idempotency_key redundancy""".split()
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 # The dispatchers that may have work.
@@ -37,17 +39,19 @@ _dispatchers: weakref.WeakSet[Dispatcher] = weakref.WeakSet()
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs functions on a cluster, in place of `ProcessPoolExecutor`. The folder and the environment travel along.
+    """Runs functions on a cluster, in place of `ProcessPoolExecutor`. The folder and the
+    environment travel along.
 
-    `max_workers` limits the processes at a time [default: the cluster's CPUs], and `max_tasks_per_child` the calls in
-    each. `initializer(*initargs)` runs at the start of each process. `mp_context` is ignored.
+    `max_workers` limits the processes at a time [default: the cluster's CPUs], and
+    `max_tasks_per_child` the calls in each. `initializer(*initargs)` runs at the start of each
+    process. `mp_context` is ignored.
 
-    A call that raises an exception or ends its process runs again up to `retries` times. One that takes longer than
-    `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
+    A call that raises an exception or ends its process runs again up to `retries` times. One that
+    takes longer than `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
 
-    `python` names an interpreter on the workers, to use instead of this one. Further options are those of `zg submit`,
-    and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`, `input=["data.csv"]`, `env={"A": "1"}`,
-    `image="box.tar"`.
+    `python` names an interpreter on the workers, to use instead of this one. Further options are
+    those of `zg submit`, and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`,
+    `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`.
     """
 
     def __init__(
@@ -76,6 +80,7 @@ class Executor(concurrent.futures.Executor):
             raise TypeError("initializer must be a callable")
         for name in filter(flags.__contains__, _RESERVED):
             raise TypeError(f"an executor does not take the option {name}; use Client.submit")
+
         self.client = client or Client()
         self._max_workers = max_workers
         self._imports_script = script.is_importable()
@@ -85,13 +90,12 @@ class Executor(concurrent.futures.Executor):
             else pickled((initializer, tuple(initargs)), self._imports_script)
         )
         settings = ProcessSettings(self._imports_script, start, _seconds(time_limit))
-        project, batcher = (
-            Project(self.client, python, flags),
-            Batcher(max_workers, max_tasks_per_child),
-        )
+        project = Project(self.client, python, flags)
+        batcher = Batcher(max_workers, max_tasks_per_child)
         self._dispatcher = Dispatcher(project, batcher, settings, retries)
         # The last function, so that the calls of a loop share one copy.
         self._function: Optional[Pickled] = None
+
         _dispatchers.add(self._dispatcher)
         weakref.finalize(self, self._dispatcher.close).atexit = False
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -102,7 +106,10 @@ class Executor(concurrent.futures.Executor):
                 signal.signal(number, _on_terminate)
 
     def submit(self, fn: Callable, /, *args: Any, **kwargs: Any) -> CallFuture:
-        """Calls a function. Calls that are submitted soon after each other are batched like those of `map`."""
+        """Calls a function.
+
+        Calls that are submitted soon after each other are batched like those of `map`.
+        """
         return self._submit(fn, kind_of(fn), [(args, kwargs)])[0]
 
     def map(  # type: ignore[override]
@@ -132,7 +139,10 @@ class Executor(concurrent.futures.Executor):
             raise RuntimeError(
                 "this executor belongs to another process; create one in this process"
             )
-        futures, calls, function = [], [], None
+
+        futures = []
+        calls = []
+        function = None
         for packed in arguments:
             futures.append(CallFuture())
             try:
@@ -147,11 +157,15 @@ class Executor(concurrent.futures.Executor):
             except Exception as error:
                 futures[-1]._begin()
                 futures[-1].set_exception(error)
+
         self._dispatcher.add(calls)
         return futures
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls. `cancel_futures` cancels those that are not running. Ctrl-C while waiting cancels all."""
+        """Takes no more calls.
+
+        `cancel_futures` cancels those that are not running. Ctrl-C while waiting cancels all.
+        """
         self._dispatcher.close(cancel_futures)
         if wait:
             _wait(self._dispatcher)

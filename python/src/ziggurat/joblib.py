@@ -23,7 +23,8 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
     supports_retrieve_callback = True
     supports_timeout = True
     default_n_jobs = -1
-    # Seconds of work in a batch. Each is a process of its own, which has to import the modules of its calls.
+    # Seconds of work in a batch. Each is a process of its own, which has to import the modules of
+    # its calls.
     MIN_IDEAL_BATCH_DURATION = 2.0
     MAX_IDEAL_BATCH_DURATION = 10.0
 

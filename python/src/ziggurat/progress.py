@@ -1,4 +1,6 @@
-"""Shows how many calls have ended: as a bar in a notebook, and otherwise as a line on standard error."""
+"""Shows how many calls have ended: as a bar in a notebook, and otherwise as a line on standard
+error.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The folder and the environment of this program, as `zg` stores them.
 
-This file decides nothing about files. It describes the running program to `zg` as a command, and `zg` applies the rules of
-`zg run`.
+This file decides nothing about files. It describes the running program to `zg` as a command, and
+`zg` applies the rules of `zg run`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ _SYSTEM = ("/usr", "/bin", "/lib", "/lib64")
 class Project:
     """Defines the jobs that run Python for this program.
 
-    `python` is the interpreter on the workers; `None` sends the running one. `flags` are options of `zg submit`.
+    `python` is the interpreter on the workers; `None` sends the running one. `flags` are options of
+    `zg submit`.
     """
 
     def __init__(self, client: Client, python: Optional[str], flags: dict[str, Any]) -> None:
@@ -35,7 +36,10 @@ class Project:
         self.defined_at = 0.0
 
     def current(self, may_have_changed: bool) -> dict[str, Any]:
-        """Returns the definition of a job without a command. Stores the project again if it has changed."""
+        """Returns the definition of a job without a command.
+
+        Stores the project again if it has changed.
+        """
         is_fresh = bool(self._definition) and time.monotonic() - self.defined_at < _AGE_MAX
         if is_fresh and not may_have_changed:
             return self._definition
@@ -55,7 +59,9 @@ class Project:
         return tuple(path.rstrip("/") + "/" for path in [*search_path(), sys.prefix])
 
     def define(self, names: Iterable[str], **more: Any) -> dict[str, Any]:
-        """Stores the project with the files that `names` lists, and returns the definition of a job without a command."""
+        """Stores the project with the files that `names` lists, and returns the definition of a job
+        without a command.
+        """
         request = {
             **self.flags,
             **more,
@@ -64,10 +70,13 @@ class Project:
         own = {**variables(more.get("env")), **variables(self.flags.get("env"))}
         if self.client.zg() is None:
             return self.client.define({**request, "env": own})
+
         # zg sends the directories of this variable. The workers get them from `sys.path` instead.
         request["env"] = {"PYTHONPATH": os.pathsep.join(search_path()), **own}
         request["command"] = [self.python if self.sends_python else "true", self.folder, *names]
-        # zg finds a venv or a conda environment by itself, but not a Python that pyenv or uv has installed.
+
+        # zg finds a venv or a conda environment by itself, but not a Python that pyenv or uv has
+        # installed.
         is_plain = sys.prefix == sys.base_prefix and not os.path.isdir(
             os.path.join(sys.prefix, "conda-meta")
         )
@@ -78,9 +87,11 @@ class Project:
             and "cwd" not in request
         ):
             request["software"] = [*listed(request.get("software")), sys.prefix]
+
         unset = () if self.sends_python else ("VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME")
         definition = self.client.define(request, folder=self.folder, unset=unset)
         del definition["command"]
+
         sent = definition.setdefault("env", {})
         for name in {"PYTHONPATH", *(() if self.sends_python else ["PATH"])}.difference(own):
             sent.pop(name, None)
@@ -106,7 +117,9 @@ def variables(value: Any) -> dict[str, Optional[str]]:
 
 
 def search_path() -> list[str]:
-    """The directories of `sys.path` that do not belong to the interpreter, such as that of the script."""
+    """The directories of `sys.path` that do not belong to the interpreter, such as that of the
+    script.
+    """
     paths = dict.fromkeys(os.path.abspath(path) for path in sys.path if isinstance(path, str))
     return [path for path in paths if os.path.exists(path) and not _is_installed(path)]
 
@@ -143,7 +156,10 @@ def _own_files(folder: str) -> list[str]:
 
 
 def _state_of(paths: list[str], names: list[str]) -> Optional[tuple]:
-    """A value that changes if a file below these paths does, or a package is installed. `None` if there are too many."""
+    """A value that changes if a file below these paths does, or a package is installed.
+
+    `None` if there are too many.
+    """
     found = {
         path: _stamp(path) for path in sys.path if isinstance(path, str) and _is_installed(path)
     }

@@ -1,10 +1,12 @@
 """Runs a batch of calls on a worker. `wave.py` sends this file with each job.
 
-A child process runs the calls. This process passes its output on, notes which call has written what, and enforces the time
-limit. So a call has an ordinary process, without threads or signal handlers of ours.
+A child process runs the calls. This process passes its output on, notes which call has written
+what, and enforces the time limit. So a call has an ordinary process, without threads or signal
+handlers of ours.
 
-The input `calls` has pickles, and ends with their places: that of the setup last, and that of chunk N N places before it.
-The output is a sequence of pickled records, each written as soon as it is known:
+The input `calls` has pickles, and ends with their places: that of the setup last, and that of chunk
+N N places before it. The output is a sequence of pickled records, each written as soon as it is
+known:
 
     ("warning", text)                   the script could not be imported
     ("ready",)                          the initializer has returned
@@ -30,8 +32,8 @@ DIRECTORY = ".ziggurat"
 RESULTS = ".~results"
 # The offset and length of a pickle.
 PLACE = struct.Struct("<QQ")
-# What the child tells its parent: the length of the complete records, when it is to be killed (0 = never), and
-# whether it has finished its calls.
+# What the child tells its parent: the length of the complete records, when it is to be killed (0 =
+# never), and whether it has finished its calls.
 _PROGRESS = struct.Struct("Qd?")
 # Seconds that the child may take to exit, for example because a call has left a thread running.
 _EXIT_SECONDS = 2
@@ -85,10 +87,14 @@ class _Main:
 
 
 class Appends:
-    """Finds the files of the folder that Python has only appended to, such as logs. Many processes can add to those."""
+    """Finds the files of the folder that Python has only appended to, such as logs.
+
+    Many processes can add to those.
+    """
 
     def __init__(self):
-        # The length that each file had before; `None` = it did not exist. Rewritten files are not listed.
+        # The length that each file had before; `None` = it did not exist. Rewritten files are not
+        # listed.
         self.folder, self.lengths, self.rewritten = os.getcwd() + "/", {}, set()
         sys.addaudithook(self.on_event)
 
@@ -141,6 +147,7 @@ class Child:
         if self.setup["imports_script"] and hasattr(self.main, "__file__"):
             self.import_script()
         self.end_log()
+
         if self.setup["initializer"]:
             before = dict(vars(self.main))
             initializer, arguments = self.load(self.setup["initializer"])
@@ -151,6 +158,7 @@ class Child:
                 if before.get(name, before) is not value
             }
         self.write("ready")
+
         count, spent = 0, 0.0
         while count < len(calls) and spent <= budget:
             spent += self.call(*calls[count], is_first=count == 0)
@@ -159,12 +167,15 @@ class Child:
             _report(f"{len(self.failures)} of {count} calls failed: {self.failures[0]}")
         self.write("done")
         self.progress[:] = _PROGRESS.pack(self.length, time.monotonic() + _EXIT_SECONDS, True)
-        # The end of an ordinary process, without the slow teardown of its modules. A local pool skips that too.
+
+        # The end of an ordinary process, without the slow teardown of its modules. A local pool
+        # skips that too.
         if "threading" in sys.modules:
             sys.modules["threading"]._shutdown()
         atexit._run_exitfuncs()
         _flush()
         self.progress[:] = _PROGRESS.pack(self.length, 0, True)
+
         for record in appends.take() if appends else []:
             self.write(*record, is_done=True)
         os._exit(0)
@@ -198,7 +209,8 @@ class Child:
         except (Exception, SystemExit) as error:
             self.write(
                 "warning",
-                f"the workers run without a part of what the script sets up, which fails there: {error!r}",
+                "the workers run without a part of what the script sets up, which fails there: "
+                f"{error!r}",
             )
         self.main.__name__ = "__main__"
         for name, number in self.setup["classes"].items():
@@ -223,12 +235,15 @@ class Child:
         )
         content = b"".join(_mapped(part) if isinstance(part, str) else part for part in parts)
         value = pickle.loads(content, buffers=map(_mapped, buffers))
-        # A function brings the global variables that it uses, but the initializer has set them for this process.
+        # A function brings the global variables that it uses, but the initializer has set them for
+        # this process.
         vars(self.main).update(kept)
         return value
 
     def publish(self, value):
-        """Gives a function or class of the script its name, so that `multiprocessing` can pickle it."""
+        """Gives a function or class of the script its name, so that `multiprocessing` can pickle
+        it.
+        """
         named = value if isinstance(value, (type, type(_read))) else type(value)
         if (
             named.__module__ == "__main__"
@@ -238,18 +253,20 @@ class Child:
             setattr(self.main, named.__qualname__, named)
 
     def call(self, function_place, arguments, is_first):
-        """Runs a call, and returns its duration. That excludes the imports, which the first one causes."""
+        """Runs a call, and returns its duration.
+
+        That excludes the imports, which the first one causes.
+        """
         begin = time.monotonic()
         try:
             if function_place != self.function_place:
                 self.function_place = None
-                self.function, self.function_place = (
-                    self.load(_read(*function_place)),
-                    function_place,
-                )
+                self.function = self.load(_read(*function_place))
+                self.function_place = function_place
             positional, named = self.load(arguments)
             for value in (self.function, *positional, *named.values()):
                 self.publish(value)
+
             now, limit = time.monotonic(), self.setup["time_limit"]
             begin = now if is_first else begin
             self.progress[:] = _PROGRESS.pack(self.length, now + limit if limit else 0, False)
@@ -260,6 +277,7 @@ class Child:
             self.leave_if_forked(error)
             is_ok, content = False, self.describe(error)
         self.leave_if_forked(None)
+
         self.end_log()
         seconds = time.monotonic() - begin
         self.write("call", is_ok, content, seconds)
@@ -321,7 +339,10 @@ class Child:
 
 
 class Stream:
-    """A standard stream of the child. The child ends the output of the script, and that of each call, with a marker."""
+    """A standard stream of the child.
+
+    The child ends the output of the script, and that of each call, with a marker.
+    """
 
     def __init__(self, number, marker):
         self.number, self.marker = number, marker
@@ -332,7 +353,10 @@ class Stream:
         return self.reader
 
     def copy(self):
-        """Passes on what the pipe holds, and returns its length. One read takes all of it, so no marker is split."""
+        """Passes on what the pipe holds, and returns its length.
+
+        One read takes all of it, so no marker is split.
+        """
         content = os.read(self.reader, 1 << 20)
         for position, piece in enumerate(content.split(self.marker)):
             if position > 0:
@@ -349,7 +373,10 @@ class Stream:
 
 
 def _watch(pid, streams, progress):
-    """Copies the output of the child until it has ended. Returns its status, and whether it was killed for being late."""
+    """Copies the output of the child until it has ended.
+
+    Returns its status, and whether it was killed for being late.
+    """
     streams, is_late, begin = list(streams), False, time.monotonic()
     while True:
         ended, status = os.waitpid(pid, os.WNOHANG)
@@ -374,13 +401,15 @@ def main():
             ".".join(map(str, version[:2])) for version in (sys.version_info, setup["version"])
         ]
         sys.exit(
-            "the worker runs Python {}, but the calls are from Python {}. Choose it with python=PATH".format(
-                *versions
-            )
+            "the worker runs Python {}, but the calls are from Python {}. "
+            "Choose it with python=PATH".format(*versions)
         )
+
     results = open(os.path.join(os.environ["ZG_OUTPUT_DIR"], RESULTS), "ab")
-    progress, marker = mmap.mmap(-1, _PROGRESS.size), os.urandom(12)
+    progress = mmap.mmap(-1, _PROGRESS.size)
+    marker = os.urandom(12)
     streams = [Stream(1, marker), Stream(2, marker)]
+
     pid = os.fork()
     for stream in streams:
         if pid == 0:
@@ -389,6 +418,7 @@ def main():
         os.close(stream.writer)
     if pid == 0:
         Child(setup, results, progress, marker).run(*_part(int(os.environ["ZG_CHUNK"])))
+
     status, is_late = _watch(pid, streams, progress)
     length, _, is_done = _PROGRESS.unpack(progress)
     results.truncate(length)
@@ -402,6 +432,7 @@ def main():
         pickle.dump(("ended", why), results)
         if length > 0:
             _report(f"the process of a call {why}")
+
     pickle.dump(("logs", *([bytes(log) for log in stream.logs[1:]] for stream in streams)), results)
     results.close()
     os._exit(0 if is_done and not os.path.exists(os.environ["ZG_ERROR_FILE"]) else 1)

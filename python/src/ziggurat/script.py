@@ -1,7 +1,9 @@
-"""The script of this program, which a worker imports if it can, as a process does that `multiprocessing` spawns.
+"""The script of this program, which a worker imports if it can, as a process does that
+`multiprocessing` spawns.
 
-That repeats what the script sets up outside its functions, such as logging. Functions and the global variables that they
-use are still sent by value, so a worker also sees what the script has changed since, as a forked process does.
+That repeats what the script sets up outside its functions, such as logging. Functions and the
+global variables that they use are still sent by value, so a worker also sees what the script has
+changed since, as a forked process does.
 """
 
 from __future__ import annotations
@@ -15,14 +17,16 @@ from cloudpickle import cloudpickle
 
 
 def is_importable() -> bool:
-    """True if the program has its own script, and is now in its block `if __name__ == "__main__"`."""
+    """True if the program has its own script, and is now inside `if __name__ == "__main__"`."""
     main = vars(sys.modules["__main__"])
-    path, line = main.get("__file__"), None
+    path = main.get("__file__")
+    line = None
     frame = sys._current_frames().get(threading.main_thread().ident)
     while frame is not None:
         if frame.f_globals is main and frame.f_code.co_name == "<module>":
             line = frame.f_lineno
         frame = frame.f_back
+
     libraries = tuple(
         f"{prefix}/{name}/"
         for prefix in (sys.prefix, sys.base_prefix)
@@ -30,6 +34,7 @@ def is_importable() -> bool:
     )
     if not path or line is None or path.startswith(libraries):
         return False
+
     try:
         with open(path, "rb") as file:
             statements = ast.parse(file.read()).body
@@ -51,7 +56,8 @@ def describe() -> dict[str, Any]:
         for name, value in list(main.items())
         if isinstance(value, type) and value.__module__ == "__main__"
     }
-    # With these ids, a class that is sent by value updates the one that the import has made, instead of doubling it.
+    # With these ids, a class that is sent by value updates the one that the import has made,
+    # instead of doubling it.
     classes = {
         name: cloudpickle._get_or_create_tracker_id(value)
         for name, value in own.items()

@@ -1,4 +1,7 @@
-"""The files of a wave, which is one array job with a chunk for each batch. `runner.py` reads them, and has their format."""
+"""The files of a wave, which is one array job with a chunk for each batch.
+
+`runner.py` reads them, and has their format.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,8 @@ _stored: dict[tuple[Any, str], tuple[str, float]] = {}
 # The arguments of Python that start `runner.py`.
 ARGUMENTS = [
     "-c",
-    f"import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']+'/{DIRECTORY}/code'); import zg_runner as r; r.main()",
+    f"import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']+'/{DIRECTORY}/code'); "
+    "import zg_runner as r; r.main()",
 ]
 
 
@@ -86,7 +90,10 @@ def store(client: Client, batches: list[Batch], start: ProcessSettings) -> list[
 
 
 def records(content: bytes) -> Iterator[tuple]:
-    """Reads the results of a chunk. The last record is incomplete if the chunk was killed while it wrote it."""
+    """Reads the results of a chunk.
+
+    The last record is incomplete if the chunk was killed while it wrote it.
+    """
     file = io.BytesIO(content)
     try:
         while True:
@@ -120,7 +127,9 @@ def _put(client: Client, blob: Blob) -> str:
 
 @functools.lru_cache(maxsize=None)
 def _code() -> Blob:
-    """The runner and cloudpickle as a zip archive, because workers may lack cloudpickle or have another version."""
+    """The runner and cloudpickle as a zip archive, because workers may lack cloudpickle or have
+    another version.
+    """
     sources = {
         f"cloudpickle/{path.name}": path
         for path in sorted(Path(cloudpickle.__file__).parent.glob("*.py"))
@@ -133,7 +142,8 @@ def _code() -> Blob:
         }.items():
             source = path.read_bytes()
             archive.writestr(zipfile.ZipInfo(name), source)
-            # Each process would compile the sources again. This is the format of PEP 552, with an unchecked hash.
+            # Each process would compile the sources again. This is the format of PEP 552, with an
+            # unchecked hash.
             header = (
                 importlib.util.MAGIC_NUMBER
                 + (1).to_bytes(4, "little")

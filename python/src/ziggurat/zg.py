@@ -1,4 +1,6 @@
-"""Calls the program `zg`, which knows the cluster of `zg login` or `zg dev`, and stores folders and environments."""
+"""Calls the program `zg`, which knows the cluster of `zg login` or `zg dev`, and stores folders and
+environments.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +33,7 @@ class Zg:
         variables = {name: value for name, value in os.environ.items() if name not in unset}
         if self._token is not None:
             variables["ZG_AS_TOKEN"] = self._token
+
         command = [self._path, "--json", *arguments]
         ended = subprocess.run(
             command, cwd=folder, env=variables, stdin=subprocess.DEVNULL, capture_output=True
@@ -38,6 +41,7 @@ class Zg:
         notes = ended.stderr.decode(errors="replace")
         if ended.returncode == 0:
             return json.loads(ended.stdout)
+
         try:
             error = json.loads(notes.splitlines()[-1])["error"]
         except (ValueError, LookupError, TypeError):
@@ -46,6 +50,7 @@ class Zg:
                 "message": notes.strip().replace("; to replace it, add --force", "")
                 or f"zg ended with exit code {ended.returncode}",
             }
+
         is_temporary = error["code"] in (
             "no_leader",
             "not_leader",
@@ -59,7 +64,10 @@ class Zg:
         )
 
     def store(self, request: dict[str, Any], **options: Any) -> tuple[dict[str, Any], list[str]]:
-        """Stores the local files of a job by the rules of `zg run`. Returns the job's definition, and the notes."""
+        """Stores the local files of a job by the rules of `zg run`.
+
+        Returns the job's definition, and the notes.
+        """
         with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
             json.dump(request, file, default=os.fspath)
             file.flush()

@@ -1,4 +1,4 @@
-"""What the executor does beyond a local pool: batches, options, outages and the end of its program."""
+"""What the executor does beyond a local pool: batches, options, outages and its program's end."""
 
 import concurrent.futures
 import functools
@@ -78,7 +78,10 @@ def test_repeated_submits_are_batched_and_store_a_large_buffer_once():
         assert len(jobs_of(futures)) < 20
         # A change between the sampled ends is noticed, and a call's own change stays in that call.
         array[500_000] = -1
-        change = lambda a: [a[500_000], a.fill(0)][0]
+
+        def change(a):
+            return [a[500_000], a.fill(0)][0]
+
         assert list(executor.map(change, [array] * 30)) == [-1] * 30
 
 

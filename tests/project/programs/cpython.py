@@ -1,9 +1,9 @@
 """CPython's own tests of executors."""
 
 import unittest
-from test import test_concurrent_futures as tests
 
 import ziggurat
+from test import test_concurrent_futures as tests
 
 
 class Ours(tests.ExecutorMixin):

@@ -22,7 +22,8 @@ def live():
 
 try:
     run(
-        "import numpy, local, time; from ziggurat import Executor; array = numpy.random.rand(100, 125_000)"
+        "import numpy, local, time; from ziggurat import Executor; "
+        "array = numpy.random.rand(100, 125_000)"
     )
     cell = """with Executor() as executor:
         sums = list(executor.map(local.total, [array] * 100, range(100), progress=True))
@@ -31,7 +32,8 @@ assert numpy.allclose(sums, array.sum(axis=1))"""
     assert '<progress value="100" max="100">' in updates[-1]["content"]["data"]["text/html"]
     run("import ziggurat; put, sizes = ziggurat.Client.put, []")
     run(
-        "ziggurat.Client.put = lambda self, content, *rest: sizes.append(len(content)) or put(self, content, *rest)"
+        "ziggurat.Client.put = lambda self, content, *rest: "
+        "sizes.append(len(content)) or put(self, content, *rest)"
     )
     run(cell + "\nassert 0 < sum(sizes) < 1e6, sizes")
     jobs = [client.job(job["number"]) for job in client.jobs(all=True) if job["name"] == "total"]

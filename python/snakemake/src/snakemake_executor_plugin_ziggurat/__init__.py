@@ -1,4 +1,7 @@
-"""Runs the jobs of a Snakemake workflow on a Ziggurat cluster. Snakemake finds `Executor` and the settings by their names."""
+"""Runs the jobs of a Snakemake workflow on a Ziggurat cluster.
+
+Snakemake finds `Executor` and the settings by their names.
+"""
 
 import json
 import math
@@ -41,7 +44,9 @@ class ExecutorSettings(ExecutorSettingsBase):
     options: Optional[str] = field(
         default=None,
         metadata={
-            "help": "Further options of zg submit for all jobs, as JSON, such as '{\"priority\": -1}'."
+            "help": (
+                "Further options of zg submit for all jobs, as JSON, such as '{\"priority\": -1}'."
+            )
         },
     )
 
@@ -52,14 +57,16 @@ common_settings = CommonSettings(
     can_transfer_local_files=True,
     job_deploy_sources=False,
     auto_deploy_default_storage_provider=False,
-    # Variables may be secret, so keep them out of the command, which is stored in a file. Other users never see a job's
-    # environment, but its files can be shared with them.
+    # Variables may be secret, so keep them out of the command, which is stored in a file. Other
+    # users never see a job's environment, but its files can be shared with them.
     pass_envvar_declarations_to_cmd=False,
 )
 
 
 class Executor(RemoteExecutor):
-    """Submits the ready jobs of each rule as one array, and fetches the outputs of each job when it has ended."""
+    """Submits the ready jobs of each rule as one array, and fetches the outputs of each job when it
+    has ended.
+    """
 
     def __post_init__(self) -> None:
         self.settings = self.workflow.executor_settings or ExecutorSettings()
@@ -87,7 +94,8 @@ class Executor(RemoteExecutor):
         arrays: dict[tuple, list[JobExecutorInterface]] = {}
         for job in jobs:
             self.run_job_pre(job)
-            # Resources often depend on the size of an input. Similar jobs share an array with the largest of their needs.
+            # Resources often depend on the size of an input. Similar jobs share an array with the
+            # largest of their needs.
             sizes = [_resource(job, name).bit_length() for name in ("mem_mb", "runtime")]
             arrays.setdefault((job.name, job.threads, *sizes), []).append(job)
         for array in arrays.values():
@@ -102,6 +110,7 @@ class Executor(RemoteExecutor):
             flags["mem"] = f"{memory + _OWN_MEMORY_MIB}MiB"
         if minutes := max(_resource(job, "runtime") for job in jobs):
             flags["time_limit"] = f"{minutes}m"
+
         waiting = iter(jobs)
         try:
             if self.transfer is None:
@@ -146,7 +155,10 @@ class Executor(RemoteExecutor):
                 else:
                     self.report_job_error(
                         info,
-                        msg=f"Cannot fetch the results of Ziggurat job {info.external_jobid}: {error}. ",
+                        msg=(
+                            f"Cannot fetch the results of Ziggurat job {info.external_jobid}: "
+                            f"{error}. "
+                        ),
                     )
                     continue
             yield info
@@ -163,8 +175,12 @@ class Executor(RemoteExecutor):
             )
             lines = array.log(chunk, "stderr").splitlines()[-_ERROR_LINES:]
             end = "".join(f"        {line}\n" for line in lines)
-            message = f"Ziggurat job {info.external_jobid} {why}. See: zg job logs --stderr {info.external_jobid}\n{end}"
+            message = (
+                f"Ziggurat job {info.external_jobid} {why}. "
+                f"See: zg job logs --stderr {info.external_jobid}\n{end}"
+            )
             return self.report_job_error(info, msg=message)
+
         self.transfer.fetch(array, row, _products(info.job))
         unneeded = set(self.dag.get_unneeded_temp_files(info.job))
         missing = [
@@ -173,7 +189,10 @@ class Executor(RemoteExecutor):
             if path not in unneeded and not os.path.lexists(path)
         ]
         if missing:
-            message = f"{missing[0]} was written on a worker, outside of the working directory: use a path in it. "
+            message = (
+                f"{missing[0]} was written on a worker, outside of the working directory: "
+                "use a path in it. "
+            )
             return self.report_job_error(info, msg=message)
         self.report_job_success(info)
 

@@ -1,7 +1,8 @@
 """Submits the jobs of a workflow with their files, and fetches the files that they make.
 
-`zg` sends the folder and the environment, as for `ziggurat.Executor`. The command that it sees names the sources and the
-inputs, so these are sent even if they are ignored or the folder is too large.
+`zg` sends the folder and the environment, as for `ziggurat.Executor`. The command that it sees
+names the sources and the inputs, so these are sent even if they are ignored or the folder is too
+large.
 """
 
 import json
@@ -27,9 +28,10 @@ _NAMES_SIZE_MAX = 400_000
 _REUSE_SECONDS = 3_600
 # Snakemake deletes and renames files while `zg` reads the folder.
 _TRIES = 3
-# Caches go into TMPDIR, because the home directory may be read-only. Snakemake makes relative links from its shadow
-# directories, and these break if TMPDIR contains a link.
-_SCRIPT = """export TMPDIR=$(realpath "$TMPDIR"); export XDG_CACHE_HOME=$TMPDIR PATH=$(dirname "$0"):$PATH
+# Caches go into TMPDIR, because the home directory may be read-only. Snakemake makes relative links
+# from its shadow directories, and these break if TMPDIR contains a link.
+_SCRIPT = """\
+export TMPDIR=$(realpath "$TMPDIR"); export XDG_CACHE_HOME=$TMPDIR PATH=$(dirname "$0"):$PATH
 (eval "$ZG_PARAM_command"); code=$?; rm -rf .snakemake; exit $code"""
 
 
@@ -42,7 +44,9 @@ class Step:
 
 
 def is_sent(path: str) -> bool:
-    """True for relative paths, and for absolute ones that a Snakefile may have built from the working directory."""
+    """True for relative paths, and for absolute ones that a Snakefile may have built from the
+    working directory.
+    """
     return not os.path.isabs(path) or _is_inside(path)
 
 
@@ -61,7 +65,10 @@ class Transfer:
         self.lock = threading.Lock()
 
     def submit(self, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
-        """Submits the steps in order, in as few arrays as the limits allow. Yields each array with its length."""
+        """Submits the steps in order, in as few arrays as the limits allow.
+
+        Yields each array with its length.
+        """
         batch, size = [], 0
         for step in steps:
             own = sum(len(path) + 3 for path in step.inputs)
@@ -93,7 +100,9 @@ class Transfer:
     def _define(self, steps: list[Step], flags: dict[str, Any]) -> dict[str, Any]:
         paths = self.sources.union(os.path.abspath(path) for step in steps for path in step.inputs)
         names = sorted(f"./{os.path.relpath(path)}" for path in paths if _is_inside(path))
-        # A file outside the folder gets its own path only as the input of a single chunk, so each needs a column.
+
+        # A file outside the folder gets its own path only as the input of a single chunk, so each
+        # needs a column.
         shared = {
             path
             for path in self.sources
@@ -106,6 +115,7 @@ class Transfer:
             )
             for step in steps
         ]
+
         longest = max(outside, key=len)
         columns = [f"input{position}" for position in range(len(longest))]
         with tempfile.NamedTemporaryFile("w", suffix=".jsonl") as table:
@@ -121,7 +131,10 @@ class Transfer:
             return self.project.define(names, **flags, each_row=table.name, input=inputs)
 
     def _reused(self, names: list[str]) -> list[str]:
-        """The inputs for the fetched outputs that have not changed. Those that the array reads come first."""
+        """The inputs for the fetched outputs that have not changed.
+
+        Those that the array reads come first.
+        """
 
         def is_current(path: str) -> bool:
             version, _, fetched_at = self.fetched[path]
@@ -137,14 +150,17 @@ class Transfer:
         return [f"{self.fetched[path][1]}:{path}" for path in paths]
 
     def fetch(self, array: Job, row: dict[str, Any], paths: list[str]) -> None:
-        """Replaces each of `paths` with the version that the chunk in `row` produced, if there is one."""
+        """Replaces each of `paths` with the version that the chunk in `row` produced, if there is
+        one.
+        """
         paths = [os.path.relpath(path) for path in paths if _is_inside(path)]
         with self.lock, tempfile.TemporaryDirectory(dir=".snakemake") as folder:
             with tempfile.TemporaryFile(dir=folder) as packed:
                 array.download(packed, row["chunk"])
                 packed.seek(0)
                 _extract(packed, set(paths), Path(folder))
-            # Replace them in dependency order, so that Snakemake finds each file newer than its inputs.
+            # Replace them in dependency order, so that Snakemake finds each file newer than its
+            # inputs.
             for path in paths:
                 if os.path.lexists(new := Path(folder, path)):
                     _replace(Path(path), new)

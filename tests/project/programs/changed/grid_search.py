@@ -10,7 +10,7 @@ from sklearn.svm import SVC
 if __name__ == "__main__":
     backend = "loky"
     if Executor.__module__.startswith("ziggurat"):
-        import ziggurat.joblib
+        import ziggurat.joblib  # noqa: F401
 
         backend = "ziggurat"
     with joblib.parallel_config(backend):
