@@ -3,6 +3,7 @@
 import itertools
 import re
 import shlex
+import shutil
 import subprocess
 from contextlib import AbstractContextManager, ExitStack
 
@@ -49,6 +50,8 @@ class Cluster(AbstractContextManager):
         self.workers = []
         self._host_numbers = itertools.count(2)
         self._home_numbers = itertools.count(1)
+        # For each account, the home in which `zg login` has run.
+        self._logins = {}
         self._cleanup = ExitStack()
 
         try:
@@ -116,8 +119,15 @@ class Cluster(AbstractContextManager):
 
     def login(self, name):
         """Returns an ordinary user of the laptop, in a new home, logged in to this account."""
+        # An account has at most 100 keys, so its homes are copies of one.
+        if name not in self._logins:
+            first = self.laptop.shell(name, name, Person)
+            log_in(self.operator, first, name)
+            self._logins[name] = first.home
+
         person = self.laptop.shell(f"{next(self._home_numbers)}/{name}", name, Person)
-        log_in(self.operator, person, name)
+        shutil.copytree(self._logins[name], person.home, symlinks=True, dirs_exist_ok=True)
+        person.give(person.home)
         return person
 
     def close(self):

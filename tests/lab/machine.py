@@ -30,7 +30,7 @@ STOP_TIMEOUT = 40
 PRIVATE_DIRS = {"home": 0o755, "root": 0o700, "tmp": 0o1777, "var/tmp": 0o1777, "var/lib": 0o755}
 FIRST_USER_ID = 21000
 
-# The first process of a machine. When it exits, the kernel kills all others.
+# The first process of a machine. It reaps orphans, and waits in `cat` until the pipe closes.
 INIT = """
 read -r outer_pid _ < /proc/self/stat
 mount -t proc proc /proc
@@ -40,11 +40,17 @@ mount -t tmpfs -o mode=755 run /run
 ip link set lo up
 {setup}
 echo $outer_pid
-cat || true
+set +e
+cat
 
-# Workers need a moment to remove their control groups.
-kill -TERM -1 2> /dev/null || true
-for _ in $(seq 300); do kill -0 -1 2> /dev/null || break; sleep 0.1; done
+exec 2> /dev/null
+workers=$(ls /run/ziggurat | grep -xE '[0-9a-f-]{{36}}')
+for signal in TERM KILL; do
+    kill -$signal -1
+    for _ in $(seq 30); do kill -0 -1 || break; sleep 0.1; done
+done
+# A worker that was killed has left its control groups, which belong to no namespace.
+for id in $workers; do find /sys/fs/cgroup -type d -path "*/zg-$id*" -delete; done
 """
 
 libc = ctypes.CDLL(None, use_errno=True)

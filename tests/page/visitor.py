@@ -6,6 +6,7 @@ import time
 
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver import ChromeOptions, Remote
+from selenium.webdriver.remote.file_detector import UselessFileDetector
 
 # Seconds to wait for something to appear.
 PATIENCE = 60
@@ -26,6 +27,8 @@ FLAGS = [
     "disable-background-networking",
     "disable-component-update",
     "disable-sync",
+    # Cached pages keep their event streams, and six of them use up the connections to a host.
+    "disable-back-forward-cache",
     "window-size=1440,900",
 ]
 
@@ -44,6 +47,8 @@ class Visitor:
         shell.start("driver", "chromedriver --port=0", "started successfully")
         port = re.search(r"successfully on port (\d+)", shell.log("driver"))[1]
         self.browser = Remote(f"http://127.0.0.1:{port}", options=options)
+        # The driver reads uploads from this machine's disk.
+        self.browser.file_detector = UselessFileDetector()
 
     def sign_in(self, url, token, name):
         self.name = name
