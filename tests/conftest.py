@@ -1,34 +1,18 @@
-"""The options and fixtures of the whole suite. See README.md."""
+"""The hooks and fixtures of the whole suite. See README.md."""
 
 import os
 import shutil
 import signal
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 pytest.register_assert_rewrite("lab")
 
-from lab import REPOSITORY, Cluster, Host  # noqa: E402
+from lab import Cluster, Host  # noqa: E402
 
 # The report of a failed test shows so many lines of each log.
 LOG_LINES = 20
-
-
-def pytest_addoption(parser):
-    parser.addoption(
-        "--programs",
-        metavar="DIR",
-        type=Path,
-        default=REPOSITORY / "target/debug",
-        help="directory with the zg* programs (default: target/debug)",
-    )
-    parser.addoption(
-        "--record",
-        action="store_true",
-        help="with -m real_slurm: write Slurm's answers to tests/slurm/*.cases",
-    )
 
 
 def pytest_configure():

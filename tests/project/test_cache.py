@@ -72,6 +72,7 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
         {"work.sh": f"#!/bin/sh\ntouch x.a x.b; {RANDOM}\n", "../tools/bin/tool": "#!/bin/sh\n"}
     )
     ann.ok("echo 1 | zg secret set ONE; echo 2 | zg secret set TWO")
+    ann.variables["ZG_CLUSTER"] = f"{ann.home}/.config/ziggurat/current"
     runs = Runs(ann)
 
     def run(count, options="", arguments="{name}"):

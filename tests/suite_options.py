@@ -1,0 +1,22 @@
+"""The options of the suite.
+
+They are not in conftest.py, because pytest would take the DIR of `--programs DIR` for the place in
+which to look for that file. For a directory outside of the repository, write `--programs=DIR`.
+"""
+
+from pathlib import Path
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--programs",
+        metavar="DIR",
+        type=Path,
+        default=Path(__file__).parents[1] / "target/debug",
+        help="directory with the zg* programs (default: target/debug)",
+    )
+    parser.addoption(
+        "--record",
+        action="store_true",
+        help="with -m real_slurm: write Slurm's answers to tests/slurm/*.cases",
+    )
