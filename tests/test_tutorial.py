@@ -1,12 +1,12 @@
 """The commands of doc/tutorial.md print what the page shows."""
 
-from lab import Host, Person, copy_venv, tutorial
+from lab import Host, Person, make_venv, tutorial
 
 
 def test_the_tutorial_as_written(programs):
     with Host("tutorial", programs) as host:
         reader = host.shell("reader", kind=Person, XDG_RUNTIME_DIR=str(host.folder))
-        reader.activate(copy_venv(host.folder / "venv"))
+        reader.activate(make_venv(host.folder / "venv"))
         tutorial.copy_project(reader)
         tutorial.follow(reader)
 

@@ -3,7 +3,7 @@
 from .cluster import Cluster, DevCluster
 from .machine import Host, Machine, require_root
 from .shell import Person, Shell, stop, until
-from .software import REPOSITORY, copy_venv
+from .software import REPOSITORY, copy_venv, make_venv
 
 __all__ = [
     "REPOSITORY",
@@ -14,6 +14,7 @@ __all__ = [
     "Person",
     "Shell",
     "copy_venv",
+    "make_venv",
     "require_root",
     "stop",
     "until",

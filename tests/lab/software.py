@@ -5,6 +5,9 @@ import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
+from venv import EnvBuilder
+
+import cloudpickle
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -35,6 +38,15 @@ def copy_programs(programs, target):
     for path in programs.glob("zg*"):
         if path.is_file() and os.access(path, os.X_OK):
             copy_file(path, target / path.name)
+
+
+def make_venv(venv):
+    """Creates a small venv with only our Python package, and returns it."""
+    EnvBuilder(symlinks=True).create(venv)
+    (packages,) = venv.glob("lib/*/site-packages")
+    copy_tree(REPOSITORY / "python/src", packages)
+    copy_tree(Path(cloudpickle.__file__).parent, packages / "cloudpickle")
+    return venv
 
 
 def copy_venv(venv):

@@ -19,8 +19,8 @@ class Step(NamedTuple):
         self.expect(reader.run(f"exec 2>&1; {self.command}").output)
 
     def expect(self, printed):
-        # On a busy machine, zg says why a job waits.
-        printed = re.sub(r"^job \d+ is waiting: .*\n", "", printed, flags=re.M)
+        # On a busy machine, zg says why a job waits, and how far an upload is.
+        printed = re.sub(r"^(job \d+ is waiting:|zg: +\d+ %) .*\n", "", printed, flags=re.M)
         pattern = ".*".join(map(re.escape, re.split(r"\n?…\n?", plain(self.output))))
         assert re.fullmatch(pattern, plain(printed), re.S), (
             f"$ {self.command}\n{printed}\nbut the tutorial shows:\n{self.output}"

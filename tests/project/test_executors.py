@@ -16,11 +16,19 @@ from pathlib import Path
 
 import pytest
 
-from lab import DevCluster, Machine, Person, copy_venv
+from lab import DevCluster, Machine, Person, copy_venv, make_venv
 
 PROGRAMS = Path(__file__).with_name("programs")
 POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
 OURS = "from ziggurat import Executor"
+# A project whose one call reads a file.
+READER = {
+    "a.py": (
+        f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: "
+        "open('in').read()).result())"
+    ),
+    "in": "x",
+}
 
 home_numbers = itertools.count(1)
 
@@ -93,6 +101,8 @@ def test_one_line_is_changed(ann, name):
 
 
 def test_the_tests_of_cpython_pass(ann):
+    # Some of them allow only 5 s for a first result, and each executor scans the venv.
+    ann.activate(make_venv(ann.machine.folder / "small-venv"))
     ann.notes("python cpython.py", "Ran 25 tests", "OK")
 
 
@@ -108,29 +118,26 @@ def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
     ann.ok("python notebook.py")
 
 
+def test_zg_dev_is_found_without_a_login(dev):
+    machine = dev.operator.machine
+    owner = machine.shell(
+        "owner", kind=Person, HOME="/nowhere", XDG_RUNTIME_DIR=str(machine.folder)
+    )
+    owner.activate(make_venv(machine.folder / "venv"))
+    owner.write(READER)
+
+    assert owner.notes("python a.py", "sent this folder") == "x\n"
+
+
 # Only the user who runs `zg dev` can read its directory.
 @pytest.mark.parametrize("ann", ["root"], indirect=True)
 def test_the_cluster_is_found_or_its_absence_named(ann, dev):
-    ann.write(
-        {
-            "a.py": (
-                f"{OURS}\nprint(Executor(python='python3', input=['in']).submit(lambda: "
-                "open('in').read()).result())"
-            ),
-            "in": "x",
-        }
-    )
+    ann.write(READER)
     shown = json.loads(ann.ok("zg --json token show"))
     assert ann.ok("zg token show") == f"ZG_URL={shown['urls'][0]}\nZG_TOKEN={shown['token']}\n"
 
     given = f"ZG_URL={shown['urls'][0]} ZG_TOKEN={shown['token']}"
     python = ann.ok("command -v python").strip()
-    assert (
-        ann.notes(
-            f"HOME=/nowhere XDG_RUNTIME_DIR={dev.directory.parent} python a.py", "sent this folder"
-        )
-        == "x\n"
-    )
     # The token's account gets the files, although zg has the key of another one.
     ann.ok(f"ZG_CLUSTER={dev.directory} {given} python a.py", "x\n")
 

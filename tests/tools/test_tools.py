@@ -20,7 +20,7 @@ pytestmark = pytest.mark.tools
 def ann(programs):
     with Machine("tools", programs) as machine:
         dev = DevCluster(machine, "--workers 3 --cpus 2 --phase 2")
-        ann = dev.login("ann", machine.shell("ann", "ann"))
+        ann = dev.login("ann", machine.shell("home", "ann"))
         dev.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
 
         copy_tree(Path(__file__).parent, machine.folder / "tools")
