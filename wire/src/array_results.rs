@@ -32,11 +32,12 @@ impl ArrayResults {
         let from = &mut Reader::new(bytes.strip_prefix(MAGIC)?);
         Some(Self::take(from).and_then(|results| {
             from.end()?;
-            match results.is_complete() {
-                true => Ok(results),
-                false => Err(DecodeError::Body {
+            if results.is_complete() {
+                Ok(results)
+            } else {
+                Err(DecodeError::Body {
                     what: "the segments do not contain every chunk once",
-                }),
+                })
             }
         }))
     }
@@ -77,8 +78,10 @@ mod tests {
                 segments: segments.to_vec(),
             }
         };
+
         let whole = of(&[segment(0, 4), segment(4, 6)]);
         assert_eq!(ArrayResults::decode(&whole.encode()), Some(Ok(whole)));
+
         for wrong in [
             &[segment(0, 4)][..],
             &[segment(0, 4), segment(5, 5)],

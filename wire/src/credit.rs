@@ -154,6 +154,7 @@ impl WorkerRoom {
         if !self.free.covers(resources) {
             return 0;
         }
+
         let mut count = self.free.count_of(resources).min(self.slots.into());
         if *is_memory_reserved {
             count = count
@@ -235,6 +236,7 @@ impl<'a> CreditReport<'a> {
         if report.is_empty() {
             return Ok((None, rest));
         }
+
         let mut from = Reader::new(report);
         let number = from.varint()?;
         let clock = Instant(from.varint()?);
@@ -251,6 +253,7 @@ impl<'a> CreditReport<'a> {
     /// Decodes the credit, and moves its times to the receiver's clock, which shows `now`.
     pub fn read(&self, now: Instant) -> Result<Credit, DecodeError> {
         let mut credit = Credit::from_record_lenient(self.record)?;
+
         // The work of a load balancer grows with these numbers, and any account can run a worker.
         credit.chunks = credit.chunks.min(CREDIT_CHUNKS_MAX);
         credit.room.slots = credit.room.slots.min(SLOTS_MAX);
@@ -258,6 +261,7 @@ impl<'a> CreditReport<'a> {
             .room
             .devices
             .truncate(crate::limit::GPUS_MAX as usize);
+
         let times = credit
             .jobs
             .iter_mut()
@@ -336,6 +340,7 @@ mod tests {
             record: &record,
         }
         .before(b"rest");
+
         let (report, rest) = CreditReport::split(&body, length).expect("it is valid");
         let job = &report
             .expect("there is one")

@@ -82,6 +82,7 @@ fn kinds(text: &mut String) {
             row.kind as u8, row.name, row.size_min, row.size
         );
     }
+
     for row in KINDS {
         let _ = writeln!(
             text,
@@ -90,6 +91,7 @@ fn kinds(text: &mut String) {
             row.name,
             row.doc.trim()
         );
+
         let _ = writeln!(
             text,
             "| offset | bytes | field | type | default | meaning |\n|---|---|---|---|---|---|"
@@ -115,6 +117,7 @@ fn kinds(text: &mut String) {
                 field.doc.trim().replace(" / ", " ")
             );
         }
+
         let _ = writeln!(text, "\nBody: {}", row.body);
     }
     text.push('\n');
@@ -149,7 +152,8 @@ fn numbers(text: &mut String) {
         "\n## Numbers\n\nNodes send only codes below 100.\n\n| code | word | HTTP | exit code | meaning |\n|---|---|---|---|---|"
     );
     for code in ErrorCode::ALL {
-        let (status, exit) = (code.http_status(), code.exit_code());
+        let status = code.http_status();
+        let exit = code.exit_code();
         let _ = writeln!(
             text,
             "| {} | {code} | {status} | {exit} | {} |",
@@ -157,11 +161,13 @@ fn numbers(text: &mut String) {
             code.meaning()
         );
     }
+
     let states: Vec<String> = StatusState::ALL
         .iter()
         .map(|state| format!("{} {state}", *state as u8))
         .collect();
     let _ = writeln!(text, "\nworker_status.state: {}.", states.join(", "));
+
     let _ = writeln!(text, "\n| limit | value |\n|---|---|");
     for (name, value) in [
         ("frame", limit::FRAME_SIZE_MAX as u64),

@@ -12,7 +12,9 @@ pub(crate) trait Encoding<'a>: Sized {
     /// Appends a list: the number of items, then the items.
     fn put_list(items: &[Self], to: &mut Writer) {
         to.varint(items.len() as u64);
-        items.iter().for_each(|item| item.put(to));
+        for item in items {
+            item.put(to);
+        }
     }
 
     fn take_list(from: &mut Reader<'a>) -> Result<Vec<Self>, DecodeError> {

@@ -191,7 +191,8 @@ mod tests {
     #[test]
     fn every_event_round_trips() {
         let ranges = vec![ChunkRange::new(0, 3), ChunkRange::new(9, 1)];
-        let (job, node) = (JobId([1; 16]), NodeId([2; 16]));
+        let job = JobId([1; 16]);
+        let node = NodeId([2; 16]);
         let events = [
             LogEvent::JobAccepted {
                 number: 1,
@@ -263,8 +264,12 @@ mod tests {
                 control: JobControl::default(),
             },
         ];
+
         let mut to = Writer::new();
-        events.iter().for_each(|event| event.encode(&mut to));
+        for event in &events {
+            event.encode(&mut to);
+        }
+
         let mut from = Reader::new(&to.bytes);
         for event in &events {
             assert_eq!(LogEvent::decode(&mut from).as_ref(), Ok(event));

@@ -26,6 +26,7 @@ impl GraphBody {
         let from = &mut Reader::new(body);
         let plain = decompress(from, GRAPH_SIZE_MAX)?;
         from.end()?;
+
         let graph = Self::from_record(&plain)?;
         match graph.jobs.len() {
             1..=GRAPH_JOBS_MAX => Ok(graph),

@@ -208,6 +208,7 @@ fn decode_short<'a, T: FixedPart, M>(
             length: frame.len(),
         });
     }
+
     let (fixed, body) = frame.split_at(header_length as usize);
     let known = T::FIELD_ENDS
         .iter()
@@ -224,7 +225,8 @@ fn decode_short<'a, T: FixedPart, M>(
 // Inlined, so that this length is a constant and the fields are written to the frame directly.
 #[inline(always)]
 fn build<T: FixedPart>(fixed: &T, length: usize, sender: NodeId, body: &[u8]) -> Vec<u8> {
-    let (message_type, header_length) = (T::KIND as u8, U64::new(length as u64));
+    let message_type = T::KIND as u8;
+    let header_length = U64::new(length as u64);
     let layout = fixed.pack(GenericMessage {
         message_type,
         node_uuid: sender.0.into(),

@@ -11,6 +11,7 @@
 
 mod account;
 pub mod allocator;
+mod array;
 pub mod array_results;
 mod bits;
 mod build;
@@ -58,9 +59,10 @@ mod writer;
 mod z85;
 
 pub use account::{AccountId, Audience, UserName, UserNameError};
+pub use array::{ArraySpec, ArraySpecError};
 pub use bits::{bit, bits};
 pub use build::{BuildName, BuildNameError};
-pub use chunk::{ArraySpec, ArraySpecError, ChunkRange, ChunkSet};
+pub use chunk::{ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
 pub use error_code::ErrorCode;
 pub use header::{DecodeError, FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};

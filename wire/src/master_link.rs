@@ -93,6 +93,7 @@ impl MasterLink {
         let masters = Masters::new(masters.iter().cloned());
         // Start far from the request numbers of earlier boots, whose answers may still arrive.
         let request = hello.boot.0.rotate_left(32) + 1;
+
         Self {
             hello_at: masters.target().map(|_| now),
             masters,
@@ -164,6 +165,7 @@ impl MasterLink {
         if !self.contains(from) {
             return true;
         }
+
         let Some(generation) = Self::generation_in(frame) else {
             // An error can only make this node ask another master, or ask again.
             let is_error = frame.first() == Some(&(Kind::Error as u8));
@@ -172,6 +174,7 @@ impl MasterLink {
                     || self.contacts.generation == 0
                     || self.of_generation.contains(&from));
         };
+
         if generation < self.contacts.generation {
             self.of_generation.remove(&from);
             if self.target() == Some(from) {
@@ -179,6 +182,7 @@ impl MasterLink {
             }
             return false;
         }
+
         if generation > self.contacts.generation {
             self.contacts.generation = generation;
             self.of_generation.clear();
@@ -191,6 +195,7 @@ impl MasterLink {
                 .into(),
             );
         }
+
         self.of_generation.insert(from);
         !self.is_outdated
     }
@@ -228,6 +233,7 @@ impl MasterLink {
         if self.is_leading && now >= self.silent_at() {
             self.try_next();
         }
+
         if self.hello_at.is_some_and(|at| now >= at) {
             let frame = self.hello.frame(self.hello.subject, &self.names);
             let send = |to| {
@@ -271,6 +277,7 @@ impl MasterLink {
         let (listed, keys) = NodeRecord::decode_all(body, welcome.num_keys)
             .ok()
             .filter(|_| is_answer)?;
+
         let masters = listed.iter().filter_map(MasterAddress::of).collect();
         let contacts = Contacts {
             masters,
@@ -281,11 +288,13 @@ impl MasterLink {
             self.contacts = contacts.clone();
             actions.push(MasterAction::Remember { contacts }.into());
         }
+
         self.seal_key = welcome.seal_key;
         self.is_registered = true;
         self.nodes_version = welcome.nodes_version;
         self.hello_at = None;
         self.hello.request += 1;
+
         self.on_leader(from, welcome.term, now);
         actions.extend(self.masters.follow(&listed, from).into_iter().map(A::from));
         Some(listed)
@@ -306,6 +315,7 @@ impl MasterLink {
             }
             return;
         }
+
         let is_found = !self.is_leading && self.hello_at.is_some();
         let is_outdated = self.is_registered && heartbeat.nodes_version > self.nodes_version;
         if self.on_leader(from, heartbeat.term, now) && (is_found || is_outdated) {
@@ -329,11 +339,13 @@ impl MasterLink {
             // Any other error, such as `busy`, shows that the leader is alive.
             self.heartbeat_at = now;
         }
+
         if code == Some(ErrorCode::UnknownNode) {
             // Only leaders send this error.
             let is_new_leader = self.leader() != Some(from);
             self.masters.turn_to(from);
-            (self.is_leading, self.heartbeat_at) = (true, now);
+            self.is_leading = true;
+            self.heartbeat_at = now;
             if is_new_leader || self.hello_at.is_none() {
                 self.send_hello_at(now);
             }
@@ -359,7 +371,9 @@ impl MasterLink {
         if term < self.term {
             return false;
         }
-        (self.term, self.heartbeat_at) = (term, now);
+
+        self.term = term;
+        self.heartbeat_at = now;
         // Two connections to the same master count as one leader.
         if !self.is_leading
             || !self

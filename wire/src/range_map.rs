@@ -59,7 +59,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// The parts of runs that lie in `range`, in order.
     pub fn pieces(&self, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, V)> + '_ {
-        let (first, end) = (u64::from(range.first), range.end());
+        let first = u64::from(range.first);
+        let end = range.end();
         // A run that begins before the range may overlap it.
         let start = self
             .runs
@@ -71,7 +72,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
             .range(start..)
             .take_while(move |(run, _)| u64::from(**run) < end);
         runs.filter_map(move |(run, (run_end, value))| {
-            let (low, high) = (first.max(u64::from(*run)), end.min(*run_end));
+            let low = first.max(u64::from(*run));
+            let high = end.min(*run_end);
             (low < high).then(|| (between(low, high), *value))
         })
     }
@@ -87,7 +89,9 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         let (Some((low, _)), Some((high, _))) = (removed.first(), removed.last()) else {
             return removed;
         };
-        let (low, high) = (low.first, high.end());
+        let low = low.first;
+        let high = high.end();
+
         // Parts of the first and the last run outside the range stay.
         let before = self
             .runs
@@ -101,6 +105,7 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         let after = after
             .map(|(_, (end, value))| (*end, *value))
             .filter(|(end, _)| *end > high);
+
         for (piece, _) in &removed {
             self.runs.remove(&piece.first);
         }
@@ -124,7 +129,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
             return;
         }
         self.remove(range);
-        let (mut first, mut end) = (range.first, range.end());
+        let mut first = range.first;
+        let mut end = range.end();
         if let Some((left, (left_end, left_value))) = self.runs.range(..first).next_back()
             && *left_end == u64::from(first)
             && *left_value == value
@@ -203,11 +209,13 @@ mod tests {
         map.insert(range(10, 5), 'a');
         map.insert(range(5, 5), 'a');
         assert_eq!(map.iter().collect::<Vec<_>>(), [(range(0, 15), 'a')]);
+
         map.insert(range(3, 2), 'b');
         assert_eq!(
             map.iter().collect::<Vec<_>>(),
             [(range(0, 3), 'a'), (range(3, 2), 'b'), (range(5, 10), 'a')]
         );
+
         assert_eq!(
             map.remove(range(2, 4)),
             [(range(2, 1), 'a'), (range(3, 2), 'b'), (range(5, 1), 'a')]
@@ -225,6 +233,7 @@ mod tests {
             (map.next(1), map.next(2), map.next(15)),
             (Some(1), Some(6), None)
         );
+
         map.insert_apart(range(15, 1), 'a');
         assert_eq!((map.with(15), map.len()), (Some((range(15, 1), 'a')), 3));
     }
@@ -251,9 +260,12 @@ mod tests {
         let mut random = 1u32;
         for _ in 0..5_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            let (first, count, value) = (random >> 26, random >> 20 & 7, random >> 16 & 3);
+            let first = random >> 26;
+            let count = random >> 20 & 7;
+            let value = random >> 16 & 3;
             let changed = range(first, count.min(64 - first));
             let chunks: Vec<usize> = changed.chunks().map(|chunk| chunk as usize).collect();
+
             if value == 0 {
                 let removed: u32 = map
                     .remove(changed)
@@ -267,13 +279,16 @@ mod tests {
                         .filter(|chunk| plain[**chunk].is_some())
                         .count()
                 );
-                chunks.into_iter().for_each(|chunk| plain[chunk] = None);
+                for chunk in chunks {
+                    plain[chunk] = None;
+                }
             } else {
                 map.insert(changed, value);
-                chunks
-                    .into_iter()
-                    .for_each(|chunk| plain[chunk] = Some(value));
+                for chunk in chunks {
+                    plain[chunk] = Some(value);
+                }
             }
+
             for (chunk, value) in plain.iter().enumerate() {
                 assert_eq!(map.run_at(chunk as u32).0, *value);
             }

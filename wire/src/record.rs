@@ -126,34 +126,16 @@ pub struct InputCounts {
 impl InputCounts {
     /// Reads the counters from a heartbeat or a batch of results.
     pub fn from_status(status: &WorkerStatus) -> Self {
-        let WorkerStatus {
-            opens_passthrough,
-            opens_cached,
-            opens_waited,
-            ..
-        } = *status;
-        let WorkerStatus {
-            reads_failed,
-            bytes_served,
-            bytes_fetched,
-            ..
-        } = *status;
-        let WorkerStatus {
-            opens_missed,
-            cache_bytes,
-            cache_bytes_max,
-            ..
-        } = *status;
         Self {
-            opens_passthrough,
-            opens_cached,
-            opens_waited,
-            reads_failed,
-            bytes_served,
-            bytes_fetched,
-            opens_missed,
-            cache_bytes,
-            cache_bytes_max,
+            opens_passthrough: status.opens_passthrough,
+            opens_cached: status.opens_cached,
+            opens_waited: status.opens_waited,
+            reads_failed: status.reads_failed,
+            bytes_served: status.bytes_served,
+            bytes_fetched: status.bytes_fetched,
+            opens_missed: status.opens_missed,
+            cache_bytes: status.cache_bytes,
+            cache_bytes_max: status.cache_bytes_max,
         }
     }
 
@@ -165,31 +147,16 @@ impl InputCounts {
 
     /// Writes the counters into a status.
     pub fn add_to(self, status: WorkerStatus) -> WorkerStatus {
-        let Self {
-            opens_passthrough,
-            opens_cached,
-            opens_waited,
-            reads_failed,
-            bytes_served,
-            ..
-        } = self;
-        let Self {
-            bytes_fetched,
-            opens_missed,
-            cache_bytes,
-            cache_bytes_max,
-            ..
-        } = self;
         WorkerStatus {
-            opens_passthrough,
-            opens_cached,
-            opens_waited,
-            reads_failed,
-            bytes_served,
-            bytes_fetched,
-            opens_missed,
-            cache_bytes,
-            cache_bytes_max,
+            opens_passthrough: self.opens_passthrough,
+            opens_cached: self.opens_cached,
+            opens_waited: self.opens_waited,
+            reads_failed: self.reads_failed,
+            bytes_served: self.bytes_served,
+            bytes_fetched: self.bytes_fetched,
+            opens_missed: self.opens_missed,
+            cache_bytes: self.cache_bytes,
+            cache_bytes_max: self.cache_bytes_max,
             ..status
         }
     }

@@ -167,7 +167,8 @@ pub fn thousandths_text(count: u64) -> String {
 /// Formats bytes in the largest unit that divides them.
 pub fn exact_size_text(bytes: u64) -> String {
     let units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
-    let (mut amount, mut unit) = (bytes, 0);
+    let mut amount = bytes;
+    let mut unit = 0;
     while amount >= 1024 && amount.is_multiple_of(1024) && unit + 1 < units.len() {
         amount /= 1024;
         unit += 1;
@@ -178,10 +179,11 @@ pub fn exact_size_text(bytes: u64) -> String {
 /// Checks the name of a pool, or the key or value of a label.
 pub fn check_word(what: &str, word: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/+@".contains(&byte);
-    match (1..=64).contains(&word.len()) && word.bytes().all(is_allowed) {
-        true => Ok(()),
-        false => Err(format!(
+    if (1..=64).contains(&word.len()) && word.bytes().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(format!(
             "'{word}' cannot be {what}: use 1 to 64 letters, digits and . _ - / + @"
-        )),
+        ))
     }
 }

@@ -126,7 +126,8 @@ impl OutputEntry {
 
     /// The parts of a file that are stored, as offset and length, in order.
     pub fn stored_parts(&self) -> Vec<(u64, u64)> {
-        let (mut parts, mut at) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut at = 0;
         for (offset, length) in self.holes.iter().copied().chain([(self.length, 0)]) {
             if offset > at {
                 parts.push((at, offset - at));
@@ -283,10 +284,12 @@ impl ChunkResult {
         if count > 1 {
             to.varint(count.into());
         }
+
         to.varint(self.started_at.unwrap_or_default().0.saturating_sub(base.0))
             .varint(self.duration_us)
             .varint(self.cpu_us)
             .varint(self.max_rss_kib);
+
         if !plain_exit {
             self.exit_code.map(u32::from).put(to);
             let cache_bits = self.cache.map_or(0, |mark| {
@@ -301,6 +304,7 @@ impl ChunkResult {
                 to.plain(&mark.key);
             }
         }
+
         if let Some(bundle) = &self.bundle {
             bundle.put(to);
         }
@@ -327,14 +331,21 @@ impl ChunkResult {
                 what: "a repeated result has fewer than two chunks",
             });
         }
+
         let base = if flags & 4 == 0 { base } else { WallTime(0) };
         let started_at = known_time(base.0.checked_add(from.varint()?).ok_or(
             DecodeError::Body {
                 what: "a time is too large",
             },
         )?);
-        let (duration_us, cpu_us, max_rss_kib) = (from.varint()?, from.varint()?, from.varint()?);
-        let (mut exit_code, mut signal, mut cause, mut cache) = (Some(0), None, Cause::None, None);
+        let duration_us = from.varint()?;
+        let cpu_us = from.varint()?;
+        let max_rss_kib = from.varint()?;
+
+        let mut exit_code = Some(0);
+        let mut signal = None;
+        let mut cause = Cause::None;
+        let mut cache = None;
         if flags & 1 != 0 {
             let code = <Option<u32> as Encoding>::take(from)?
                 .map(u8::try_from)
@@ -343,6 +354,7 @@ impl ChunkResult {
                 what: "an exit code is above 255",
             })?;
             signal = Some(from.raw(1)?[0]).filter(|number| *number != 0);
+
             let mut number = from.raw(1)?[0];
             if number & HAS_KEY != 0 {
                 cache = Some(CacheMark {
@@ -355,11 +367,13 @@ impl ChunkResult {
                 what: "unknown Cause",
             })?;
         }
+
         let bundle = if flags & 2 != 0 {
             Some(decode_bundle(files, from)?)
         } else {
             None
         };
+
         Ok((
             count,
             Self {

@@ -72,13 +72,15 @@ pub fn encode_results(files: &[StoredFile], runs: &[Run]) -> Vec<u8> {
         .map(|alike| &alike.result);
     let base = earliest_start(results).unwrap_or_default();
     let mut to = Writer::new();
-    files.iter().for_each(|file| file.encode(&mut to));
+    for file in files {
+        file.encode(&mut to);
+    }
     to.varint(base.0);
     for run in runs {
         run.range().put(&mut to);
-        run.results
-            .iter()
-            .for_each(|alike| alike.result.encode_alike(alike.count, base, &mut to));
+        for alike in &run.results {
+            alike.result.encode_alike(alike.count, base, &mut to);
+        }
     }
     let bundles = || {
         runs.iter()
@@ -174,6 +176,7 @@ pub(crate) fn decode_alike(
                 what: "a batch has too many results",
             });
         }
+
         let (count, result) = ChunkResult::decode_alike(base, files, from)?;
         if result
             .bundle
@@ -183,6 +186,7 @@ pub(crate) fn decode_alike(
                 what: "a bundle refers to a file that is not listed",
             });
         }
+
         missing = missing.checked_sub(count).ok_or(DecodeError::Body {
             what: "a run has more results than chunks",
         })?;
@@ -234,6 +238,7 @@ mod tests {
                 ..Default::default()
             }],
         }];
+
         let killed = ChunkResult {
             exit_code: None,
             signal: Some(9),
@@ -248,6 +253,7 @@ mod tests {
             Run::new(4, [written, killed]),
             Run::new(9, [a_result(1_500)]),
         ];
+
         let body = encode_results(&files, &runs);
         assert_eq!(
             decode_results(&body, 1, 2).unwrap(),
@@ -268,10 +274,8 @@ mod tests {
 
     #[test]
     fn equal_results_of_a_million_chunks_are_written_once() {
-        let (same, other) = (
-            a_result(1_795_513_666_000_000),
-            a_result(1_795_513_666_000_100),
-        );
+        let same = a_result(1_795_513_666_000_000);
+        let other = a_result(1_795_513_666_000_100);
         let run = Run {
             first: 7,
             results: vec![

@@ -44,11 +44,13 @@ pub fn decode_running(
     let items = records_of::<ChunkItem>(body, num_items)?;
     let mut ages = Reader::new(&body[size_of_val(items)..]);
     let chunks = items.iter().flat_map(|item| {
-        let (job, attempt) = (item.job(), item.attempt);
+        let job = item.job();
+        let attempt = item.attempt;
         item.range()
             .chunks()
             .map(move |chunk| (job, chunk, attempt))
     });
+
     Ok(chunks.map_while(move |(job, chunk, attempt)| {
         let age = Duration::from_micros(ages.varint().ok()?);
         let load = match ages.varint().ok()?.checked_sub(1) {

@@ -138,6 +138,7 @@ impl NewSecret {
             nodes,
         } = self;
         check_secret_name(name)?;
+
         if value.is_empty() || value.len() > VALUE_SIZE_MAX {
             return Err(format!(
                 "the value of {name} has {} bytes, but must have 1 to {VALUE_SIZE_MAX}",
@@ -154,6 +155,7 @@ impl NewSecret {
                 "the value of {name} must have the form USER:PASSWORD"
             ));
         }
+
         if nodes.len() > NAMED_MAX {
             return Err(format!(
                 "{name} names {} nodes, but the limit is {NAMED_MAX}",

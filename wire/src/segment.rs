@@ -59,6 +59,7 @@ impl Segment {
                 what: "this is not a segment of a known version",
             });
         }
+
         let (job, range) = <(JobId, ChunkRange)>::take(from)?;
         if range.count == 0 || range.count > SEGMENT_CHUNKS_MAX || !range.is_within(u32::MAX) {
             return Err(DecodeError::Body {
@@ -66,6 +67,7 @@ impl Segment {
             });
         }
         let (base, (nodes, files)) = <(WallTime, (Vec<NodeId>, Vec<FileId>))>::take(from)?;
+
         let mut segment = Self {
             job,
             records: Vec::with_capacity(range.count as usize),
@@ -83,6 +85,7 @@ impl Segment {
                 &mut segment.records,
             )?;
         }
+
         from.end()?;
         Ok(segment)
     }
@@ -143,6 +146,7 @@ fn encode_run(
         ref result,
         ..
     } = run[0];
+
     to.varint(run.len() as u64)
         .raw(&[state as u8 | u8::from(result.is_some()) << 7])
         .varint(attempt.into());
@@ -152,11 +156,13 @@ fn encode_run(
             .varint(finished_at.unwrap_or_default().0);
         return;
     }
+
     // Each run has its own base time, which keeps the offsets small: a job may last for hours, but the chunks of one
     // run start close together.
     let results = run.iter().filter_map(|record| record.result.as_ref());
     let run_base = earliest_start(results);
     to.varint(run_base.map_or(0, |earliest| earliest.0 - base.0 + 1));
+
     for alike in run.chunk_by(|a, b| a.result == b.result) {
         let result = alike[0].result.expect("all of the run have results");
         let bundle = result.bundle.map(|bundle| Bundle {
@@ -181,12 +187,15 @@ fn decode_run(
     from: &mut Reader<'_>,
     records: &mut Vec<ChunkRecord>,
 ) -> Result<(), DecodeError> {
-    let (count, kind, attempt) = (from.varint32()?, from.raw(1)?[0], from.varint32()?);
+    let count = from.varint32()?;
+    let kind = from.raw(1)?[0];
+    let attempt = from.varint32()?;
     if count == 0 || count > rest {
         return Err(DecodeError::Body {
             what: "a run of a segment is empty or too long",
         });
     }
+
     let state = ChunkState::from_number(kind & 0x7f).filter(|state| state.is_terminal());
     let state = state.ok_or(DecodeError::Body {
         what: "a chunk of a segment has not ended",
@@ -197,6 +206,7 @@ fn decode_run(
             what: "a node of a segment is not listed",
         })?),
     };
+
     let nothing = ChunkRecord {
         load: None,
         chunk: 0,
@@ -208,8 +218,10 @@ fn decode_run(
         finished_at: None,
         result: None,
     };
+
     if kind & 0x80 == 0 {
-        let (started_at, finished_at) = (known_time(from.varint()?), known_time(from.varint()?));
+        let started_at = known_time(from.varint()?);
+        let finished_at = known_time(from.varint()?);
         let record = |chunk| ChunkRecord {
             chunk,
             started_at,
@@ -219,18 +231,21 @@ fn decode_run(
         records.extend(ChunkRange::new(first, count).chunks().map(record));
         return Ok(());
     }
+
     let run_base = match from.varint()?.checked_sub(1) {
         None => WallTime(0),
         Some(after) => WallTime(base.0.checked_add(after).ok_or(DecodeError::Body {
             what: "a time is too large",
         })?),
     };
+
     let mut chunks = ChunkRange::new(first, count).chunks();
     for Alike { count, mut result } in decode_alike(count, run_base, files, usize::MAX, from)? {
         if let Some(bundle) = &mut result.bundle {
             bundle.file_index = 0;
         }
-        let (started_at, finished_at) = (result.started_at, result.finished_at());
+        let started_at = result.started_at;
+        let finished_at = result.finished_at();
         let record = |chunk| ChunkRecord {
             chunk,
             started_at,
@@ -269,7 +284,8 @@ mod tests {
     }
 
     fn of_result(chunk: u32, state: ChunkState, node: NodeId, result: ChunkResult) -> ChunkRecord {
-        let (started_at, finished_at) = (result.started_at, result.finished_at());
+        let started_at = result.started_at;
+        let finished_at = result.finished_at();
         ChunkRecord {
             chunk,
             load: None,
@@ -295,6 +311,7 @@ mod tests {
             record.result.as_mut().expect("it has one").bundle = Some(written);
             record
         };
+
         let plain = finished(0, 0).result.expect("it has one");
         let killed = ChunkResult {
             exit_code: None,
@@ -311,6 +328,7 @@ mod tests {
             max_rss_kib: 0,
             ..plain
         };
+
         let canceled = |chunk, node, started_at, finished_at| ChunkRecord {
             chunk,
             load: None,
@@ -322,6 +340,7 @@ mod tests {
             finished_at: (finished_at > 0).then_some(WallTime(finished_at)),
             result: None,
         };
+
         let records = vec![
             finished(7, START + 100),
             with_output(finished(8, START)),

@@ -49,8 +49,10 @@ field_as!(WallTime, u64, Varint, empty WallTime(0), to |time| time.0, from |micr
 impl WallTime {
     /// Formats the time as RFC 3339 in UTC with microseconds, as in all JSON output.
     pub fn rfc3339(self) -> String {
-        let (seconds, micros) = (self.0 / 1_000_000, self.0 % 1_000_000);
-        let (days, second) = (seconds / 86_400, seconds % 86_400);
+        let seconds = self.0 / 1_000_000;
+        let micros = self.0 % 1_000_000;
+        let days = seconds / 86_400;
+        let second = seconds % 86_400;
         // Civil date from days since 1970-01-01 (Howard Hinnant's days_from_civil, inverted): era of 400 years, March
         // first.
         let z = days + 719_468;
@@ -67,7 +69,9 @@ impl WallTime {
             month_index - 9
         };
         let year = year_of_era + era * 400 + u64::from(month <= 2);
-        let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+        let hour = second / 3_600;
+        let minute = second / 60 % 60;
+        let second = second % 60;
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
     }
 }

@@ -194,11 +194,14 @@ impl<B: AsRef<[u8]>> Tree<B> {
         if all.len() as u64 > SIZE_MAX {
             return Err(layout("it is larger than 2 GiB"));
         }
+
         let (head, _) = Head::ref_from_prefix(all).map_err(|_| layout("it is too short"))?;
         if &head.magic != MAGIC {
             return Err(layout("the magic number is wrong"));
         }
-        let (files, entries) = (head.files.get() as usize, head.entries.get() as usize);
+
+        let files = head.files.get() as usize;
+        let entries = head.entries.get() as usize;
         if entries == 0 || entries > ENTRIES_MAX {
             return Err(layout("it has no entries or too many"));
         }
@@ -207,6 +210,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         if names_at.checked_add(head.names_length.get()) != Some(all.len() as u64) {
             return Err(layout("its length does not match its counts"));
         }
+
         let tree = Self {
             files,
             entries,
@@ -298,11 +302,13 @@ impl<B: AsRef<[u8]>> Tree<B> {
         let mut to = TreeWriter::new(entries[directory].modified());
         let mut stored = std::collections::BTreeMap::new();
         let mut open = std::collections::VecDeque::from([(directory, 0)]);
+
         while let Some((directory, copy)) = open.pop_front() {
             to.open_directory(copy);
             for at in self.children(&entries[directory]) {
                 let entry = &entries[at];
-                let (name, modified) = (self.name(entry), entry.modified());
+                let name = self.name(entry);
+                let modified = entry.modified();
                 match entry.kind() {
                     EntryKind::Directory => {
                         open.push_back((at, to.add_directory(name, modified, entry.mode())))
@@ -374,12 +380,16 @@ impl<B: AsRef<[u8]>> Tree<B> {
                 what: "the root must be a directory without a name",
             });
         }
+
         // Position of the next directory's first child, current depth, and position where that depth ends.
-        let (mut next, mut depth, mut depth_end) = (1u64, 0, 1u64);
+        let mut next = 1u64;
+        let mut depth = 0;
+        let mut depth_end = 1u64;
         for (at, entry) in entries.iter().enumerate() {
             let wrong = |what| Err(TreeError::Entry { entry: at, what });
             if at as u64 == depth_end {
-                (depth, depth_end) = (depth + 1, next);
+                depth += 1;
+                depth_end = next;
             }
             if at as u64 >= next {
                 return wrong("it is not in any directory");
@@ -390,6 +400,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
             {
                 return wrong("unknown bits are set");
             }
+
             match entry.kind {
                 0 => self.check_file(at, entry)?,
                 1 => {
@@ -410,6 +421,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
                 return wrong("only files may have bytes");
             }
         }
+
         if next == self.entries as u64 {
             Ok(())
         } else {
@@ -606,7 +618,8 @@ impl TreeWriter {
         let entry = &mut self.entries[entry];
         entry.hash = hash;
         let (file, first) = place.unwrap_or((NO_FILE, 0));
-        (entry.file, entry.first) = (U32::new(file), U64::new(first));
+        entry.file = U32::new(file);
+        entry.first = U64::new(first);
     }
 
     /// Serializes the tree.

@@ -82,6 +82,7 @@ fn file_messages_have_a_short_and_a_long_form() {
         hex(&request.seed_frame(node(), b"")),
         format!("03{NODE}2900000000000000{JOB}")
     );
+
     let outline = FileRequest {
         offset: 32,
         length: 64,
@@ -94,6 +95,7 @@ fn file_messages_have_a_short_and_a_long_form() {
         hex(&outline.frame(node(), b"")),
         format!("03{NODE}4500000000000000{JOB}{fields}")
     );
+
     let response = FileResponse {
         file_uuid: file,
         file_length: 5,
@@ -168,6 +170,7 @@ fn wrong_lengths_are_refused() {
         Message::decode(&[2; 24]).unwrap_err(),
         DecodeError::Short { length: 24 }
     );
+
     let mut frame = FileRequest::DEFAULT.seed_frame(node(), b"");
     frame[17..25].copy_from_slice(&40u64.to_le_bytes());
     assert_eq!(
@@ -178,6 +181,7 @@ fn wrong_lengths_are_refused() {
             min: 41
         }
     );
+
     for length in [42, u64::MAX] {
         frame[17..25].copy_from_slice(&length.to_le_bytes());
         let error = DecodeError::HeaderBeyondFrame {

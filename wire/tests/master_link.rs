@@ -98,6 +98,7 @@ impl Node {
                 ..NodeRecord::new(node, Role::Master)
             });
         }
+
         let welcome = NodeWelcome {
             request: self.request,
             term,
@@ -333,12 +334,15 @@ fn a_node_follows_only_the_highest_generation() {
         .frame(NodeId::NIL, b"")
     };
     let events = WatchBatch::DEFAULT.frame(NodeId::NIL, b"");
-    let (mut node, mut actions) = (a_node(), Vec::<MasterAction>::new());
+
+    let mut node = a_node();
+    let mut actions = Vec::<MasterAction>::new();
     // A node that has not registered knows nothing that could be wrong.
     assert!(node.link.screen(PeerId(2), &heartbeat(7), &mut actions) && !node.link.is_outdated());
     assert!(
         matches!(&actions[..], [MasterAction::Remember { contacts }] if contacts.generation == 7)
     );
+
     for (from, frame, is_taken) in [
         (1, &events, false),
         (1, &heartbeat(0), false),
@@ -355,6 +359,7 @@ fn a_node_follows_only_the_highest_generation() {
             is_taken
         );
     }
+
     node.waits(MS);
     node.is_welcomed(2, 1, 1, &[1, 2]);
     assert!(!node.link.screen(PeerId(1), &heartbeat(8), &mut actions) && node.link.is_outdated());

@@ -37,6 +37,7 @@ fn a_full_spec() -> JobSpec {
     spec.command.replace = Some(b"{}".to_vec());
     spec.command.submit_dir = Some(b"/s".to_vec());
     spec.command.is_noop = true;
+
     let path = b"in".to_vec();
     let input = Input {
         hash: Hash([3; 32]),
@@ -61,6 +62,7 @@ fn a_full_spec() -> JobSpec {
     }];
     spec.inputs.uses = vec![JOB];
     spec.inputs.prefetch = true;
+
     spec.outputs.patterns = vec![b"*".to_vec()];
     spec.outputs.save_every_ms = Some(5);
     spec.outputs.keep = Keep::Streams;
@@ -69,6 +71,7 @@ fn a_full_spec() -> JobSpec {
     spec.host.stderr = Some(b"/e".to_vec());
     spec.host.no_sandbox = true;
     spec.host.host_tmp = true;
+
     spec.limits.cpus_milli = 500;
     spec.limits.memory = Some(1 << 30);
     spec.limits.time_limit_ms = Some(60_000);
@@ -78,12 +81,14 @@ fn a_full_spec() -> JobSpec {
         target: wire::SignalTarget::Children,
     });
     spec.limits.grace_ms = 8;
+
     spec.retry.count = 2;
     spec.retry.on.causes = [Cause::Exit, Cause::Oom].into();
     spec.retry.on.exit_codes = Some(vec![3]);
     spec.retry.wait_ms = 9;
     spec.retry.crash_limit = 4;
     spec.retry.max_fails = Some(0);
+
     spec.start.priority = -5;
     spec.start.after = vec![Dependency::on(DependencyKind::Each, JOB)];
     spec.start.is_held = true;
@@ -134,6 +139,7 @@ fn a_table_and_a_project_keep_their_bytes() {
         ),
         factor("c", FactorRows::Stored(3)),
     ];
+
     let project = Project {
         folder: Some(b"/f".to_vec()),
         mounts: vec![JobMount {
@@ -152,6 +158,7 @@ fn a_table_and_a_project_keep_their_bytes() {
         }],
         object_columns: Vec::new(),
     };
+
     check(
         JobSpec {
             table: JobTable { factors },

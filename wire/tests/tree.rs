@@ -66,6 +66,7 @@ fn a_tree_has_these_bytes() {
         let numbers = [first, length, mtime, mode << 32].map(word).concat();
         format!("{}{name_length}{kind}{file}{numbers}{hash}", word(name))
     };
+
     let expected = [
         &hex(b"zgtree2\n"),
         "01000000",
@@ -88,6 +89,7 @@ fn a_tree_can_be_read() {
     let bytes = a_tree().finish();
     let tree = Tree::decode(&bytes[..]).expect("it is right");
     assert_eq!(walk(&tree), 5);
+
     let root = &tree.entries()[0];
     let a = &tree.entries()[tree.find(root, b"a").expect("it is there")];
     let x = &tree.entries()[tree.find(a, b"x").expect("it is there")];
@@ -104,12 +106,14 @@ fn a_tree_can_be_read() {
         ),
         (HASH, 5, PACK, 7)
     );
+
     let b = &tree.entries()[tree.find(root, b"b").expect("it is there")];
     assert_eq!(
         (b.kind(), tree.target(b), tree.children(b)),
         (EntryKind::Symlink, &b"a/x"[..], 0..0)
     );
     assert_eq!(tree.find(root, b"x"), None);
+
     let empty = TreeWriter::new(0).finish();
     assert!(
         Tree::decode(&empty[..]).is_err(),
@@ -122,13 +126,14 @@ fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeErro
     let mut to = TreeWriter::new(0);
     to.open_directory(0);
     let d = to.add_directory(b"d", 0, 0o755);
-    in_root
-        .iter()
-        .for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
+    for (name, target) in in_root {
+        to.add_symlink(name.as_bytes(), 0, target.as_bytes());
+    }
     to.close_directory(0);
     to.open_directory(d);
-    in_d.iter()
-        .for_each(|(name, target)| _ = to.add_symlink(name.as_bytes(), 0, target.as_bytes()));
+    for (name, target) in in_d {
+        to.add_symlink(name.as_bytes(), 0, target.as_bytes());
+    }
     to.close_directory(d);
     Tree::decode(&to.finish()[..]).map(drop)
 }
@@ -142,12 +147,14 @@ fn invalid_names_and_symlinks_are_refused() {
         ),
         Ok(())
     );
+
     for name in ["", ".", "..", "a/b", "a\0b", &"x".repeat(256)] {
         assert!(
             matches!(links(&[], &[(name, "x")]), Err(TreeError::Name { .. })),
             "{name:?}"
         );
     }
+
     for target in ["", "x\0", &"x".repeat(4096)] {
         let refused = links(&[("l", target)], &[]);
         assert!(
@@ -155,12 +162,14 @@ fn invalid_names_and_symlinks_are_refused() {
             "{target:?}: {refused:?}"
         );
     }
+
     for pair in [[("l", "x"), ("l", "y")], [("m", "x"), ("l", "y")]] {
         assert!(
             matches!(links(&[], &pair), Err(TreeError::Name { .. })),
             "{pair:?}"
         );
     }
+
     assert_eq!(
         links(&[("l", "/etc/passwd"), ("m", "../x")], &[]),
         Ok(()),
@@ -179,12 +188,14 @@ fn entries_that_extend_beyond_their_stored_file_are_refused() {
         to.set_content(file, HASH, place);
         Tree::decode(&to.finish()[..]).map(drop)
     };
+
     assert_eq!(with(Some((0, 2)), 7), Ok(()));
     assert_eq!(with(None, 0), Ok(()));
     assert!(
         with(Some((0, 0)), 9).is_err(),
         "an entry that covers a whole stored file must have its hash"
     );
+
     let mut to = TreeWriter::new(0);
     let large = to.add_stored(PACK, PACK_SIZE_MAX + 1);
     to.open_directory(0);
@@ -195,6 +206,7 @@ fn entries_that_extend_beyond_their_stored_file_are_refused() {
         Tree::decode(&to.finish()[..]).is_ok(),
         "an entry can be a part of a large file"
     );
+
     for (place, length) in [
         (Some((0, 3)), 7),
         (Some((1, 0)), 1),

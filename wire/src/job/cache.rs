@@ -59,6 +59,7 @@ impl JobSpec {
         let Some(cache) = &self.cache else {
             return Ok(());
         };
+
         let obstacles = [
             (
                 self.host.cwd.is_some(),
@@ -91,6 +92,7 @@ impl JobSpec {
                 "--cache cannot be used with {option}: {why}. Remove one of them"
             ));
         }
+
         let has_variable = |word: &Vec<u8>| {
             word.windows(9).any(|part| part == b"$ZG_CHUNK")
                 || word.windows(10).any(|part| part == b"${ZG_CHUNK")
@@ -100,6 +102,7 @@ impl JobSpec {
                 "with --cache and a table, $ZG_CHUNK is not set. Use a column instead".into(),
             );
         }
+
         match cache.earlier.len() {
             count if count > EARLIER_JOBS_MAX => Err(format!(
                 "--cache names {count} jobs, but the limit is {EARLIER_JOBS_MAX}"

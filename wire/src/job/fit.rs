@@ -204,6 +204,7 @@ impl<'a> JobDemand<'a> {
         let ends_early = worker
             .time_left
             .is_some_and(|left| left <= self.time_limit.unwrap_or_default());
+
         let own = [
             (Misfit::Account, is_elsewhere),
             (Misfit::Name, is_unwanted),
@@ -227,15 +228,14 @@ impl<'a> JobDemand<'a> {
             pools,
             ..
         } = *self;
-        let (
-            Requirements {
-                gpus_milli,
-                named,
-                labels,
-                ..
-            },
-            total,
-        ) = (&shape.requirements, &kind.total);
+        let Requirements {
+            gpus_milli,
+            named,
+            labels,
+            ..
+        } = &shape.requirements;
+        let total = &kind.total;
+
         let fixed = [
             (
                 Misfit::Account,
@@ -255,6 +255,7 @@ impl<'a> JobDemand<'a> {
                 total.gpus_milli < *gpus_milli,
             ),
         ];
+
         let is_short = move |(name, amount): &(&String, &u64)| {
             let sizes = [total.named.get(*name), pools.get(*name)];
             sizes
@@ -263,6 +264,7 @@ impl<'a> JobDemand<'a> {
                 .min()
                 .is_none_or(|size| size < amount)
         };
+
         let fixed = fixed
             .into_iter()
             .filter(|(_, applies)| *applies)
@@ -290,6 +292,7 @@ impl<'a> JobDemand<'a> {
                 judged.push((worker, misfits));
             }
         }
+
         // If some workers are wanted by name, only they are of interest.
         let is_named =
             |(_, misfits): &(WorkerFacts<'_>, BTreeSet<Misfit>)| !misfits.contains(&Misfit::Name);
@@ -300,6 +303,7 @@ impl<'a> JobDemand<'a> {
         } else {
             "no worker"
         };
+
         let (_, first) = judged.first()?;
         let Some(common) = first
             .iter()
@@ -313,6 +317,7 @@ impl<'a> JobDemand<'a> {
             let both = if needs.len() == 2 { "both" } else { "all of" };
             return Some(format!("{nobody} has {both} {}", needs.join(" and ")));
         };
+
         let remark = self.remark(common, judged.iter().map(|(worker, _)| *worker));
         Some(format!("{nobody} has {}{remark}", self.need_text(common)))
     }
@@ -333,6 +338,7 @@ impl<'a> JobDemand<'a> {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
+
         match misfit {
             Misfit::Account => format!("the right to run jobs of {}", self.owner),
             Misfit::Name if nodes.is_empty() => {
@@ -385,6 +391,7 @@ impl<'a> JobDemand<'a> {
             }
             Misfit::Account | Misfit::Name | Misfit::Label(_) => return String::new(),
         };
+
         let amount = |Resources {
                           cpus_milli,
                           memory,
@@ -396,12 +403,14 @@ impl<'a> JobDemand<'a> {
             ResourceName::Gpus => *gpus_milli,
             ResourceName::Named(name) => named.get(name).copied().unwrap_or(0),
         };
+
         // Ties go to the first worker, so that the text is deterministic.
         let largest = workers
             .rev()
             .max_by_key(|worker| amount(&worker.kind.total))
             .expect("there is a worker");
         let has = amount(&largest.kind.total);
+
         let text = match name {
             ResourceName::Named(name) if let Some(size) = self.pools.get(name) => {
                 return format!(" (the pool of the cluster has {size})");

@@ -134,6 +134,7 @@ impl<'a> TemplateNames<'a> {
         {
             return Some((replace.len(), Substitute::Replaced));
         }
+
         if rest[0] != b'{' || text[..at].ends_with(b"$") {
             return None;
         }
@@ -223,14 +224,14 @@ impl ChunkValues<'_> {
             .iter()
             .map(|(column, _)| column.as_str())
             .collect();
-        let mut filled = Vec::with_capacity(text.len());
-        let mut end = 0;
-        for Substitution { range, by } in (TemplateNames {
+        let names = TemplateNames {
             columns,
             replace: self.replace,
-        })
-        .find(text)
-        {
+        };
+
+        let mut filled = Vec::with_capacity(text.len());
+        let mut end = 0;
+        for Substitution { range, by } in names.find(text) {
             filled.extend(literal(&text[end..range.start])?);
             end = range.end;
             filled.extend(match by {
@@ -259,9 +260,10 @@ impl ChunkValues<'_> {
 /// Quotes a value for a POSIX shell if it has special characters, or if `is_forced`.
 pub fn shell_word(value: &[u8], is_forced: bool) -> Vec<u8> {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./+@%:".contains(byte);
-    match !is_forced && !value.is_empty() && value.iter().all(is_plain) {
-        true => value.to_vec(),
-        false => [b"'", &*replace(value, b"'", br"'\''"), b"'"].concat(),
+    if !is_forced && !value.is_empty() && value.iter().all(is_plain) {
+        value.to_vec()
+    } else {
+        [b"'", &*replace(value, b"'", br"'\''"), b"'"].concat()
     }
 }
 
@@ -278,6 +280,7 @@ impl PlaceholderValues<'_> {
             ),
             None => (name, 0),
         };
+
         let number = match name {
             "JOB" => self.job,
             "CHUNK" => self.chunk,
@@ -308,6 +311,7 @@ pub fn expand(pattern: &[u8], values: &PlaceholderValues<'_>) -> Result<Vec<u8>,
             .position(|byte| *byte == b'}')
             .filter(|_| rest.starts_with(b"%{"));
         let name = &rest[..end.map_or(rest.len().min(2), |end| end + 1)];
+
         let text = match name {
             b"%%" => Some("%".to_owned()),
             [b'%', b'{', inner @ .., b'}'] => std::str::from_utf8(inner)
@@ -319,9 +323,11 @@ pub fn expand(pattern: &[u8], values: &PlaceholderValues<'_>) -> Result<Vec<u8>,
             name: crate::bytes_text(name),
             value: crate::bytes_text(pattern),
         };
+
         expanded.extend(text.ok_or_else(wrong)?.into_bytes());
         rest = &rest[name.len()..];
     }
+
     expanded.extend_from_slice(rest);
     Ok(expanded)
 }
@@ -335,6 +341,7 @@ pub fn replace<'a>(argument: &'a [u8], pattern: &[u8], with: &[u8]) -> Cow<'a, [
     if pattern.is_empty() || next(argument).is_none() {
         return Cow::Borrowed(argument);
     }
+
     let mut replaced = Vec::with_capacity(argument.len() + with.len());
     let mut rest = argument;
     while let Some(at) = next(rest) {
@@ -412,6 +419,7 @@ mod tests {
         let expand = |pattern: &str| {
             expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap())
         };
+
         assert_eq!(
             expand("/a/%{JOB}/%{CHUNK}.%%out"),
             Ok("/a/7/12.%out".into())
@@ -422,6 +430,7 @@ mod tests {
         );
         assert_eq!(expand("{}"), Ok("{}".into()));
         assert_eq!(expand("%{RESTARTS}"), Ok("1".into()));
+
         for (pattern, name) in [
             ("a %{CHUNKS}", "%{CHUNKS}"),
             ("%{JOB:0}", "%{JOB:0}"),

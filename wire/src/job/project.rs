@@ -186,6 +186,7 @@ impl Project {
                 self.mounts.len()
             ));
         }
+
         let is_in_work = |mount: &&JobMount| {
             let inner = mount
                 .path
@@ -207,6 +208,7 @@ impl Project {
                 ));
             }
         }
+
         match self
             .interpreters
             .iter()

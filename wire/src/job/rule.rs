@@ -2,10 +2,10 @@
 
 use super::Requirements;
 use super::{
-    CHUNK_FILES_PATH, FactorRows, JobBody, JobSpec, PlaceholderError, ROOT_PATH, ResultInput,
-    TableFactor, check_placeholders,
+    CHUNK_FILES_PATH, FactorRows, Input, JobBody, JobSpec, PlaceholderError, ROOT_PATH,
+    ResultInput, TableFactor, check_placeholders,
 };
-use crate::chunk::Repetition;
+use crate::array::Repetition;
 use crate::resources::{WHOLE, check_word, thousandths_text};
 use crate::tree::check_name;
 use crate::{JobId, bytes_text, limit, secret};
@@ -102,11 +102,13 @@ impl JobSpec {
         self.check_command(body)?;
         self.check_inputs(body)?;
         self.check_project()?;
+
         match self.limits.signal.map(|signal| signal.number) {
             Some(number @ (0 | 32..)) => return Err(SpecError::Signal { number }),
             Some(_) if self.inputs.image.is_some() => return Err(SpecError::SignalInImage),
             Some(_) | None => {}
         }
+
         self.check_amounts()?;
         self.requirements.check().map_err(SpecError::Requirement)?;
         self.check_cache()
@@ -115,6 +117,7 @@ impl JobSpec {
         self.check_secrets().map_err(SpecError::Secret)?;
         self.check_tags().map_err(SpecError::Tag)?;
         self.check_host()?;
+
         for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
@@ -130,6 +133,7 @@ impl JobSpec {
             no_nul("path", pattern)?;
             check_placeholders(pattern)?;
         }
+
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
         no_nul("name", &self.name)
     }
@@ -159,7 +163,9 @@ impl JobSpec {
         if let Some(umask) = host.umask.filter(|umask| *umask > 0o777) {
             return Err(SpecError::Umask { umask });
         }
-        let (has_stdin, has_image) = (host.stdin.is_some(), self.inputs.image.is_some());
+
+        let has_stdin = host.stdin.is_some();
+        let has_image = self.inputs.image.is_some();
         let has_other_stdin = self.inputs.stdin.is_some()
             || self
                 .project
@@ -188,6 +194,7 @@ impl JobSpec {
                 "--truncate needs --stdout or --stderr",
             ),
         ];
+
         match conflicts.into_iter().find(|(applies, _)| *applies) {
             Some((_, conflict)) => Err(SpecError::Conflict(conflict.into())),
             None => Ok(()),
@@ -313,6 +320,7 @@ impl JobSpec {
             return Err(SpecError::NoCommand);
         }
         check_size("the program", body.program.len(), limit::PROGRAM_SIZE_MAX)?;
+
         let mut size = 0usize;
         for argument in &self.command.arguments {
             no_nul("argument", argument)?;
@@ -336,6 +344,7 @@ impl JobSpec {
             no_nul("environment value", value)?;
             size = size.saturating_add(key.len() + value.len() + 2);
         }
+
         check_size("arguments and environment", size, limit::ARGUMENTS_SIZE_MAX)
     }
 
@@ -350,28 +359,10 @@ impl JobSpec {
         if count > limit::INPUTS_MAX {
             return Err(SpecError::TooManyInputs { inputs: count });
         }
+
         let mut paths: Vec<&[u8]> = Vec::new();
         for input in &self.inputs.files {
-            if !input.is_tree || !input.path.is_empty() {
-                check_path(&input.path)?;
-            }
-            if let Some((offset, length)) = input.piece
-                && offset
-                    .checked_add(length)
-                    .is_none_or(|end| end > input.file_length)
-            {
-                return Err(SpecError::PieceBeyondFile {
-                    offset,
-                    length,
-                    file_length: input.file_length,
-                });
-            }
-            if input.is_tree && (input.piece.is_some() || input.executable) {
-                return Err(SpecError::TreeMisused {
-                    path: bytes_text(&input.path),
-                    what: "executable",
-                });
-            }
+            check_input(input)?;
             paths.push(&input.path);
         }
         for ResultInput { job, path, to, .. } in &self.inputs.results {
@@ -384,28 +375,19 @@ impl JobSpec {
             check_path(to)?;
             paths.push(to);
         }
-        paths.sort_by(|a, b| {
-            a.split(|byte| *byte == b'/')
-                .cmp(b.split(|byte| *byte == b'/'))
-        });
-        // Sorted by components, a path is next to the paths below it. A file and a directory cannot have the same path.
-        for pair in paths.windows(2) {
-            // One mount may lie in another, as a venv does in its editable package.
-            let is_mount = pair[0]
-                .strip_prefix(ROOT_PATH)
-                .is_some_and(|rest| rest.starts_with(b"/"));
-            let is_nested = |rest: &[u8]| rest.is_empty() || rest.starts_with(b"/") && !is_mount;
-            if pair[1].strip_prefix(pair[0]).is_some_and(is_nested) {
-                return Err(SpecError::InputTwice {
-                    path: bytes_text(pair[1]),
-                });
-            }
-        }
+        check_distinct_paths(paths)?;
+
+        self.check_special_inputs()
+    }
+
+    /// Checks that the standard input, the program and the image are files among the inputs.
+    fn check_special_inputs(&self) -> Result<(), SpecError> {
         let used = [
             ("standard input", self.inputs.stdin),
             ("the program", self.inputs.program),
             ("the container image", self.inputs.image),
         ];
+
         for (what, position) in used {
             let Some(position) = position else { continue };
             match self.inputs.files.get(position as usize) {
@@ -429,6 +411,55 @@ impl JobSpec {
     }
 }
 
+fn check_input(input: &Input) -> Result<(), SpecError> {
+    if !input.is_tree || !input.path.is_empty() {
+        check_path(&input.path)?;
+    }
+
+    if let Some((offset, length)) = input.piece
+        && offset
+            .checked_add(length)
+            .is_none_or(|end| end > input.file_length)
+    {
+        return Err(SpecError::PieceBeyondFile {
+            offset,
+            length,
+            file_length: input.file_length,
+        });
+    }
+
+    if input.is_tree && (input.piece.is_some() || input.executable) {
+        return Err(SpecError::TreeMisused {
+            path: bytes_text(&input.path),
+            what: "executable",
+        });
+    }
+    Ok(())
+}
+
+/// Checks that no input is at or below the path of another.
+fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
+    paths.sort_by(|a, b| {
+        a.split(|byte| *byte == b'/')
+            .cmp(b.split(|byte| *byte == b'/'))
+    });
+
+    // Sorted by components, a path is next to the paths below it. A file and a directory cannot have the same path.
+    for pair in paths.windows(2) {
+        // One mount may lie in another, as a venv does in its editable package.
+        let is_mount = pair[0]
+            .strip_prefix(ROOT_PATH)
+            .is_some_and(|rest| rest.starts_with(b"/"));
+        let is_nested = |rest: &[u8]| rest.is_empty() || rest.starts_with(b"/") && !is_mount;
+        if pair[1].strip_prefix(pair[0]).is_some_and(is_nested) {
+            return Err(SpecError::InputTwice {
+                path: bytes_text(pair[1]),
+            });
+        }
+    }
+    Ok(())
+}
+
 impl Requirements {
     fn check(&self) -> Result<(), String> {
         if self.gpus_milli > WHOLE && !self.gpus_milli.is_multiple_of(WHOLE) {
@@ -437,15 +468,18 @@ impl Requirements {
                 "a chunk cannot have {gpus} gpus: use a whole number, or a fraction below 1"
             ));
         }
+
         let names = self.nodes.len() + self.excluded_nodes.len();
         if self.named.len() + self.labels.len() > limit::LABELS_MAX
             || names > limit::NAMED_NODES_MAX
         {
-            let (labels, nodes) = (limit::LABELS_MAX, limit::NAMED_NODES_MAX);
+            let labels = limit::LABELS_MAX;
+            let nodes = limit::NAMED_NODES_MAX;
             return Err(format!(
                 "a job can name at most {labels} resources and labels, and {nodes} nodes"
             ));
         }
+
         for (name, amount) in &self.named {
             check_word("the name of a resource", name)?;
             if *amount == 0 {
@@ -454,11 +488,13 @@ impl Requirements {
                 ));
             }
         }
+
         for choice in self.labels.iter().flat_map(|rule| rule.split('|')) {
             choice
                 .splitn(2, '=')
                 .try_for_each(|word| check_word("part of a label", word))?;
         }
+
         let is_invalid = |name: &&String| name.is_empty() || name.len() > limit::NAME_SIZE_MAX;
         match self
             .nodes
@@ -507,7 +543,6 @@ pub fn check_path(path: &[u8]) -> Result<(), SpecError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Input;
     use super::*;
     use crate::job::{HostAccess, JobInputs};
     use crate::{ArraySpec, FileId};
@@ -556,6 +591,7 @@ mod tests {
                 chunk_count: 2
             })
         );
+
         let array = crate::ArraySpec {
             parts: vec![(1, 9, 2), (4, 6, 1)],
             running_max: None,
@@ -568,6 +604,7 @@ mod tests {
             check(&twice, 8),
             Err(SpecError::Repetition(Repetition::Of(5)))
         );
+
         let wrong_path = JobSpec {
             host: HostAccess {
                 stdout: Some(b"/%{NO}".to_vec()),
@@ -579,6 +616,7 @@ mod tests {
             check(&wrong_path, 1),
             Err(SpecError::Placeholder(_))
         ));
+
         assert!(matches!(
             check(&a_spec(&["x\0"]), 1),
             Err(SpecError::Nul { .. })
@@ -588,6 +626,7 @@ mod tests {
             check(&a_spec(&["x", &large]), 1),
             Err(SpecError::TooLarge { .. })
         ));
+
         let factor = TableFactor {
             columns: vec!["a".into()],
             rows: FactorRows::Values {
@@ -606,6 +645,7 @@ mod tests {
             check(&array, 3),
             Err(SpecError::NoSuchRow { number: 3, rows: 2 })
         );
+
         let mut covering = a_spec(&["x"]);
         covering.project.folder = Some(b"/etc".to_vec());
         assert!(matches!(check(&covering, 1), Err(SpecError::Project(_))));
@@ -627,6 +667,7 @@ mod tests {
                 "{path:?}"
             );
         }
+
         assert!(matches!(
             check(&with(&["a", "a"]), 1),
             Err(SpecError::InputTwice { .. })
@@ -635,6 +676,7 @@ mod tests {
             check(&with(&["a", "a/b"]), 1),
             Err(SpecError::InputTwice { .. })
         ));
+
         let many: Vec<String> = (0..=limit::INPUTS_MAX)
             .map(|number| number.to_string())
             .collect();
@@ -646,6 +688,7 @@ mod tests {
                 inputs: limit::INPUTS_MAX + 1
             })
         );
+
         let mut piece = with(&["a"]);
         piece.inputs.files[0].piece = Some((5, u64::MAX));
         assert!(matches!(
@@ -668,6 +711,7 @@ mod tests {
             ..a_spec(&["x"])
         };
         assert_eq!(check(&plain, 1), Ok(()));
+
         let wrong = [
             JobSpec {
                 inputs: JobInputs {
@@ -704,6 +748,7 @@ mod tests {
                 ..a_spec(&["x"])
             },
         ];
+
         for spec in wrong {
             assert!(
                 matches!(check(&spec, 1), Err(SpecError::TreeMisused { .. })),

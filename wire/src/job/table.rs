@@ -78,6 +78,7 @@ impl TableRow {
         if let [(_, cell)] = &cells[..] {
             return cell.clone();
         }
+
         let pairs: Vec<Vec<u8>> = cells
             .iter()
             .map(|(name, cell)| [name.as_bytes(), b"=", cell].concat())
@@ -192,13 +193,16 @@ impl JobTable {
                 ));
             }
         }
+
         for factor in &self.factors {
-            let (name, width) = (factor.columns.join(", "), factor.columns.len());
+            let name = factor.columns.join(", ");
+            let width = factor.columns.len();
             let (cells, is_regular) = match &factor.rows {
                 FactorRows::Listed { cells } => (&cells[..], cells.len().is_multiple_of(width)),
                 FactorRows::Values { values } => (&values[..], width == 1),
                 FactorRows::Empty | FactorRows::Stored(_) => (&[][..], true),
             };
+
             if width == 0 || !is_regular {
                 return Err(format!(
                     "the rows of '{name}' do not have a cell for each column"
@@ -216,12 +220,14 @@ impl JobTable {
                 ));
             }
         }
-        match self.count() > crate::limit::CHUNKS_MAX {
-            true => Err(format!(
+
+        if self.count() > crate::limit::CHUNKS_MAX {
+            Err(format!(
                 "it has more than {} rows",
                 crate::limit::CHUNKS_MAX
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
@@ -267,7 +273,9 @@ pub fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     let number = str::from_utf8(&cell)
         .ok()
         .and_then(|text| text.parse::<u64>().ok());
-    let (mut count, mut end) = (0, 0);
+
+    let mut count = 0;
+    let mut end = 0;
     for value in values {
         end += count_of(value);
         if index < end {
@@ -332,6 +340,7 @@ fn stored_row<E: From<String>>(
         .checked_sub(begin)
         .filter(|length| (1..=ROW_SIZE_MAX).contains(length))
         .ok_or_else(damaged)?;
+
     let row = read((begin, length))?;
     Ok(row
         .strip_suffix(&[0])
@@ -383,7 +392,8 @@ mod tests {
 
     #[test]
     fn listed_and_stored_rows_multiply_with_the_last_factor_fastest() {
-        let (columns, cells) = (vec!["a".to_owned(), "b".into()], bytes("1,,3,4"));
+        let columns = vec!["a".to_owned(), "b".into()];
+        let cells = bytes("1,,3,4");
         let stored = encode_rows(&cells, 2);
         for rows in [FactorRows::Listed { cells }, FactorRows::Stored(2)] {
             let found = names(

@@ -61,11 +61,13 @@ impl JobSpec {
                 "the table has no column '{missing}' for the objects of its chunks"
             ));
         }
+
         let what = match self.is_transfer() {
             true => "a transfer",
             false if self.project.object_columns.is_empty() => return Ok(()),
             false => "--each-file with a URL",
         };
+
         let obstacles = [
             (self.inputs.image.is_some(), "--image"),
             (self.host.cwd.is_some(), "--cwd"),
