@@ -46,6 +46,7 @@ impl SocketAddress {
         if text.contains('\0') {
             return Err(invalid());
         }
+
         if let Some(path) = text.strip_prefix("ipc://") {
             let is_path = !path.is_empty() && path.len() <= IPC_PATH_SIZE_MAX;
             let local = SocketAddress {
@@ -55,6 +56,7 @@ impl SocketAddress {
             };
             return if is_path { Ok(local) } else { Err(invalid()) };
         }
+
         if let Some(rest) = text.strip_prefix(PLAIN) {
             let (host, token) = match rest.split_once('/') {
                 Some((host, digits)) => {
@@ -70,6 +72,7 @@ impl SocketAddress {
                 token,
             });
         }
+
         if text.starts_with("tcp://") {
             return Ok(SocketAddress {
                 protection: Protection::Curve,

@@ -133,12 +133,14 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
             node: None,
         } => None,
     };
+
     if class == PeerClass::Raft && role != Some(Role::Master) {
         return Err("only masters may use this socket".into());
     }
     if kind.is_seed_level() || role.is_some_and(|role| kind.senders().contains(&role)) {
         return Ok(());
     }
+
     match role {
         Some(role) => Err(format!("role {role} may not send {kind:?}")),
         None => Err(format!(
@@ -277,6 +279,7 @@ mod tests {
             Err(ErrorCode::NotAllowed)
         );
         assert_eq!(judge(&watch(N1), Grant::Local, None), Ok(N1));
+
         let submit = wire::SubmitJob::DEFAULT.frame(N1, &[]);
         assert_eq!(
             judge(&submit, certificate(Role::Worker, N1), None),
@@ -309,6 +312,7 @@ mod tests {
             judge(&status(N1)[..24], worker, None),
             Err(ErrorCode::Malformed)
         );
+
         for length in [0u64, 24, 43, u64::MAX] {
             let mut frame = status(N1);
             frame[17..25].copy_from_slice(&length.to_le_bytes());
@@ -318,6 +322,7 @@ mod tests {
                 "{length}"
             );
         }
+
         for number in [0, 200, 255] {
             let mut frame = status(N1);
             frame[0] = number;
@@ -327,6 +332,7 @@ mod tests {
                 "{number}"
             );
         }
+
         let many = admit(
             &status(N1),
             wire::limit::FRAMES_MAX + 1,

@@ -174,6 +174,7 @@ impl AllowList {
         }
         let is_settled =
             stamp.is_some_and(|stamp| Clock.wall().0 as i64 * 1_000 - stamp > STAMP_STEP_NS);
+
         let mut entries = self.dir.as_deref().map(read_dir).unwrap_or_default();
         entries.extend(&state.added);
         for (key, holder) in &state.listed {
@@ -182,6 +183,7 @@ impl AllowList {
                 None => entries.remove(key),
             };
         }
+
         state.stamp = stamp.filter(|_| is_settled);
         state.read_at = Some(Clock.now());
         if entries != state.entries {
@@ -204,6 +206,7 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "key"));
     // Sorted, so that the same certificate always wins a conflict.
     paths.sort();
+
     for path in paths {
         let certificate = match Certificate::load(&path) {
             Ok(certificate) => certificate,
@@ -216,6 +219,7 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
             tracing::warn!(path = %path.display(), "certificate ignored: another file has the same key");
             continue;
         }
+
         let entry = KeyHolder {
             role: certificate.role(),
             node: certificate.node(),
@@ -242,6 +246,7 @@ mod tests {
             .with("role", Role::Worker)
             .with("node", node);
         assert_eq!(list.find(late.public), None);
+
         let path = dir.path().join("late.key");
         late.save_public(&path).unwrap();
         assert_eq!(
@@ -253,12 +258,14 @@ mod tests {
             })
         );
         assert_eq!(list.owner(node), Some(late.public));
+
         let version = list.version();
         fs::remove_file(&path).unwrap();
         list.refresh();
         assert_eq!(list.find(late.public), None);
         assert_eq!(list.owner(node), None);
         assert_ne!(list.version(), version);
+
         drop(dir);
         list.refresh();
         assert_eq!(list.find(late.public), None);

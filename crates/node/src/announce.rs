@@ -56,6 +56,7 @@ pub fn parse_host(text: &str) -> Result<String, String> {
         && !host
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
+
     match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
             Err("other machines cannot connect to it: use this machine's address".into())
@@ -89,6 +90,7 @@ fn own_address(masters: &[&str]) -> IpAddr {
         .filter_map(|master| master.ip())
         .chain(named)
         .chain([FAR_AWAY]);
+
     let found = targets
         .filter_map(source_towards)
         .find(|source| !source.is_loopback());
@@ -143,10 +145,8 @@ mod tests {
 
     #[test]
     fn the_settings_win_over_the_bound_address() {
-        let (named, unnamed) = (
-            Announcer::new(Some("m1.example"), []),
-            Announcer::new(None, []),
-        );
+        let named = Announcer::new(Some("m1.example"), []);
+        let unnamed = Announcer::new(None, []);
         assert_eq!(
             named.endpoint(Some("tcp://nat:9"), "tcp://0.0.0.0:7001"),
             "tcp://nat:9"

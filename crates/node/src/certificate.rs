@@ -124,12 +124,14 @@ impl Certificate {
                 what: format!("larger than {SIZE_MAX} bytes"),
             });
         }
+
         let text = fs::read_to_string(path).map_err(failed)?;
         let certificate =
             Certificate::parse(&text).map_err(|what| CertificateError::Malformed {
                 path: path.to_owned(),
                 what,
             })?;
+
         let mode = attributes.permissions().mode() & 0o777;
         if certificate.secret.is_some() && mode & 0o077 != 0 {
             return Err(CertificateError::Exposed {
@@ -158,7 +160,9 @@ impl Certificate {
     /// Parses the text of a file. The error describes what is wrong.
     pub fn parse(text: &str) -> Result<Certificate, String> {
         let mut section = "";
-        let (mut public, mut secret, mut metadata) = (None, None, BTreeMap::new());
+        let mut public = None;
+        let mut secret = None;
+        let mut metadata = BTreeMap::new();
         for line in text.lines() {
             let content = line.trim();
             if content.is_empty() || content.starts_with('#') {
@@ -168,7 +172,9 @@ impl Certificate {
                 section = content;
                 continue;
             };
-            let (name, value) = (name.trim(), unquote(value.trim())?);
+
+            let name = name.trim();
+            let value = unquote(value.trim())?;
             match (section, name) {
                 ("curve", "public-key") => public = Some(key(name, value)?),
                 ("curve", "secret-key") => secret = Some(key(name, value)?),
@@ -179,12 +185,14 @@ impl Certificate {
                 _ => {}
             }
         }
+
         let public = ClientKey(public.ok_or("no public-key in section curve")?);
         let certificate = Certificate {
             public,
             secret,
             metadata,
         };
+
         // An invalid role or node must not be treated as a missing one.
         if let Some(word) = certificate.metadata.get("role")
             && certificate.role().is_none()
@@ -356,7 +364,8 @@ curve
             .with("role", Role::Storage)
             .with("node", NodeId([5; 16]))
             .with("name", "s1");
-        let (public, secret) = (dir.path().join("s1.key"), dir.path().join("s1.key_secret"));
+        let public = dir.path().join("s1.key");
+        let secret = dir.path().join("s1.key_secret");
         certificate.save_public(&public).unwrap();
         certificate.save_secret(&secret).unwrap();
         certificate.save_secret(&secret).unwrap();

@@ -88,10 +88,8 @@ fn parse_key(line: &str) -> Option<AdmittedKey> {
         "-" => 0,
         word => Role::from_word(word)? as u8,
     };
-    let (node, account) = (
-        words.next()?.parse().ok()?,
-        words.next()?.parse::<u64>().ok()?,
-    );
+    let node = words.next()?.parse().ok()?;
+    let account = words.next()?.parse::<u64>().ok()?;
     Some(AdmittedKey {
         key,
         node,

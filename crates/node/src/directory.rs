@@ -18,14 +18,13 @@ use std::{env, fs};
 
 use wire::{Hash, NodeId, Role};
 
+use crate::certificate::Certificate;
 use crate::disk::{parent, replace_file};
+use crate::join_error::JoinError;
 use crate::settings::Server;
-use crate::settings::file::masters_line;
-use crate::{Certificate, JoinError};
+use crate::settings::file::{CERTIFICATE, RECEIPT_KEY, masters_line};
 
 pub const SETTINGS: &str = "settings.toml";
-pub(crate) const CERTIFICATE: &str = "own.key_secret";
-pub(crate) const RECEIPT_KEY: &str = "receipt.key";
 pub const CERTIFICATES: &str = "certificates";
 const FOUNDERS: &str = "FOUNDERS";
 /// The certificate in the cluster directory of a client.

@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use wire::{Duration, Instant};
 
@@ -60,28 +60,13 @@ impl StallProbe {
     /// Writes to the file `PROBE` in `dir`, until the probe is dropped.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let slow_since = Arc::new(AtomicU64::new(u64::MAX));
-        let (path, shared, clock) = (dir.join("PROBE"), Arc::downgrade(&slow_since), Clock::new());
-        let probe = move || {
-            while let Some(slow_since) = shared.upgrade() {
-                let start = clock.now();
-                slow_since.fetch_min(start.0, Ordering::Relaxed);
-                // A write that fails has ended. Others report full and broken disks.
-                let file = File::options()
-                    .write(true)
-                    .create(true)
-                    .truncate(false)
-                    .open(&path);
-                let _ = file
-                    .and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
-                if clock.now().since(start) < STALL_MIN {
-                    slow_since.store(u64::MAX, Ordering::Relaxed);
-                    std::thread::park_timeout(PROBE_INTERVAL);
-                }
-            }
-        };
+        let path = dir.join("PROBE");
+        let shared = Arc::downgrade(&slow_since);
+        let clock = Clock::new();
         std::thread::Builder::new()
             .name("disk-probe".into())
-            .spawn(probe)?;
+            .spawn(move || probe(&path, &shared, clock))?;
+
         Ok(Self {
             slow_since,
             was_stalled: false,
@@ -114,6 +99,7 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file = File::options()
         .write(true)
         .create_new(true)
@@ -121,6 +107,7 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         .open(&fresh)?;
     file.write_all(bytes)?;
     file.sync_all()?;
+
     fs::rename(&fresh, path)?;
     File::open(parent(path))?.sync_all()
 }
@@ -130,4 +117,25 @@ pub(crate) fn parent(path: &Path) -> &Path {
     path.parent()
         .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
+}
+
+/// Writes to `path` at intervals, and records since when writes are slow. Returns when `shared` has no owner left.
+fn probe(path: &Path, shared: &Weak<AtomicU64>, clock: Clock) {
+    while let Some(slow_since) = shared.upgrade() {
+        let start = clock.now();
+        slow_since.fetch_min(start.0, Ordering::Relaxed);
+
+        // A write that fails has ended. Others report full and broken disks.
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path);
+        let _ = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
+
+        if clock.now().since(start) < STALL_MIN {
+            slow_since.store(u64::MAX, Ordering::Relaxed);
+            std::thread::park_timeout(PROBE_INTERVAL);
+        }
+    }
 }

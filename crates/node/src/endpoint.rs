@@ -72,7 +72,9 @@ pub struct EndpointConfig {
 impl EndpointConfig {
     pub fn new(node: NodeId, boot: BootNonce, certificate: Certificate) -> EndpointConfig {
         let queue_bytes_max = 64 * wire::limit::MIB;
-        let (binds, certificates_dir, token_check) = (Vec::new(), None, None);
+        let binds = Vec::new();
+        let certificates_dir = None;
+        let token_check = None;
         EndpointConfig {
             node,
             boot,
@@ -149,6 +151,7 @@ impl Endpoint {
     /// Binds all addresses of `config`. Peers can connect from now on; `drain` returns their messages.
     pub fn open(config: EndpointConfig) -> Result<Endpoint, EndpointError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
+
         let clock = Clock::new();
         let shared = SharedContext::open()?;
         let dir = config.certificates_dir.as_deref();
@@ -158,6 +161,7 @@ impl Endpoint {
         };
         let allow_list =
             Arc::new(AllowList::open(dir, config.answers_revoked).map_err(unreadable)?);
+
         let domain = format!("endpoint-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let public = config.certificate.public;
         let bell = Bell::new().map_err(EndpointError::Thread)?;
@@ -194,6 +198,7 @@ impl Endpoint {
             traffic: Traffic::default(),
             shared,
         };
+
         endpoint
             .shared
             .domains
@@ -207,10 +212,7 @@ impl Endpoint {
     fn bind(&mut self, bind: Bind) -> Result<(), EndpointError> {
         let Bind { address, class } = bind;
         let parsed = SocketAddress::parse(&address)?;
-        let failed = |source| EndpointError::Bind {
-            address: address.clone(),
-            source,
-        };
+
         let curve = match parsed.protection {
             Protection::Path | Protection::Token => None,
             Protection::Curve => {
@@ -223,8 +225,15 @@ impl Endpoint {
         if parsed.protection == Protection::Token && self.token_check.is_none() {
             return Err(EndpointError::TokensMissing { address });
         }
+
         let (mut socket, monitor) = socket::router(&self.shared.context, &parsed.zmq, curve)?;
-        let bound = parsed.bound(&socket.bind(&parsed.zmq).map_err(failed)?);
+        let bound = socket
+            .bind(&parsed.zmq)
+            .map_err(|source| EndpointError::Bind {
+                address: address.clone(),
+                source,
+            })?;
+        let bound = parsed.bound(&bound);
         if let Some(path) = address.strip_prefix("ipc://") {
             fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(|source| {
                 EndpointError::Protect {
@@ -233,6 +242,7 @@ impl Endpoint {
                 }
             })?;
         }
+
         tracing::info!(address = bound, ?class, "bound");
         let unread = Unread::new(monitor);
         self.routers.push(Router {
@@ -365,6 +375,7 @@ impl Endpoint {
     pub fn wait_with(&mut self, deadline: Option<Instant>, also: Option<BorrowedFd<'_>>) {
         let may_sleep = self.bell.begin_sleep() && !self.has_more;
         let mut is_busy = !may_sleep;
+
         self.polled.clear();
         self.polled.push(polled(self.bell.fd()));
         for router in &mut self.routers {
@@ -382,11 +393,18 @@ impl Endpoint {
         }
         self.polled
             .extend(also.map(|also| polled(also.as_raw_fd())));
+
         let timeout_ms = if is_busy {
             0
         } else {
             self.timeout_ms(deadline)
         };
+        self.poll(timeout_ms);
+        self.mark_readable();
+    }
+
+    /// Sleeps until a descriptor in `polled` is readable, the timeout has passed, or a signal arrives.
+    fn poll(&mut self, timeout_ms: i32) {
         // SAFETY: the pointer and the length are those of a live vector.
         let status = unsafe {
             libc::poll(
@@ -402,10 +420,17 @@ impl Endpoint {
                 error.kind() == io::ErrorKind::Interrupted,
                 "cannot poll the sockets: {error}"
             );
-            self.polled.iter_mut().for_each(|item| item.revents = 0);
+            for item in &mut self.polled {
+                item.revents = 0;
+            }
         }
+    }
+
+    /// Passes the results of `poll` to the bell and the sockets, in the order in which `wait_with` listed them.
+    fn mark_readable(&mut self) {
         let mut found = self.polled.iter().map(|item| item.revents != 0);
         let mut next = || found.next().unwrap_or(false);
+
         self.bell.end_sleep(next());
         for router in &mut self.routers {
             if next() {
@@ -427,6 +452,7 @@ impl Endpoint {
 
     fn timeout_ms(&self, deadline: Option<Instant>) -> i32 {
         const TIMEOUT_MAX_MS: u128 = 3_600_000;
+
         let now = self.clock.now();
         let until_deadline = deadline.map(|deadline| deadline.since(now));
         let until_retry = (!self.waiting.is_empty()).then_some(RETRY_INTERVAL);
@@ -439,6 +465,7 @@ impl Endpoint {
             .filter_map(Dealer::lookup_at)
             .min()
             .map(|at| at.since(now));
+
         let timeouts = [until_deadline, until_retry, until_check, until_lookup];
         let Some(timeout) = timeouts.into_iter().flatten().min() else {
             return -1;
@@ -465,7 +492,9 @@ impl Endpoint {
         // Each call starts with another socket, so that the limit does not always affect the same ones.
         let first = self.turn as usize % sockets.len().max(1);
         sockets.rotate_left(first);
-        let (mut taken, mut handed) = (0, 0);
+
+        let mut taken = 0;
+        let mut handed = 0;
         while taken < max
             && let Some(socket) = sockets.pop_front()
         {
@@ -485,6 +514,7 @@ impl Endpoint {
                 sockets.push_back(socket);
             }
         }
+
         self.has_more = !sockets.is_empty();
         handed
     }
@@ -495,6 +525,7 @@ impl Endpoint {
             .iter()
             .enumerate()
             .filter(|(_, router)| router.socket.is_readable());
+
         let is_readable = |dealer: &Dealer| {
             dealer
                 .link
@@ -505,6 +536,7 @@ impl Endpoint {
             .dealers
             .iter()
             .filter(|(_, dealer)| is_readable(dealer));
+
         let routers = routers.map(|(index, _)| ReadableSocket::Router(index));
         routers
             .chain(dealers.map(|(peer, _)| ReadableSocket::Dealer(*peer)))

@@ -161,7 +161,8 @@ impl ZmqMessage {
         let mut message = ZmqMessage(zmq_sys::zmq_msg_t::default());
         let shared = Box::new(shared);
         let bytes = &(*shared.owner).as_ref()[shared.range.clone()];
-        let (data, length) = (bytes.as_ptr().cast_mut().cast::<c_void>(), bytes.len());
+        let data = bytes.as_ptr().cast_mut().cast::<c_void>();
+        let length = bytes.len();
         let hint = Box::into_raw(shared).cast::<c_void>();
         // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved and only ever
         // shared until libzmq calls `free_shared` with the box, once; libzmq does not write to data of an outgoing
@@ -307,10 +308,8 @@ mod tests {
         assert_eq!(frame.len(), 7168);
 
         let context = zmq::Context::new();
-        let (mut from, mut to) = (
-            context.socket(zmq::PAIR).unwrap(),
-            context.socket(zmq::PAIR).unwrap(),
-        );
+        let mut from = context.socket(zmq::PAIR).unwrap();
+        let mut to = context.socket(zmq::PAIR).unwrap();
         // There is no connection yet, so the send fails and the frame is kept.
         for _ in 0..2 {
             assert_eq!(frame.send(&mut from, false), Err(zmq::Error::EAGAIN));
@@ -330,14 +329,13 @@ mod tests {
     #[test]
     fn a_failed_send_leaves_the_frame_unchanged() {
         let context = zmq::Context::new();
-        let (mut from, mut to) = (
-            context.socket(zmq::PAIR).unwrap(),
-            context.socket(zmq::PAIR).unwrap(),
-        );
+        let mut from = context.socket(zmq::PAIR).unwrap();
+        let mut to = context.socket(zmq::PAIR).unwrap();
         let mut frames: Vec<Frame> = [0, 1, 33, COPY_SIZE_MAX, COPY_SIZE_MAX + 1, 100_000]
             .map(|size| Frame::Bytes(vec![3; size]))
             .into_iter()
             .collect();
+
         let again = |frame: &mut Frame, from: &mut zmq::Socket| {
             let before = frame.to_vec();
             assert_eq!(frame.send(from, false), Err(zmq::Error::EAGAIN));
@@ -346,6 +344,7 @@ mod tests {
         for frame in &mut frames {
             again(frame, &mut from);
         }
+
         to.bind("inproc://again").unwrap();
         from.connect("inproc://again").unwrap();
         // Received frames can be sent again, too.

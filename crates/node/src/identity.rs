@@ -67,7 +67,8 @@ impl NodeIdentity {
         create(dir).map_err(failed("cannot create"))?;
         let lock = lock(dir)?;
 
-        let (node_path, boot_path) = (dir.join("NODE"), dir.join("BOOT"));
+        let node_path = dir.join("NODE");
+        let boot_path = dir.join("BOOT");
         let node_text = read_line(&node_path).map_err(failed("cannot read NODE"))?;
         let boot_text = read_line(&boot_path).map_err(failed("cannot read BOOT"))?;
 
@@ -88,21 +89,11 @@ impl NodeIdentity {
                 wanted,
             });
         }
+
         let boots_before = match &boot_text {
             None if known.is_some() => return Err(IdentityError::BootMissing { path: boot_path }),
             None => 0,
-            Some(text) => text
-                .parse::<u32>()
-                .ok()
-                .filter(|count| *count < u32::MAX)
-                .ok_or_else(|| {
-                    let expected = "a start counter below 4294967295";
-                    IdentityError::Damaged {
-                        path: boot_path.clone(),
-                        value: text.clone(),
-                        expected,
-                    }
-                })?,
+            Some(text) => parse_start_counter(text, &boot_path)?,
         };
 
         let start_counter = boots_before + 1;
@@ -116,6 +107,7 @@ impl NodeIdentity {
                 node
             }
         };
+
         let boot = BootNonce::new(
             start_counter,
             random_bits().map_err(failed("cannot generate a random number"))?,
@@ -125,6 +117,18 @@ impl NodeIdentity {
             boot,
             _lock: lock,
         })
+    }
+}
+
+/// Parses the line in the file `BOOT`. The counter must leave room for one more start.
+fn parse_start_counter(text: &str, path: &Path) -> Result<u32, IdentityError> {
+    match text.parse::<u32>() {
+        Ok(count) if count < u32::MAX => Ok(count),
+        Ok(_) | Err(_) => Err(IdentityError::Damaged {
+            path: path.to_owned(),
+            value: text.to_owned(),
+            expected: "a start counter below 4294967295",
+        }),
     }
 }
 
@@ -202,7 +206,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("cluster/worker-1");
         let first = NodeIdentity::open(&dir, None).unwrap();
-        let (node, boot) = (first.node, first.boot);
+        let node = first.node;
+        let boot = first.boot;
         drop(first);
         let second = NodeIdentity::open(&dir, None).unwrap();
         assert_eq!(second.node, node);

@@ -12,9 +12,10 @@ use std::{env, fs};
 use serde::Deserialize;
 use wire::{ClientKey, Role, parse_z85, z85};
 
+use crate::certificate::Certificate;
+use crate::join_error::JoinError;
 use crate::settings::file::masters_line;
 use crate::settings::{self, Server};
-use crate::{Certificate, JoinError};
 
 /// Environment variable for the text of an invitation.
 pub const JOIN_VARIABLE: &str = "ZG_JOIN";
@@ -129,9 +130,10 @@ impl InvitationFile {
             name: name.to_owned(),
             why: why.to_owned(),
         };
-        let file = match text.contains("[[server]]") {
-            true => toml::from_str(text).map(|file: ServerFile| Self::Server(file.server)),
-            false => toml::from_str(text).map(Self::Single),
+        let file = if text.contains("[[server]]") {
+            toml::from_str(text).map(|file: ServerFile| Self::Server(file.server))
+        } else {
+            toml::from_str(text).map(Self::Single)
         };
         let file = file.map_err(|error| invalid(error.message()))?;
         let all = match &file {

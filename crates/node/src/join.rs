@@ -1,8 +1,5 @@
 //! Joins a cluster with an invitation: the process registers a key of its own, and writes its directory.
 
-use std::io;
-use std::path::PathBuf;
-
 use wire::change::{AccessChange, MasterStep, NewMaster};
 use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, Question};
 use wire::{
@@ -15,52 +12,15 @@ use crate::announce::{Announcer, is_loopback};
 use crate::certificate::Certificate;
 use crate::clock::Clock;
 use crate::directory::{ProcessDir, SETTINGS, host_name};
+use crate::endpoint::{Endpoint, EndpointConfig};
+use crate::frame::Frame;
+use crate::invitation::Invitation;
+use crate::join_error::{JoinError, TIMEOUT};
+use crate::peer::PeerClass;
 use crate::settings::Server;
 use crate::settings::file::{MasterEntry, ProcessSettings, binds_on_all_interfaces, free_port};
-use crate::{
-    CertificateError, Endpoint, EndpointConfig, EndpointError, Frame, Invitation, PeerClass,
-};
 
-/// Time after which joining fails.
-const TIMEOUT: Duration = Duration::from_secs(30);
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
-
-/// A process cannot join.
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    #[error("{}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
-    #[error("the invitation {name} is not valid: {why}")]
-    Invitation { name: String, why: String },
-    #[error("this invitation is for a {found}, not for a {wanted}: run zg {verb} FILE")]
-    Role {
-        found: &'static str,
-        wanted: &'static str,
-        verb: &'static str,
-    },
-    #[error("the masters refused: {0}")]
-    Refused(String),
-    #[error(
-        "none of this invitation's masters answered within {} s: {masters}. If the network works, the invitation has \
-         expired or was revoked, or these masters have been replaced: ask for a new invitation",
-        TIMEOUT.as_secs()
-    )]
-    Silent { masters: String },
-    #[error("the masters at {masters} answer, but have had no leader for {} s: try again later", TIMEOUT.as_secs())]
-    NoLeader { masters: String },
-    #[error("{dir} does not belong to a {role}: choose another directory with --dir")]
-    Directory { dir: String, role: Role },
-    #[error(
-        "{dir} is not empty, and a {role} would delete files there: choose a new directory with --dir"
-    )]
-    NotEmpty { dir: String, role: Role },
-    #[error(transparent)]
-    Identity(#[from] crate::IdentityError),
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-    #[error(transparent)]
-    Endpoint(#[from] EndpointError),
-}
 
 /// How a process joins.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +47,7 @@ impl Invitation {
             is_guest,
         }
         .to_record();
+
         let mut masters = Conversation::open(sender, self.certificate(), &self.masters)?;
         masters.ask(|request| {
             ChangeAccess {
@@ -110,6 +71,7 @@ impl Invitation {
                 .unwrap_or_else(|| format!("{}-{role}", host_name())),
         )?;
         self.register(&own, options.is_guest)?;
+
         let node = own.node().expect("the new certificate names a node");
         let mut masters = Conversation::open(node, own.clone(), &self.masters)?;
         let listed: Vec<Server> = self
@@ -118,6 +80,7 @@ impl Invitation {
             .chain(&options.local_master)
             .cloned()
             .collect();
+
         if role == Role::Gateway {
             let listen = format!("127.0.0.1:{}", free_port(role));
             dir.write_gateway(&listed, masters.query(&GetGatewayKey)?.key, &listen)?;
@@ -133,6 +96,7 @@ impl Invitation {
             }
             dir.write(SETTINGS, &settings.to_toml())?;
         }
+
         tracing::info!(%role, %node, dir = %dir.0.display(), "joined the cluster");
         Ok(())
     }
@@ -150,6 +114,7 @@ impl Invitation {
                 ..ProcessSettings::new(own, Default::default(), entries)
             };
         }
+
         // A cluster whose masters can be reached only from this machine stays on it.
         let is_local = self
             .masters
@@ -164,6 +129,7 @@ impl Invitation {
             free_port(self.role),
             address.or(of_master.map(|master| master.host)),
         );
+
         ProcessSettings {
             address: address.map(str::to_owned),
             ..ProcessSettings::new(own, binds, entries)
@@ -183,6 +149,7 @@ impl Conversation {
     fn open(node: NodeId, certificate: Certificate, masters: &[Server]) -> Result<Self, JoinError> {
         let mut endpoint =
             Endpoint::open(EndpointConfig::new(node, BootNonce::new(1, 1), certificate))?;
+
         let mut connections = Vec::new();
         for Server {
             endpoint: address,
@@ -198,6 +165,7 @@ impl Conversation {
                 },
             ));
         }
+
         Ok(Self {
             endpoint,
             node,
@@ -211,9 +179,11 @@ impl Conversation {
         self.last_request += 1;
         let request = self.last_request;
         let frame = build(request);
+
         let clock = Clock::new();
         let deadline = clock.now() + TIMEOUT;
-        let (mut resend_at, mut has_answer) = (Instant(0), false);
+        let mut resend_at = Instant(0);
+        let mut has_answer = false;
         while clock.now() < deadline {
             if clock.now() >= resend_at {
                 resend_at = clock.now() + RESEND_INTERVAL;
@@ -222,12 +192,14 @@ impl Conversation {
                     let _ = self.endpoint.send(*peer, frame.clone());
                 }
             }
+
             self.endpoint.wait(Some(resend_at.min(deadline)));
             let mut answers = Vec::new();
             self.endpoint.drain(64, &mut |_, _, frames| {
                 answers.extend(frames.into_iter().next())
             });
             has_answer |= !answers.is_empty();
+
             for answer in answers {
                 match ToClient::decode(&answer) {
                     Ok(ToClient::Error(error, detail)) if error.request == request => {
@@ -238,6 +210,7 @@ impl Conversation {
                 }
             }
         }
+
         let masters: Vec<&str> = self
             .masters
             .iter()
@@ -290,7 +263,8 @@ impl Conversation {
         for record in self.query(&ListNodes::default())?.items {
             if record.role == Role::Master && record.node != own && !record.bulk_endpoint.is_empty()
             {
-                let (endpoint, key) = (record.bulk_endpoint, record.public_key);
+                let endpoint = record.bulk_endpoint;
+                let key = record.public_key;
                 group.push(MasterEntry {
                     node: Some(record.node),
                     endpoint,
@@ -318,6 +292,7 @@ impl Conversation {
             endpoint: announcer.endpoint(None, &settings.bind),
             raft_endpoint: announcer.endpoint(None, &settings.raft_bind),
         });
+
         self.ask(|request| {
             ChangeMaster {
                 request,
@@ -353,6 +328,7 @@ mod tests {
         let read = |address| {
             toml::from_str::<toml::Table>(&invitation.settings(&own, address, &masters).to_toml())
         };
+
         let named = read(Some("s1.example")).unwrap();
         assert_eq!(
             (named["name"].as_str(), named["address"].as_str()),

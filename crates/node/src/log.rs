@@ -26,6 +26,7 @@ pub fn init(program: &str) {
             std::process::abort();
         }));
     });
+
     let requested = std::env::var(LEVEL_VARIABLE).unwrap_or_default();
     let (filter, invalid) = match EnvFilter::try_new(if requested.is_empty() {
         "info"
@@ -35,6 +36,7 @@ pub fn init(program: &str) {
         Ok(filter) => (filter, None),
         Err(error) => (EnvFilter::new("info"), Some(error)),
     };
+
     let started = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -95,7 +97,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         mut to: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         if self.is_journal {
             to.write_str(priority(level))?;
         } else {

@@ -168,12 +168,14 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
     let _ = rustix::thread::set_name(&CString::new(name.as_str()).expect("it has no NUL"));
     log::init(&name);
     signal::ignore_hangup();
+
     let installed = installed_path();
     let Err(mut error) = run() else { return 0 };
     if error.is::<StartAfresh>() || error.is::<StartInstalled>() {
         if signal::release() {
             return 0;
         }
+
         let mut failure = restart_failure();
         if error.is::<StartInstalled>() {
             log::print(
@@ -194,6 +196,7 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
                 "it runs its old program, because the installed one does not start: {why}"
             ));
         }
+
         log::print(Level::WARN, &format!("{name}: {error}: starting afresh"));
         error = format!(
             "cannot start again: {}",
@@ -201,6 +204,7 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
         )
         .into();
     }
+
     log::print(Level::ERROR, &format!("{name}: {error}"));
     if error.is::<Removed>() {
         EXIT_CODE_REMOVED
@@ -245,7 +249,8 @@ pub fn installed_path() -> PathBuf {
 
 /// The command that runs `program` with the arguments of this process.
 fn again(program: &Path, installed: &Path, failure: Option<String>) -> std::process::Command {
-    let (mut command, mut words) = (std::process::Command::new(program), std::env::args_os());
+    let mut command = std::process::Command::new(program);
+    let mut words = std::env::args_os();
     command
         .arg0(words.next().unwrap_or_default())
         .args(words)

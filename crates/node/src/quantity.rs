@@ -130,7 +130,8 @@ fn decimal(text: &str, scale: u64) -> Option<u64> {
 
 fn units_ms(text: &str) -> Option<u64> {
     let mut rest = text;
-    let (mut sum, mut previous) = (0u64, u64::MAX);
+    let mut sum = 0u64;
+    let mut previous = u64::MAX;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(digits);
@@ -138,6 +139,7 @@ fn units_ms(text: &str) -> Option<u64> {
             .find(|c: char| c.is_ascii_digit())
             .unwrap_or(tail.len());
         let (unit, after) = tail.split_at(letters);
+
         let scale = match unit {
             "ms" => 1,
             "s" => 1_000,
@@ -150,6 +152,7 @@ fn units_ms(text: &str) -> Option<u64> {
         if scale >= previous {
             return None;
         }
+
         previous = scale;
         sum = sum.checked_add(decimal(number, scale)?)?;
         rest = after;

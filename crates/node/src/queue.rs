@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn each_queue_and_all_together_have_a_limit() {
         let total = Arc::new(AtomicUsize::new(0));
-        let (mut first, mut second) =
-            (SendQueue::new(total.clone()), SendQueue::new(total.clone()));
+        let mut first = SendQueue::new(total.clone());
+        let mut second = SendQueue::new(total.clone());
         assert_eq!(fill(&mut first), 10);
         assert_eq!(fill(&mut second), 5);
         first.pop();

@@ -38,13 +38,17 @@ impl Resolver {
         if self.pending.contains(name) {
             return;
         }
-        let (host, tx, bell) = (name.to_owned(), self.tx.clone(), self.bell.clone());
+
+        let host = name.to_owned();
+        let tx = self.tx.clone();
+        let bell = self.bell.clone();
         let look_up = move || {
             let addresses = resolve(&host);
             // The endpoint may have been closed meanwhile.
             let _ = tx.send((host, addresses));
             bell.ring();
         };
+
         match std::thread::Builder::new()
             .name("resolver".into())
             .spawn(look_up)

@@ -111,9 +111,9 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// Resolves relative `paths` against the directory of the settings file.
 pub fn resolve<'a>(settings: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
     let base = settings.parent().unwrap_or(Path::new(""));
-    paths
-        .into_iter()
-        .for_each(|path| *path = base.join(&path).components().collect());
+    for path in paths {
+        *path = base.join(&path).components().collect();
+    }
 }
 
 /// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]` on a field `.._ms`.
@@ -207,6 +207,7 @@ mod tests {
             #[serde(default)]
             more: Vec<Nested>,
         }
+
         let mut unknown = Vec::new();
         let text = "a = 1\nn = 1\n[[more]]\nn = 2\nb.x = 2\n[c]\nd = 3";
         let parsed = parse_known(text, |key| unknown.push(key.to_owned()));
@@ -222,6 +223,7 @@ mod tests {
         );
         unknown.sort();
         assert_eq!(unknown, ["a", "b", "c"]);
+
         assert!(
             parse_known::<Nested>("a = 1\nn = 300", |_| {})
                 .unwrap_err()
@@ -260,7 +262,8 @@ mod tests {
     #[test]
     fn masters_in_the_environment_have_endpoints_and_keys() {
         let (one, other) = ("tcp://10.0.0.1:7001", "ipc:///run/m 2");
-        let (key, more) = ([1; 32], [2; 32]);
+        let key = [1; 32];
+        let more = [2; 32];
         let text = format!(
             " {one}  {},\n{other} {},",
             wire::z85(&key),

@@ -316,7 +316,9 @@ pub(crate) struct ReceivedMessage {
 /// Receives one whole message, and keeps its first `frames_max` frames.
 fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<ReceivedMessage> {
     let first = ZmqMessage::receive(socket)?;
-    let (mut more, mut count, mut size) = (first.has_more(), 1, first.len());
+    let mut more = first.has_more();
+    let mut count = 1;
+    let mut size = first.len();
     let mut frames = Vec::with_capacity(1 + usize::from(more));
     frames.push(Frame::Message(first));
     while more {

@@ -36,13 +36,16 @@ pub fn try_program(command: &mut Command, input: &[u8], expected: &str) -> Resul
 
 fn run(command: &mut Command, input: &[u8], expected: &str) -> io::Result<Option<String>> {
     // With files instead of pipes, a program that hangs cannot block this thread.
-    let (mut stdin, stdout, stderr) = (memory_file()?, memory_file()?, memory_file()?);
+    let mut stdin = memory_file()?;
+    let stdout = memory_file()?;
+    let stderr = memory_file()?;
     stdin.write_all(input).and_then(|()| stdin.rewind())?;
     let mut child = command
         .stdin(stdin)
         .stdout(stdout.try_clone()?)
         .stderr(stderr.try_clone()?)
         .spawn()?;
+
     let clock = Clock::new();
     let deadline = clock.now() + TIMEOUT;
     let status = loop {
@@ -58,7 +61,9 @@ fn run(command: &mut Command, input: &[u8], expected: &str) -> io::Result<Option
         }
         std::thread::park_timeout(POLL_INTERVAL);
     };
-    let (printed, errors) = (text_of(stdout)?, text_of(stderr)?);
+
+    let printed = text_of(stdout)?;
+    let errors = text_of(stderr)?;
     Ok(
         match errors
             .lines()

@@ -62,6 +62,7 @@ pub(crate) fn serve(
         if !items[0].is_readable() {
             continue;
         }
+
         let question = socket.recv_multipart(0)?;
         let [version, request, ..] = &question[..] else {
             tracing::error!(frames = question.len(), "ZAP request without an id");
@@ -74,6 +75,7 @@ pub(crate) fn serve(
                 ("300", reason, String::new())
             }
         };
+
         let answer: [&[u8]; 6] = [
             version,
             request,
@@ -99,6 +101,7 @@ fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'
     else {
         return Err("the request has too few frames");
     };
+
     if version != b"1.0" {
         return Err("not ZAP 1.0");
     }
@@ -110,6 +113,7 @@ fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'
             .try_into()
             .map_err(|_| "a CURVE key has 32 bytes")?,
     );
+
     let list = std::str::from_utf8(domain)
         .ok()
         .and_then(|domain| domains.find(domain))
@@ -164,7 +168,8 @@ mod tests {
     #[test]
     fn only_listed_keys_of_the_right_domain_are_admitted() {
         let dir = tempfile::tempdir().unwrap();
-        let (ours, other) = (Certificate::new(), Certificate::new());
+        let ours = Certificate::new();
+        let other = Certificate::new();
         ours.save_public(dir.path().join("ours.key")).unwrap();
         other.save_public(dir.path().join("other.txt")).unwrap();
         fs::write(dir.path().join("broken.key"), "curve\n").unwrap();

@@ -134,6 +134,7 @@ impl Endpoint {
             }
             (Protection::Curve | Protection::Path | Protection::Token, ..) => {}
         }
+
         let host = |name: &str| NamedHost {
             name: name.into(),
             tried: None,
@@ -162,6 +163,7 @@ impl Endpoint {
             has_generation: false,
             queue: SendQueue::new(self.queued_total.clone()),
         };
+
         let peer = self.next_peer();
         self.dealers.insert(peer, dealer);
         Ok(peer)
@@ -225,6 +227,7 @@ impl Endpoint {
                     replaced.push(*peer);
                 }
             }
+
             let is_unanswered = dealer
                 .opened_at
                 .is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX);
@@ -233,6 +236,7 @@ impl Endpoint {
                     .link
                     .as_ref()
                     .is_some_and(|link| link.monitor.is_welcomed());
+
             if dealer.lookup_at().is_some_and(|at| at <= now)
                 && let Some(host) = &mut dealer.name
             {
@@ -240,6 +244,7 @@ impl Endpoint {
                 self.resolver.start(&host.name);
             }
         }
+
         while let Some((name, addresses)) = self.resolver.next() {
             for (peer, dealer) in self
                 .dealers
@@ -259,6 +264,7 @@ impl Endpoint {
                 host.has_failed = addresses.is_err();
             }
         }
+
         for peer in replaced {
             // libzmq keeps trying to reconnect the old socket.
             if let Err(error) = self.open_link(peer) {

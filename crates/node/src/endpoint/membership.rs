@@ -42,6 +42,7 @@ impl Endpoint {
         if masters.is_empty() {
             return Ok(Vec::new());
         }
+
         let of_settings = |server: &settings::Server| MasterAddress {
             endpoint: server.endpoint.clone(),
             key: server.key,
@@ -55,20 +56,21 @@ impl Endpoint {
                 .filter(|it| !masters.iter().any(|own| of_settings(own) == **it))
                 .cloned(),
         );
+
         self.admit_listed(&saved.keys);
         self.standing.saved = saved;
-        let connect = |address: MasterAddress| {
-            Ok((
-                self.connect(
-                    &address.endpoint,
-                    Some(address.key),
-                    Role::Master,
-                    PeerClass::Control,
-                )?,
-                address,
-            ))
-        };
-        addresses.into_iter().map(connect).collect()
+
+        let mut connections = Vec::new();
+        for address in addresses {
+            let peer = self.connect(
+                &address.endpoint,
+                Some(address.key),
+                Role::Master,
+                PeerClass::Control,
+            )?;
+            connections.push((peer, address));
+        }
+        Ok(connections)
     }
 
     /// The highest generation of the cluster that this node has saved. Known after `connect_masters`.
@@ -98,14 +100,17 @@ impl Endpoint {
         if link.is_outdated() {
             return Err(StartAfresh("the cluster was restored").into());
         }
+
         if link.leader().is_some() || link.target().is_none() {
             if std::mem::take(&mut self.standing.is_loss_logged) {
                 tracing::info!("a master leads again");
             }
-            (self.standing.check_at, self.standing.is_refusal_logged) = (None, false);
+            self.standing.check_at = None;
+            self.standing.is_refusal_logged = false;
             self.standing.refused_since = None;
             return Ok(());
         }
+
         let now = self.clock.now();
         if now < *self.standing.check_at.get_or_insert(now + LEADERLESS_MIN) {
             return Ok(());
@@ -114,6 +119,7 @@ impl Endpoint {
         if !std::mem::replace(&mut self.standing.is_loss_logged, true) {
             tracing::warn!("no leading master answers: waiting for one. See: zg doctor");
         }
+
         let is_refused = link.peers().any(|peer| self.is_refused(peer));
         self.standing.refused_since =
             is_refused.then(|| self.standing.refused_since.unwrap_or(now));
@@ -129,14 +135,12 @@ impl Endpoint {
                  away, and join again"
             );
         }
+
         let is_new = |master: &MasterAddress| !self.standing.saved.masters.contains(master);
-        match contacts::load(&self.standing.dir)
-            .masters
-            .iter()
-            .any(is_new)
-        {
-            true => Err(StartAfresh("a master has a new address").into()),
-            false => Ok(()),
+        let on_disk = contacts::load(&self.standing.dir);
+        if on_disk.masters.iter().any(is_new) {
+            return Err(StartAfresh("a master has a new address").into());
         }
+        Ok(())
     }
 }

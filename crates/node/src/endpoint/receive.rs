@@ -5,8 +5,9 @@ use wire::{ClientKey, ErrorCode, Kind, MasterLink, PeerId, Role, ToClient};
 use super::Endpoint;
 use crate::address::Protection;
 use crate::admission::{self, Grant, Refusal};
+use crate::allow_list::AllowList;
 use crate::certificate::parse_z85;
-use crate::frame::Frame;
+use crate::frame::{Frame, ZmqMessage};
 use crate::inbound::InboundPeer;
 use crate::peer::{Identity, PeerClass};
 use crate::queue::SendQueue;
@@ -20,33 +21,18 @@ impl Endpoint {
         router: usize,
         each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
     ) -> Option<bool> {
-        let socket = &mut self.routers[router].socket;
-        let routing_id = socket.receive_routing_id()?;
-        let received = if routing_id.has_more() {
-            // A REQ socket sends an empty frame first.
-            socket
-                .receive(wire::limit::FRAMES_MAX + 1)
-                .expect("libzmq hands out whole messages")
-        } else {
-            ReceivedMessage::default()
-        };
-        let connection = match received.frames.first() {
-            Some(Frame::Message(message)) => message.connection(),
-            Some(Frame::Bytes(_) | Frame::Shared(_)) | None => None,
-        };
-        self.routers[router]
-            .unread
-            .note_read(connection, received.count, received.size);
+        let routing_id = self.routers[router].socket.receive_routing_id()?;
         let ReceivedMessage {
             mut frames,
             mut count,
             ..
-        } = received;
+        } = self.receive_after(router, &routing_id);
         let has_delimiter = count > 1 && frames.first().is_some_and(|frame| frame.is_empty());
         if has_delimiter {
             frames.remove(0);
             count -= 1;
         }
+
         // libzmq does not always attach the user id to the routing id frame, so read it from the message's first frame.
         let user = match frames.first() {
             Some(Frame::Message(message)) => message.user(),
@@ -58,39 +44,23 @@ impl Endpoint {
         let inbound = self.inbound.get_mut(peer).expect("inserted above");
         inbound.has_delimiter = has_delimiter;
         inbound.last_turn = turn;
-        let (key, bound, class) = (
-            inbound.identity.key,
-            inbound.identity.node,
-            inbound.identity.class,
-        );
+
+        let Identity {
+            key,
+            node: bound,
+            class,
+            ..
+        } = inbound.identity;
+        let protection = self.routers[router].protection;
         let list = &self.allow_list;
         let is_bound_elsewhere = |node| list.owner(node).is_some_and(|owner| owner != key);
         let first = frames.first().map_or(&[][..], |frame| frame);
         let is_unknown = inbound.grant.is_none();
         let verdict = match inbound.grant {
             Some(grant) => admission::admit(first, count, grant, class, bound, is_bound_elsewhere),
-            None => {
-                let detail = match self.routers[router].protection {
-                    Protection::Token => {
-                        "this connection has no valid token, or its node has no certificate here"
-                    }
-                    Protection::Curve | Protection::Path => {
-                        "the certificate of this connection is no longer admitted"
-                    }
-                };
-                let kind = first.first().and_then(|number| Kind::from_number(*number));
-                let code = if list.is_answered(key) {
-                    ErrorCode::Excluded
-                } else {
-                    ErrorCode::NotAllowed
-                };
-                Err(Refusal {
-                    code,
-                    kind,
-                    detail: detail.into(),
-                })
-            }
+            None => Err(refusal_without_grant(first, protection, list, key)),
         };
+
         match verdict {
             Ok(admitted) => {
                 inbound.identity.node = Some(admitted.node);
@@ -104,12 +74,34 @@ impl Endpoint {
                 }
                 self.answer_refusal(peer, &refusal, first);
                 // Anyone can connect to a socket without keys. Such peers must not displace admitted ones.
-                if is_unknown && self.routers[router].protection == Protection::Token {
+                if is_unknown && protection == Protection::Token {
                     self.inbound.remove(peer);
                 }
                 Some(false)
             }
         }
+    }
+
+    /// Receives the frames that follow a routing id, and counts them as read.
+    fn receive_after(&mut self, router: usize, routing_id: &ZmqMessage) -> ReceivedMessage {
+        let socket = &mut self.routers[router].socket;
+        let received = if routing_id.has_more() {
+            // A REQ socket sends an empty frame first.
+            socket
+                .receive(wire::limit::FRAMES_MAX + 1)
+                .expect("libzmq hands out whole messages")
+        } else {
+            ReceivedMessage::default()
+        };
+
+        let connection = match received.frames.first() {
+            Some(Frame::Message(message)) => message.connection(),
+            Some(Frame::Bytes(_) | Frame::Shared(_)) | None => None,
+        };
+        self.routers[router]
+            .unread
+            .note_read(connection, received.count, received.size);
+        received
     }
 
     /// Receives one message from a server that we connected to. Returns the same as `receive_from_router`.
@@ -124,8 +116,10 @@ impl Endpoint {
             .as_mut()?
             .socket
             .receive(wire::limit::FRAMES_MAX + 1)?;
+
         let first = frames.first().map_or(&[][..], |frame| frame);
-        let (class, bound) = (dealer.identity.class, dealer.identity.node);
+        let class = dealer.identity.class;
+        let bound = dealer.identity.node;
         match admission::admit(first, count, dealer.grant, class, bound, |_| false) {
             Ok(admitted) => {
                 dealer.identity.node = Some(admitted.node);
@@ -144,6 +138,7 @@ impl Endpoint {
                         return Some(false);
                     }
                 }
+
                 self.traffic.note_received(first[0], size(&frames));
                 each(peer, &dealer.identity, frames);
                 Some(true)
@@ -175,11 +170,13 @@ impl Endpoint {
         {
             return peer;
         }
+
         let (grant, key, is_account) = self.grant(router, routing_id, user);
         let (role, node) = match grant {
             Some(Grant::Certificate { role, node }) => (role.unwrap_or(Role::Client), node),
             Some(Grant::Server { .. } | Grant::Local) | None => (Role::Client, None),
         };
+
         if let Some(peer) = known
             && let Some(inbound) = self.inbound.get_mut(peer)
             && inbound.user == user
@@ -193,6 +190,7 @@ impl Endpoint {
             inbound.identity.node = node.or(inbound.identity.node);
             return peer;
         }
+
         let peer = self.next_peer();
         let inbound = InboundPeer {
             router,
@@ -264,4 +262,33 @@ fn is_exclusion(frame: &[u8]) -> bool {
 
 fn size(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.len()).sum()
+}
+
+/// The refusal of a message on a connection whose key or token is not admitted. `first` is its first frame.
+fn refusal_without_grant(
+    first: &[u8],
+    protection: Protection,
+    list: &AllowList,
+    key: ClientKey,
+) -> Refusal {
+    let detail = match protection {
+        Protection::Token => {
+            "this connection has no valid token, or its node has no certificate here"
+        }
+        Protection::Curve | Protection::Path => {
+            "the certificate of this connection is no longer admitted"
+        }
+    };
+    let kind = first.first().and_then(|number| Kind::from_number(*number));
+    let code = if list.is_answered(key) {
+        ErrorCode::Excluded
+    } else {
+        ErrorCode::NotAllowed
+    };
+
+    Refusal {
+        code,
+        kind,
+        detail: detail.into(),
+    }
 }

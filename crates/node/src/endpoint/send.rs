@@ -11,15 +11,13 @@ impl Endpoint {
     /// Sends a message. If libzmq does not accept it at once, it is queued and sent by a later `drain`, in order.
     pub fn send(&mut self, to: PeerId, frames: impl Into<Frames>) -> Result<(), SendError> {
         let frames = frames.into();
-        let (kind, bytes) = (
-            frames
-                .0
-                .first()
-                .and_then(|frame| frame.first())
-                .copied()
-                .unwrap_or(0),
-            frames.size(),
-        );
+        let kind = frames
+            .0
+            .first()
+            .and_then(|frame| frame.first())
+            .copied()
+            .unwrap_or(0);
+        let bytes = frames.size();
         if kind != Kind::Error as u8 && self.is_revoked(to) {
             return Err(SendError::Unreachable);
         }
@@ -34,9 +32,10 @@ impl Endpoint {
             return false;
         };
         let key = inbound.identity.key;
-        match inbound.version == self.allow_list.version() {
-            true => inbound.grant.is_none(),
-            false => key != ClientKey::default() && self.allow_list.find(key).is_none(),
+        if inbound.version == self.allow_list.version() {
+            inbound.grant.is_none()
+        } else {
+            key != ClientKey::default() && self.allow_list.find(key).is_none()
         }
     }
 
@@ -109,6 +108,7 @@ impl Endpoint {
                 }
             }
         }
+
         for peer in std::mem::take(&mut self.waiting) {
             let Some(inbound) = self.inbound.get_mut(peer) else {
                 continue;

@@ -147,7 +147,8 @@ fn refresh(
 fn answer(mut stream: TcpStream, text: impl FnOnce() -> String) -> io::Result<()> {
     let request = request(&mut stream)?;
     let mut words = request.split(' ');
-    let (method, path) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
+    let method = words.next().unwrap_or("");
+    let path = words.next().unwrap_or("");
     let (status, kind, body) = match (method, path.split('?').next()) {
         ("GET", Some("/metrics")) => ("200 OK", super::CONTENT_TYPE, text()),
         ("GET", _) => (
@@ -173,7 +174,8 @@ fn answer(mut stream: TcpStream, text: impl FnOnce() -> String) -> io::Result<()
 fn request(stream: &mut TcpStream) -> io::Result<String> {
     let clock = Clock::new();
     let until = clock.now() + REQUEST_TIMEOUT;
-    let (mut bytes, mut piece) = (Vec::new(), [0; 1024]);
+    let mut bytes = Vec::new();
+    let mut piece = [0; 1024];
     while !bytes.windows(4).any(|end| end == b"\r\n\r\n") {
         // A timeout of zero would mean no timeout.
         let left = until.since(clock.now()).max(Duration::from_millis(1));
@@ -206,6 +208,7 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
         "Version, role and name of the process.",
         [(build, 1)],
     );
+
     let process = ProcessUsage::read();
     metrics.family(
         "process_cpu_seconds",
@@ -229,6 +232,7 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
         help,
         one(process.started_at),
     );
+
     metrics.gauge(
         "disk_free_bytes",
         "Free space on the disk with the data directory.",
@@ -239,6 +243,7 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
         "Size of the disk with the data directory.",
         disk::total_bytes(&about.dir),
     );
+
     if let Some(OwnerMetrics { written_at, text }) = latest {
         let age = Clock.now().since(*written_at).as_secs_f64();
         metrics.gauge(

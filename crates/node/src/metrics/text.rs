@@ -103,6 +103,7 @@ impl Metrics {
         ];
         let ended = ended.map(|(outcome, count)| (labels(&[("outcome", &outcome)]), count));
         self.counters("chunks_ended", "Chunks that have ended, by outcome.", ended);
+
         let buckets = |durations: &DurationCounts| {
             Buckets::new(&DURATION_BOUNDS_US, durations.counts, durations.sum_us)
         };
@@ -113,6 +114,7 @@ impl Metrics {
             "Run time of each attempt of a chunk.",
             buckets(&totals.ran),
         );
+
         self.counter(
             "chunk_cpu_seconds",
             "CPU time of all attempts.",
@@ -193,6 +195,7 @@ mod tests {
         histogram.observe(Duration::from_micros(200));
         histogram.observe(Duration::from_secs(60));
         metrics.histogram("write_seconds", "Writes.", histogram.read());
+
         let text = metrics.finish();
         let start = "# TYPE ziggurat_jobs gauge\n# HELP ziggurat_jobs Jobs.\nziggurat_jobs 3\n\
                      # TYPE ziggurat_sent_bytes counter\n# UNIT ziggurat_sent_bytes bytes\n# HELP ziggurat_sent_bytes Sent.\n\

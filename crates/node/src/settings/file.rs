@@ -9,9 +9,12 @@ use serde::{Serialize, Serializer};
 use wire::{ClientKey, NodeId, Role, z85};
 
 use super::Server;
-use crate::Certificate;
-use crate::directory::{CERTIFICATE, RECEIPT_KEY};
+use crate::certificate::Certificate;
 
+/// The value of the setting `certificate`: a file beside the settings.
+pub(crate) const CERTIFICATE: &str = "own.key_secret";
+/// The value of the setting `receipt_key`: a file beside the settings.
+pub(crate) const RECEIPT_KEY: &str = "receipt.key";
 /// Number of ports that `free_port` tries.
 const PORTS_TRIED: u16 = 10;
 
@@ -99,6 +102,7 @@ impl ProcessSettings {
             masters,
             ..Self::default()
         };
+
         match own.role() {
             Some(Role::Master) => Self {
                 raft_bind: second,
@@ -125,7 +129,8 @@ pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String>
         text.parse::<toml::Table>()
             .map_err(|error| error.to_string())
     };
-    let (mut new, mut old) = (parse(new)?, parse(old)?);
+    let mut new = parse(new)?;
+    let mut old = parse(old)?;
     new.extend(keys.iter().filter_map(|key| old.remove_entry(*key)));
     Ok(new.to_string())
 }
