@@ -189,12 +189,14 @@ mod tests {
     #[test]
     fn no_link_is_followed_and_no_name_leads_outside() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (inside, outside) = (dir.path().join("inside"), dir.path().join("outside"));
+        let inside = dir.path().join("inside");
+        let outside = dir.path().join("outside");
         for path in [&inside, &outside] {
             std::fs::create_dir(path).expect("created");
         }
         let handle = DirectoryHandle::open(&inside).expect("it exists");
         let never = EntryTime { s: 0, ns: 0 };
+
         handle
             .entry(b"a/link")
             .and_then(|entry| entry.create_link(b"../../outside", never))
@@ -203,6 +205,7 @@ mod tests {
             .entry(b"file")
             .and_then(|entry| entry.create_link(b"../outside/file", never))
             .expect("created");
+
         for path in [
             "a/link/file",
             "../outside/file",
@@ -216,6 +219,7 @@ mod tests {
             assert!(created.is_err(), "{path}");
         }
         assert_eq!(std::fs::read_dir(&outside).expect("readable").count(), 0);
+
         handle
             .entry(b"a/b/file")
             .and_then(|entry| entry.create_file(0o644))

@@ -44,10 +44,10 @@ pub fn compose_tree<C: ComposeTree>(
     files: &mut C,
 ) -> Result<(Vec<u8>, Vec<FileId>), C::Error> {
     let mut root = BTreeMap::new();
-    results
-        .iter()
-        .enumerate()
-        .for_each(|(at, result)| insert(&mut root, result.path, at, *result));
+    for (at, result) in results.iter().enumerate() {
+        insert(&mut root, result.path, at, *result);
+    }
+
     let mut composer = Composer {
         files,
         to: TreeWriter::new(0),
@@ -67,6 +67,7 @@ pub fn compose_tree<C: ComposeTree>(
         }
         level = below;
     }
+
     Ok((composer.to.finish(), composer.stored.into_keys().collect()))
 }
 
@@ -91,6 +92,7 @@ impl<C: ComposeTree> Composer<'_, C> {
                 ns: (ns % 1_000_000_000) as u32,
             }
         };
+
         let (position, PlacedResult { entry, place, .. }) = match node {
             Node::Directory(entry, children) => {
                 let (time, mode) =
@@ -103,6 +105,7 @@ impl<C: ComposeTree> Composer<'_, C> {
             self.to.add_symlink(name, time(entry), &entry.target);
             return Ok(None);
         }
+
         let at = self
             .to
             .add_file(name, time(entry), entry.mode, entry.length);
@@ -153,7 +156,8 @@ fn insert<'a>(
         }
         return;
     };
-    let (name, rest) = (&path[..at], &path[at + 1..]);
+    let name = &path[..at];
+    let rest = &path[at + 1..];
     // A file cannot have entries below it. A worker's index that lists some is invalid.
     if let Node::Directory(_, children) = directory
         .entry(name)

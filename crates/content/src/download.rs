@@ -185,6 +185,7 @@ impl Download {
             // A lost request is repeated.
             let _ = endpoint.send(to, frame);
         }
+
         endpoint.wait(Some(
             self.next_deadline().map_or(deadline, |at| at.min(deadline)),
         ));
@@ -195,12 +196,14 @@ impl Download {
         let mut moving = endpoint.moving();
         moving.retain(|peer| messages.iter().all(|(from, _)| from != peer));
         let is_silent = messages.is_empty() && moving.is_empty();
+
         for from in moving {
             self.step(SupplyEvent::Moving { from }, None, clock.now());
         }
         for (from, frames) in messages {
             self.receive(from, frames, clock.now());
         }
+
         self.tick(clock.now());
         self.check()?;
         Ok(!is_silent)
@@ -230,7 +233,8 @@ impl Download {
         if let (ToClient::FileResponse(response, _), Some((offset, length))) =
             (&mut message, self.address.piece)
         {
-            let (file, file_length) = (response.file_uuid, response.file_length);
+            let file = response.file_uuid;
+            let file_length = response.file_length;
             let is_within = offset
                 .checked_add(length)
                 .is_some_and(|end| end <= file_length);
@@ -241,9 +245,11 @@ impl Download {
                 });
                 return;
             }
+
             response.offset = response.offset.wrapping_sub(offset);
             response.file_length = length;
         }
+
         let event = SupplyEvent::Received {
             from,
             message: &message,
@@ -268,7 +274,8 @@ impl Download {
 
     fn ask(&mut self, need: NeededData, now: Instant) {
         self.tickets += 1;
-        let (ticket, wanted) = (SupplyTicket(self.tickets), self.wanted);
+        let ticket = SupplyTicket(self.tickets);
+        let wanted = self.wanted;
         self.step(
             SupplyEvent::Asked {
                 ticket,
@@ -324,13 +331,17 @@ impl Download {
     fn perform(&mut self, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
         let decode =
             |bytes| Outline::decode(bytes, self.length, Expected::Hash(self.wanted.hash?)).ok();
+
         let is_right = match task {
             SupplyTask::Open(_) => {
                 // A file of one block has an empty outline.
                 self.outline = self.outline.take().or_else(|| decode(&[]));
-                let state = |block| match self.blocks.contains_key(&block) {
-                    true => BlockState::Held,
-                    false => BlockState::Absent,
+                let state = |block| {
+                    if self.blocks.contains_key(&block) {
+                        BlockState::Held
+                    } else {
+                        BlockState::Absent
+                    }
                 };
                 let has_outline = self.outline.is_some() || self.address.piece.is_some();
                 return Outcome::Opened {
@@ -356,6 +367,7 @@ impl Download {
             }
             SupplyTask::Check { .. } | SupplyTask::Seal => true,
         };
+
         if is_right {
             Outcome::Right
         } else {

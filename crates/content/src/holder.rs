@@ -78,7 +78,8 @@ impl HolderAddress {
 
     /// The control socket of a storage node.
     pub fn control(endpoint: &str, key: Option<ClientKey>) -> Self {
-        let (role, class) = (Role::Storage, PeerClass::Control);
+        let role = Role::Storage;
+        let class = PeerClass::Control;
         Self {
             endpoint: endpoint.to_owned(),
             key,
@@ -166,6 +167,7 @@ impl Holder {
             ..HaveRequest::DEFAULT
         }
         .frame(self.endpoint.node(), &body);
+
         let mut next_send = self.clock.now();
         let deadline = next_send + timeout;
         loop {
@@ -177,6 +179,7 @@ impl Holder {
                 let _ = self.endpoint.send(self.peer, frame.clone());
                 next_send = now + QUERY_TIMEOUT;
             }
+
             for frames in self.receive(next_send.min(deadline)) {
                 match ToClient::decode(&frames[0]) {
                     Ok(ToClient::HaveResponse(response, bits))
@@ -249,6 +252,7 @@ impl Holder {
         // A storage node may copy one file over several connections at once: each needs a distinct upload number.
         let number = upload_number(hash) ^ if is_copy { self.salt } else { 0 };
         let mut put = Put::new(self.endpoint.node(), number, content);
+
         loop {
             let deadline = put.progressed_at().unwrap_or(start) + timeout;
             let now = self.clock.now();
@@ -264,8 +268,10 @@ impl Holder {
                 // A message that cannot be sent is repeated after its timeout.
                 let _ = self.endpoint.send(self.peer, frames);
             }
+
             if let Some(receipts) = put.receipts() {
-                let (file, length) = (FileId::of(hash), content.length);
+                let file = FileId::of(hash);
+                let length = content.length;
                 return Ok(StoredFile {
                     file,
                     hash,
@@ -281,6 +287,7 @@ impl Holder {
                     length: content.length,
                 });
             }
+
             let received = self.receive(put.next_deadline().map_or(now, |at| at.min(deadline)));
             if received.is_empty() && !self.endpoint.moving().is_empty() {
                 put.on_moving(self.clock.now());

@@ -220,7 +220,9 @@ mod tests {
 
     fn outline(content: &[u8], piece: usize) -> Outline {
         let mut hasher = OutlineHasher::default();
-        content.chunks(piece).for_each(|piece| hasher.update(piece));
+        for piece in content.chunks(piece) {
+            hasher.update(piece);
+        }
         hasher.finish()
     }
 
@@ -239,6 +241,7 @@ mod tests {
             4 * MIB,
             4 * MIB + 1,
         ];
+
         for length in
             edges
                 .into_iter()
@@ -249,6 +252,7 @@ mod tests {
             let whole = outline(&content, 300_007);
             assert_eq!(whole.root(), Some(hash), "{length}");
             assert_eq!(whole, outline_file(&content[..]).expect("read"), "{length}");
+
             let encoded = whole.encode();
             assert_eq!(encoded.len() as u64, outline_size(length as u64));
             for expected in [Expected::Hash(hash), Expected::Id(FileId::of(hash))] {
@@ -291,7 +295,8 @@ mod tests {
     fn a_wrong_outline_is_rejected() {
         let content = bytes(3 * MIB);
         let whole = outline(&content, MIB);
-        let (encoded, length) = (whole.encode(), content.len() as u64);
+        let encoded = whole.encode();
+        let length = content.len() as u64;
         let expected = Expected::Hash(whole.root().expect("known"));
         assert!(Outline::decode(&encoded, length, expected).is_ok());
         for at in [0, 40, 95] {

@@ -89,7 +89,8 @@ impl PathPattern {
 
 /// The positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty if it has no braces.
 fn first_braces(text: &str) -> Vec<usize> {
-    let (mut marks, mut depth) = (Vec::new(), 0);
+    let mut marks = Vec::new();
+    let mut depth = 0;
     let mut bytes = text.bytes().enumerate();
     while let Some((position, byte)) = bytes.next() {
         match (byte, depth) {

@@ -186,6 +186,7 @@ impl Put {
                     self.go_to(PutState::Committing);
                     return Ok(());
                 }
+
                 self.on_progress(grant.contiguous, grant.credit, now)?;
                 self.sent = self.held;
                 if self.state == PutState::Beginning {
@@ -275,6 +276,7 @@ impl Put {
                 what: "unknown error code",
             });
         };
+
         match code {
             ErrorCode::Busy | ErrorCode::NotReady => {
                 let pause = match self.state {

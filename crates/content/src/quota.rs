@@ -64,7 +64,8 @@ impl Quota {
         let entry = self.files.entry(file).or_default();
         self.idle.remove(&(entry.used_at, file));
         self.used = self.used - entry.bytes + bytes;
-        (entry.bytes, entry.used_at) = (bytes, self.uses);
+        entry.bytes = bytes;
+        entry.used_at = self.uses;
         if entry.pins == 0 {
             self.idle.insert((entry.used_at, file));
         }
@@ -223,6 +224,7 @@ mod tests {
                         sizes.remove(&number);
                     }
                 }
+
                 let was_full = 100 < quota.used();
                 let evicted = quota.evict();
                 assert!(was_full || evicted.is_empty());
@@ -230,6 +232,7 @@ mod tests {
                     assert_eq!(pins.get(&file.0[0]).copied().unwrap_or(0), 0);
                     sizes.remove(&file.0[0]);
                 }
+
                 assert_eq!(quota.used(), sizes.values().sum::<u64>());
                 let is_any_unpinned = sizes.iter().any(|(number, bytes)| *bytes > 0 && pins.get(number).copied().unwrap_or(0) == 0);
                 assert!(!quota.is_full() || !is_any_unpinned);

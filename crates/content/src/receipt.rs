@@ -105,9 +105,9 @@ pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
     mac.update(&job.0)
         .update(&worker.0)
         .update(&epoch.to_le_bytes());
-    [first, count, attempt].iter().for_each(|number| {
+    for number in [first, count, attempt] {
         mac.update(&number.to_le_bytes());
-    });
+    }
     let mac = *mac
         .finalize()
         .as_bytes()
@@ -155,7 +155,9 @@ mod tests {
 
     #[test]
     fn a_receipt_is_valid_for_one_node_file_hash_and_length() {
-        let (key, node, hash) = ([7; 32], NodeId([1; 16]), hash_bytes(b"x"));
+        let key = [7; 32];
+        let node = NodeId([1; 16]);
+        let hash = hash_bytes(b"x");
         let file = FileId::of(hash);
         let good = receipt(&key, node, file, hash, 1);
         assert!(verify_receipt(&key, node, file, hash, 1, &good));
@@ -186,6 +188,7 @@ mod tests {
         };
         let good = seal(key, &sealed);
         assert_eq!(good.range(), range);
+
         for other in [
             SealedRange {
                 job: JobId([9; 16]),

@@ -155,6 +155,7 @@ impl Ask {
             }
             length => length?,
         };
+
         let range = match self.range {
             AskRange::Whole if file_length > WHOLE_FILE_SIZE_MAX => {
                 let detail = format!(
@@ -196,6 +197,7 @@ impl Ask {
                 });
             }
         };
+
         Ok(Served {
             file_length,
             frames: frames(store.map(self.file)?, range.start, range.end - range.start),
@@ -276,7 +278,8 @@ impl Ask {
 
 /// Splits the `length` bytes at `offset` into frames of at most one block. An empty range gives one empty frame.
 fn frames(map: Arc<Mmap>, offset: u64, length: u64) -> Vec<Frame> {
-    let (start, end) = (offset as usize, (offset + length) as usize);
+    let start = offset as usize;
+    let end = (offset + length) as usize;
     if length > 0 {
         // Kernels before 5.14 do not support this; they load the pages when they are sent.
         let _ = map.advise_range(Advice::PopulateRead, start, end - start);

@@ -108,6 +108,7 @@ impl Store {
         layout.sweep_staging().map_err(unusable)?;
         layout.sync_all().map_err(unusable)?;
         let files = Mutex::new(layout.scan().map_err(unusable)?);
+
         let disk = Arc::<Disk>::default();
         Ok(Self {
             disk: disk.clone(),
@@ -239,6 +240,7 @@ impl Store {
         if let Some(known) = lock(&self.uploads).get(&upload) {
             return Ok(lock(known).held);
         }
+
         let path = self.layout.part(upload);
         let file = Arc::new(self.disk.create(&path)?);
         if let Some(length) = length
@@ -247,6 +249,7 @@ impl Store {
             let _ = self.disk.remove(&path);
             return Err(error.into());
         }
+
         let new = StoreUpload {
             file,
             path,
@@ -269,10 +272,12 @@ impl Store {
             .cloned()
             .ok_or(StoreError::UploadUnknown(upload))?;
         let mut state = lock(&shared);
+
         let new_part = state.new_part(offset, bytes);
         if new_part.is_empty() || state.is_ending {
             return Ok(state.held);
         }
+
         let end = state.held + new_part.len() as u64;
         if let Some(length) = state.length.filter(|length| *length < end) {
             drop(state);
@@ -286,6 +291,7 @@ impl Store {
             self.abort(upload);
             return Err(error.into());
         }
+
         state.held = end;
         state.hasher.update(new_part);
         Ok(end)
@@ -310,6 +316,7 @@ impl Store {
             maps.push_back(found.clone());
             return Ok(found.1);
         }
+
         let open = File::open(path)?;
         // SAFETY: sealed files are read-only and only this store writes its directory; it never changes or
         // truncates one.
@@ -459,6 +466,7 @@ impl Store {
         if let Some(hash) = lock(&self.hashes).get(&file) {
             return Some(*hash);
         }
+
         let hash = if outline_size(length) > 0 {
             let kept = fs::read(self.layout.outline(file)).ok()?;
             Outline::decode(&kept, length, Expected::Id(file))
@@ -468,6 +476,7 @@ impl Store {
             let (hash, _) = File::open(&path).and_then(hash_file).ok()?;
             Some(hash).filter(|hash| file.names(*hash))?
         };
+
         lock(&self.hashes).insert(file, hash);
         Some(hash)
     }
@@ -500,6 +509,7 @@ impl Store {
                 outline,
             ))
         });
+
         let (inode, wrong) = match read {
             // Another process is writing to it.
             Ok((false, ..)) => return Err(StoreError::Unchecked(file)),
@@ -521,11 +531,13 @@ impl Store {
             }
             Err(error) => return Err(error.into()),
         };
+
         let _publishing = lock(&self.publishing);
         if fs::symlink_metadata(&path).ok().map(|found| found.ino()) != inode {
             // Another file has replaced it meanwhile.
             return Err(StoreError::Unchecked(file));
         }
+
         tracing::error!(%file, "{wrong}");
         self.forget(file);
         if let Err(error) = self.disk.rename(&path, &self.layout.damaged(file))
@@ -549,6 +561,7 @@ impl Store {
             self.disk.set_hash(open, stat.hash)?;
             self.disk.seal(open)?;
         }
+
         let _publishing = lock(&self.publishing);
         if !lock(&self.files).contains_key(&file) {
             return Err(StoreError::FileUnknown(file));
@@ -556,6 +569,7 @@ impl Store {
         lock(&self.files).insert(file, stat.length);
         lock(&self.hashes).insert(file, stat.hash);
         lock(&self.maps).retain(|(id, _)| *id != file);
+
         let kept = fs::read(self.layout.outline(file)).unwrap_or_default();
         if kept != outline.encode() {
             self.keep_outline(file, outline);

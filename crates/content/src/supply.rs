@@ -214,6 +214,7 @@ impl Supply {
             SupplyEvent::Done { work, outcome } => self.on_done(work, outcome),
             SupplyEvent::Tick => {}
         }
+
         self.time_out();
         self.send_requests();
         actions.append(&mut self.actions);
@@ -281,6 +282,7 @@ impl Supply {
             }
             self.fail(ticket, error);
         }
+
         let is_late = |(_, request): &(&u64, &SentRequest)| self.timeout_of(request) <= self.now;
         let late: Vec<u64> = self
             .requests

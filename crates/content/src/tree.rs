@@ -45,82 +45,125 @@ pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
     shown: &Path,
     to: &mut W,
 ) -> Result<(), W::Error> {
-    let entries = tree.entries();
-    let parents = parents(tree);
-    let path_from = |start: &Path, at: usize| {
-        entry_path(start, &parents, |entry| tree.name(&entries[entry]), at)
+    let destination = Destination {
+        tree,
+        parents: parents(tree),
+        root,
+        shown,
     };
-    let path = |at: usize| path_from(shown, at);
-    let place = |at: usize| root.entry(path_from(Path::new(""), at).as_os_str().as_bytes());
-    let mut files: Vec<(u32, usize)> = Vec::new();
-    for (at, entry) in entries.iter().enumerate().skip(1) {
-        let written = match (entry.kind(), entry.place()) {
-            (EntryKind::Directory, _) => place(at)
-                .and_then(|place| place.create_directory())
-                .map(drop),
-            (EntryKind::Symlink, _) => {
-                place(at).and_then(|it| it.create_link(tree.target(entry), entry.modified()))
-            }
-            (EntryKind::File, None) => {
-                place(at).and_then(|place| to.write_piece(&[], entry, &place))
-            }
-            (EntryKind::File, Some((stored, _))) => {
+    let files = destination.create_entries(to)?;
+    destination.write_files(files, to)?;
+    destination.finish_directories(to)
+}
+
+/// A tree, and the directory into which it is written.
+struct Destination<'a, B> {
+    tree: &'a Tree<B>,
+    /// The position of each entry's parent directory.
+    parents: Vec<u32>,
+    root: &'a DirectoryHandle,
+    /// The path of `root` in error messages.
+    shown: &'a Path,
+}
+
+impl<B: AsRef<[u8]>> Destination<'_, B> {
+    /// Creates directories, links and empty files. Returns the other files, each as the position of its stored file and that of its entry.
+    fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<Vec<(u32, usize)>, W::Error> {
+        let mut files = Vec::new();
+        for (at, entry) in self.tree.entries().iter().enumerate().skip(1) {
+            if let (EntryKind::File, Some((stored, _))) = (entry.kind(), entry.place()) {
                 files.push((stored, at));
-                Ok(())
+                continue;
             }
-        };
-        written.map_err(|error| to.failed(&path(at), error))?;
-    }
-    files.sort_unstable();
-    let mut pack: (u32, Vec<u8>) = (u32::MAX, Vec::new());
-    for (stored, at) in files {
-        let (entry, file) = (&entries[at], &tree.files()[stored as usize]);
-        let place = place(at).map_err(|error| to.failed(&path(at), error))?;
-        if entry.length() == file.length.get() || file.length.get() > PACK_SIZE_MAX {
-            to.write_large(file, entry, &place, &path(at))?;
-            continue;
+
+            let written = self.place(at).and_then(|place| match entry.kind() {
+                EntryKind::Directory => place.create_directory().map(drop),
+                EntryKind::Symlink => place.create_link(self.tree.target(entry), entry.modified()),
+                EntryKind::File => to.write_piece(&[], entry, &place),
+            });
+            written.map_err(|error| self.failed(to, at, error))?;
         }
-        if pack.0 != stored {
-            pack = (stored, to.read_pack(file)?);
-        }
-        let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
-        let bytes = pack
-            .1
-            .get(begin..begin + entry.length() as usize)
-            .filter(|bytes| hash_bytes(bytes) == entry.hash());
-        let wrong = || {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the content does not match the hash in the tree",
-            )
-        };
-        let written = bytes
-            .ok_or_else(wrong)
-            .and_then(|bytes| to.write_piece(bytes, entry, &place));
-        written.map_err(|error| to.failed(&path(at), error))?;
+        Ok(files)
     }
-    for (at, entry) in entries
-        .iter()
-        .enumerate()
-        .rev()
-        .filter(|(_, entry)| entry.kind() == EntryKind::Directory)
-    {
-        let times = FileTimes::new().set_modified(time(entry.modified()));
-        // Its owner must be able to read it and to delete what it contains.
-        let mode = Permissions::from_mode(entry.mode() | 0o700);
+
+    /// Writes the files that `create_entries` has returned, pack by pack.
+    fn write_files<W: WriteTree>(
+        &self,
+        mut files: Vec<(u32, usize)>,
+        to: &mut W,
+    ) -> Result<(), W::Error> {
+        files.sort_unstable();
+
+        let mut pack = Vec::new();
+        let mut pack_position = None;
+        for (stored, at) in files {
+            let entry = &self.tree.entries()[at];
+            let file = &self.tree.files()[stored as usize];
+            let place = self.place(at).map_err(|error| self.failed(to, at, error))?;
+            if entry.length() == file.length.get() || file.length.get() > PACK_SIZE_MAX {
+                to.write_large(file, entry, &place, &self.path_from(self.shown, at))?;
+                continue;
+            }
+
+            if pack_position != Some(stored) {
+                pack = to.read_pack(file)?;
+                pack_position = Some(stored);
+            }
+            verified_piece(&pack, entry)
+                .and_then(|bytes| to.write_piece(bytes, entry, &place))
+                .map_err(|error| self.failed(to, at, error))?;
+        }
+        Ok(())
+    }
+
+    /// Sets the modes and times of all directories, the deepest first.
+    fn finish_directories<W: WriteTree>(&self, to: &W) -> Result<(), W::Error> {
+        for (at, entry) in self.tree.entries().iter().enumerate().rev() {
+            if entry.kind() == EntryKind::Directory {
+                self.finish_directory(at, entry)
+                    .map_err(|error| self.failed(to, at, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_directory(&self, at: usize, entry: &Entry) -> io::Result<()> {
         let directory = if at == 0 {
-            root.as_file()
+            self.root.as_file()?
         } else {
-            place(at).and_then(|place| place.open())
+            self.place(at)?.open()?
         };
-        directory
-            .and_then(|file| {
-                file.set_permissions(mode)
-                    .and_then(|()| file.set_times(times))
-            })
-            .map_err(|error| to.failed(&path(at), error))?;
+
+        // Its owner must be able to read it and to delete what it contains.
+        directory.set_permissions(Permissions::from_mode(entry.mode() | 0o700))?;
+        directory.set_times(FileTimes::new().set_modified(time(entry.modified())))
     }
-    Ok(())
+
+    fn place(&self, at: usize) -> io::Result<DirectoryEntry> {
+        let path = self.path_from(Path::new(""), at);
+        self.root.entry(path.as_os_str().as_bytes())
+    }
+
+    fn path_from(&self, start: &Path, at: usize) -> PathBuf {
+        let entries = self.tree.entries();
+        entry_path(start, &self.parents, |at| self.tree.name(&entries[at]), at)
+    }
+
+    fn failed<W: WriteTree>(&self, to: &W, at: usize, error: io::Error) -> W::Error {
+        to.failed(&self.path_from(self.shown, at), error)
+    }
+}
+
+/// The content of an entry in its pack. Fails if it does not have the entry's hash.
+fn verified_piece<'a>(pack: &'a [u8], entry: &Entry) -> io::Result<&'a [u8]> {
+    let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
+    match pack.get(begin..begin + entry.length() as usize) {
+        Some(bytes) if hash_bytes(bytes) == entry.hash() => Ok(bytes),
+        Some(_) | None => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the content does not match the hash in the tree",
+        )),
+    }
 }
 
 /// Writes a new file with the entry's mode and time.
@@ -159,10 +202,9 @@ pub fn entry_path<'a>(
         entry = parents[entry] as usize;
     }
     let mut path = root.to_owned();
-    names
-        .iter()
-        .rev()
-        .for_each(|name| path.push(std::ffi::OsStr::from_bytes(name)));
+    for name in names.iter().rev() {
+        path.push(std::ffi::OsStr::from_bytes(name));
+    }
     path
 }
 
@@ -256,17 +298,20 @@ mod tests {
         for (bytes, hash) in contents.iter().zip(&hashes) {
             to.add_stored(*hash, bytes.len() as u64);
         }
+
         to.open_directory(0);
         let sub = to.add_directory(b"a \n\xff", at(7), 0o750);
         to.add_symlink(b"link", at(8), b"a \n\xff/2");
         let empty = to.add_file(b"nothing", at(9), 0o600, 0);
         let whole = to.add_file(b"tool", at(10), 0o755, 5);
         to.close_directory(0);
+
         to.open_directory(sub);
         let pieces: Vec<usize> = [(b"1", 3), (b"2", 3), (b"3", 5), (b"4", 4)]
             .map(|(name, length)| to.add_file(name, at(-5), 0o444, length))
             .into();
         to.close_directory(sub);
+
         to.set_content(empty, hash_bytes(b""), None);
         to.set_content(whole, hashes[2], Some((2, 0)));
         for (at, (bytes, place)) in [
@@ -293,6 +338,7 @@ mod tests {
         let (tree, mut contents) = a_tree(b"two");
         write_new(&tree, &root, &mut contents).expect("written");
         assert_eq!(contents.0.len(), 5, "each pack is read once");
+
         let sub = root.join(std::ffi::OsStr::from_bytes(b"a \n\xff"));
         let read = |name: &str| fs::read(sub.join(name)).expect("found");
         assert_eq!(
@@ -301,6 +347,7 @@ mod tests {
         );
         assert_eq!(fs::read(root.join("link")).expect("found"), b"two");
         assert_eq!(fs::read(root.join("nothing")).expect("found"), b"");
+
         let mtime = |path: &Path| path.symlink_metadata().expect("found").mtime();
         let times = [
             &root,
@@ -311,12 +358,14 @@ mod tests {
         ]
         .map(|path| mtime(path));
         assert_eq!(times, [1_000_000_000, 7, 8, 10, -5]);
+
         let mode = |path: &Path| path.metadata().expect("found").mode() & 0o777;
         assert_eq!(
             [&root.join("tool"), &sub.join("1"), &sub].map(|path| mode(path)),
             [0o755, 0o444, 0o750]
         );
         assert_eq!(root.join("tool").metadata().expect("found").mtime_nsec(), 5);
+
         assert!(
             write_new(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists"))
         );

@@ -57,7 +57,10 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
             download.receive(to, vec![refusal.into()], NOW);
             continue;
         }
-        let (offset, file_length, request) = (asked.offset, content.len() as u64, asked.request);
+
+        let offset = asked.offset;
+        let file_length = content.len() as u64;
+        let request = asked.request;
         let mut fixed = FileResponse {
             file_uuid: asked.file_uuid,
             file_length,
@@ -74,6 +77,7 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
         } else {
             ranges.push((offset, asked.length));
         }
+
         let end = (offset + asked.length).min(source.len() as u64);
         let mut payload = source[offset as usize..end as usize].to_vec();
         if holder == Holder::Wrong && asked.part != FilePart::Outline as u32 {
@@ -90,7 +94,8 @@ fn read(
     content: &[u8],
     holders: [Holder; 2],
 ) -> Result<(Vec<u8>, Ranges), FetchError> {
-    let (mut read, mut ranges) = (Vec::new(), Vec::new());
+    let mut read = Vec::new();
+    let mut ranges = Vec::new();
     while !download.is_complete() {
         while let Some(block) = download.next_block(NOW) {
             read.extend_from_slice(&block);

@@ -42,6 +42,7 @@ fn ask(
     let Ok(Message::FileRequest(request, _)) = Message::decode(&frame) else {
         panic!("not a file_request")
     };
+
     let frames = Ask::of(&request).answer(store, NODE).0;
     match ToClient::decode(&frames[0]).expect("a message") {
         ToClient::FileResponse(response, _) => {

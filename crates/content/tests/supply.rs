@@ -391,7 +391,9 @@ fn a_modified_file_is_opened_again_and_keeps_its_tickets() {
 #[test]
 fn tickets_above_the_limit_fail() {
     let mut supply = a_supply().blocks(3).ready();
-    (0..1024).for_each(|ticket| drop(supply.reads(ticket, 1, 1)));
+    for ticket in 0..1024 {
+        supply.reads(ticket, 1, 1);
+    }
     assert_eq!(supply.reads(1024, 1, 1), ["fail 1024: Local"]);
 }
 

@@ -61,12 +61,16 @@ impl BlockMap {
     }
 
     pub(super) fn set_all(&self, to: BlockState) {
-        (0..self.count()).for_each(|block| self.set(block, to));
+        for block in 0..self.count() {
+            self.set(block, to);
+        }
     }
 
     /// Turns held blocks into unverified ones.
     pub(super) fn unverify_all(&self) {
         let held = (0..self.count()).filter(|block| self.get(*block) == BlockState::Held);
-        held.for_each(|block| self.set(block, BlockState::Unverified));
+        for block in held {
+            self.set(block, BlockState::Unverified);
+        }
     }
 }

@@ -41,6 +41,7 @@ impl Store {
                 (None, _) => {}
             }
         }
+
         let expected = hash.map_or(Expected::Id(file), Expected::Hash);
         let is_named = lock(&self.files).contains_key(&file);
         let new = Arc::new(Cached::open(

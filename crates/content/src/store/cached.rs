@@ -147,6 +147,7 @@ impl Cached {
             open: Mutex::default(),
             shared: shared.clone(),
         };
+
         let path = cached.path(location);
         match fs::metadata(&path) {
             Ok(_) if is_named => cached.blocks.set_all(BlockState::Unverified),
@@ -154,6 +155,7 @@ impl Cached {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
+
         // A wrong outline is ignored.
         let kept = if length <= BLOCK {
             Vec::new()
@@ -341,6 +343,7 @@ impl Cached {
                 self.file
             )));
         }
+
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         if self.state(block) != BlockState::Held {
@@ -352,6 +355,7 @@ impl Cached {
             self.blocks.set(block, BlockState::Held);
             self.is_filled.store(true, Ordering::Relaxed);
             self.set_hash(outline, bytes);
+
             let is_half_held =
                 self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2;
             if is_half_held
@@ -417,17 +421,20 @@ impl Cached {
             }
             state.resets
         };
+
         let mut bytes = vec![0; (self.length - block * BLOCK).min(BLOCK) as usize];
         // A read error, or a file that is too short, counts as a wrong block.
         let read = self
             .file()
             .and_then(|file| file.read_exact_at(&mut bytes, block * BLOCK));
         let is_right = read.is_ok() && outline.holds(block, &bytes);
+
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         if state.resets != resets || self.state(block) != BlockState::Unverified {
             return Ok(self.state(block) == BlockState::Held);
         }
+
         if is_right {
             self.blocks.set(block, BlockState::Held);
             self.set_hash(outline, &bytes);
@@ -494,11 +501,13 @@ impl Cached {
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         let (true, Some(hash)) = (self.is_whole(), self.hash()) else {
-            let (held, count) = (self.blocks.held(), self.blocks.count());
+            let held = self.blocks.held();
+            let count = self.blocks.count();
             return Err(StoreError::Mismatch(format!(
                 "only {held} of {count} blocks are complete"
             )));
         };
+
         let committed = CommittedFile {
             file: self.file,
             hash,
@@ -511,10 +520,12 @@ impl Cached {
                 ..committed
             });
         }
+
         let CacheShared { disk, layout, .. } = &*self.shared;
         let from = self.path(state.location);
         disk.set_hash(&*self.writable(&mut state)?, hash)?;
         self.seal_file(&mut state, &from)?;
+
         let (directories, to) = layout.of(self.file);
         if from != to {
             for directory in std::iter::once(&layout.files()).chain(&directories) {
@@ -527,6 +538,7 @@ impl Cached {
             }
             disk.rename(&from, &to)?;
         }
+
         state.location = Location::Sealed;
         self.close();
         state.fingerprint = Some(Fingerprint::of(&fs::symlink_metadata(&to)?));
@@ -588,6 +600,7 @@ impl Cached {
         if found == state.fingerprint {
             return Ok(());
         }
+
         // Adding or removing a link changes the metadata but not the content. Only sealed and borrowed files have
         // links.
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
@@ -599,6 +612,7 @@ impl Cached {
         {
             self.modifications.fetch_add(1, Ordering::AcqRel);
         }
+
         if state.fingerprint.map(|known| known.inode) != found.map(|found| found.inode) {
             self.close();
         }
@@ -608,6 +622,7 @@ impl Cached {
             self.blocks.set_all(BlockState::Absent);
             state.location = Location::Partial;
         }
+
         state.fingerprint = found;
         state.resets += 1;
         if state.location != Location::Partial
@@ -680,8 +695,9 @@ impl Cached {
         } else {
             range.end / BLOCK
         };
-        (range.start.div_ceil(BLOCK)..end)
-            .for_each(|block| self.blocks.set(block, BlockState::Unverified));
+        for block in range.start.div_ceil(BLOCK)..end {
+            self.blocks.set(block, BlockState::Unverified);
+        }
     }
 
     fn is_sealed_in(&self, state: &CachedState) -> bool {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use wire::limit::MIB;
 use wire::{FileId, Hash, NodeId};
 
-use super::crash_tests::{Fault, Faults};
+use super::disk::faults::{Fault, Faults};
 use super::*;
 use crate::{OutlineHasher, hash_bytes};
 
@@ -104,6 +104,7 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
         !part(dir.path(), &remote).exists(),
         "an unused file takes no disk space"
     );
+
     assert!(matches!(
         cached.fill(3, remote.block(3)),
         Err(StoreError::OutlineUnknown(_))
@@ -111,6 +112,7 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
     assert!(cached.take_outline(&remote.outline[1..]).is_err());
     cached.take_outline(&remote.outline).expect("valid");
     assert_eq!(cached.hash(), Some(remote.hash));
+
     cached.fill(3, remote.block(3)).expect("valid");
     assert!(matches!(
         cached.fill(1, remote.block(0)),
@@ -128,6 +130,7 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
             && !cached.holds(0, 4 << 20)
     );
     assert!(!cached.holds(2 * MIB as u64 - 1, 2) && !cached.is_whole() && !cached.is_sealed());
+
     let mut bytes = [0; 7];
     cached.read_at(&mut bytes, 3 * MIB as u64).expect("held");
     assert_eq!(bytes, remote.content[3 * MIB..]);
@@ -135,6 +138,7 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
         matches!(store.seal(&cached), Err(StoreError::Mismatch(_))),
         "an incomplete file is not sealed"
     );
+
     cached.fill(0, remote.block(0)).expect("valid");
     cached.fill(2, remote.block(2)).expect("valid");
     assert!(!cached.is_sealed());
@@ -144,6 +148,7 @@ fn blocks_can_be_filled_in_any_order_and_read_at_once() {
         (remote.file, remote.hash, cached.length)
     );
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
+
     let metadata = fs::metadata(store.path(remote.file).expect("found")).expect("found");
     assert_eq!(
         (metadata.permissions().mode() & 0o7777, metadata.mtime()),
@@ -214,6 +219,7 @@ fn blocks_are_unverified_after_a_restart() {
             "absent blocks take no disk space: {room}"
         );
     }
+
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
     let states: Vec<BlockState> = (0..5).map(|block| cached.state(block)).collect();
@@ -267,6 +273,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
     let cached = remote.complete(&store).expect("complete");
     let path = store.path(remote.file).expect("found");
     let inode = fs::metadata(&path).expect("found").ino();
+
     flip(&path, MIB as u64 + 9);
     assert!(!cached.is_sealed() && !cached.holds(0, 1));
     assert!(!cached.check().expect("verified"));
@@ -281,6 +288,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
         (metadata.ino(), metadata.permissions().mode() & 0o7777),
         (inode, 0o444)
     );
+
     // Shortened.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
     OpenOptions::new()
@@ -291,6 +299,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
     assert!(!cached.is_sealed());
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
+
     // Extended.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
     OpenOptions::new()
@@ -302,6 +311,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     assert_eq!(fs::metadata(&path).expect("found").len(), cached.length);
+
     fs::remove_file(&path).expect("removed");
     assert!(!cached.is_sealed());
     assert_eq!(cached.state(0), BlockState::Absent);
@@ -366,7 +376,8 @@ fn the_missing_outline_of_a_sealed_file_is_computed() {
 fn an_evicted_file_frees_its_disk_space_and_can_be_fetched_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
-    let (whole, lazy) = (Remote::new(2 * MIB), Remote::new(3 * MIB));
+    let whole = Remote::new(2 * MIB);
+    let lazy = Remote::new(3 * MIB);
     whole.complete(&store).expect("complete");
     let cached = lazy.in_cache(&store);
     cached.take_outline(&lazy.outline).expect("valid");
@@ -398,6 +409,7 @@ fn a_wrong_hash_or_length_is_refused_once_the_right_one_is_known() {
     other.0[31] ^= 1;
     assert!(remote.file.names(other));
     let length = remote.content.len() as u64;
+
     // A wrong hash or length before the first block must not affect later callers.
     let wrong = store
         .cached(remote.file, Some(other), length)
@@ -407,6 +419,7 @@ fn a_wrong_hash_or_length_is_refused_once_the_right_one_is_known() {
         .cached(remote.file, None, 5)
         .expect("not known to be wrong");
     assert!(wrong.fill(0, &remote.content[..5]).is_err());
+
     let cached = remote.in_cache(&store);
     cached.take_outline(&remote.outline).expect("valid");
     assert!(matches!(
@@ -463,6 +476,7 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
         }
         hit
     };
+
     let store = open(dir.path());
     let cached = remote.complete(&store).expect("no fault any more");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
@@ -509,9 +523,11 @@ fn a_new_link_leaves_a_file_sealed_and_a_write_through_it_does_not() {
     };
     assert!(link("a") && link("b"));
     assert!(cached.is_sealed());
+
     flip(&dir.path().join("a"), 9);
     assert!(!link("c"), "a modified file is not linked");
     assert!(!cached.check().expect("verified"));
+
     let cached = {
         store.evict(remote.file).expect("evicted");
         remote.complete(&store).expect("complete again")
@@ -541,6 +557,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
     store.seal(&cached).expect("complete");
     let sealed = cached.observe();
     assert!(!in_part.was_sealed() && sealed.was_sealed());
+
     let path = store.path(remote.file).expect("found");
     fs::hard_link(&path, dir.path().join("a")).expect("linked");
     fs::remove_file(dir.path().join("a")).expect("removed");
@@ -549,6 +566,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
             .iter()
             .any(|observation| cached.was_changed_since(observation))
     );
+
     flip(&path, 9);
     assert!(cached.was_changed_since(&sealed), "before any other check");
     assert!(!cached.check().expect("verified"));
@@ -559,6 +577,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
             .all(|observation| cached.was_changed_since(observation)),
         "programs may have read the wrong content"
     );
+
     let again = cached.observe();
     assert!(again.was_sealed() && !cached.was_changed_since(&again));
     store.evict(remote.file).expect("evicted");
@@ -585,6 +604,7 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
     assert!(!cached.borrow().expect("no lender"), "there are no lenders");
+
     store.borrow_from(&[lender.path().to_owned()]);
     assert!(cached.borrow().expect("found"));
     assert_eq!(
@@ -594,6 +614,7 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
     );
     assert!(cached.outline().is_some(), "the lender has it");
     assert!(!cached.is_sealed() && store.borrowed(remote.file).is_none());
+
     let before = fs::metadata(&path).expect("found");
     let cached = remote.complete(&store).expect("valid");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
@@ -607,6 +628,7 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
         (0, vec![]),
         "it takes no space in the cache"
     );
+
     let after = fs::metadata(&path).expect("found");
     let look = |found: &fs::Metadata| {
         (
@@ -622,6 +644,7 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
         look(&after),
         "the lender's file is unchanged"
     );
+
     store.evict(remote.file).expect("evicted");
     assert_eq!(fs::read(&path).expect("found"), remote.content);
 }

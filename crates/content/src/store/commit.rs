@@ -87,6 +87,7 @@ impl Store {
             expected,
             length,
         } = *commit;
+
         let found = match expected {
             Expected::Hash(hash) => self.find(hash)?,
             Expected::Id(file) if self.have(file) => self.find(self.stat(file)?.hash)?,
@@ -95,6 +96,7 @@ impl Store {
         if found.is_some() {
             return Ok(found);
         }
+
         let shared = lock(&self.uploads)
             .get(&upload)
             .cloned()
@@ -110,10 +112,12 @@ impl Store {
         if state.is_ending {
             return Err(StoreError::UploadUnknown(upload));
         }
+
         let (hash, outline) = self.verify(&state, expected, length)?;
         if state.length.is_some_and(|reserved| reserved != length) {
             self.disk.truncate(&state.file, length)?;
         }
+
         state.is_ending = true;
         ready.push(VerifiedFile {
             file: state.file.clone(),
@@ -162,8 +166,10 @@ impl Store {
             .map(|(it, _)| &*it.file)
             .collect();
         let is_durable = self.sync_contents(&contents).is_ok();
+
         let _publishing = lock(&self.publishing);
-        let (mut placed, mut changed) = (BTreeMap::new(), BTreeSet::new());
+        let mut placed = BTreeMap::new();
+        let mut changed = BTreeSet::new();
         let mut answers = Vec::with_capacity(ready.len());
         for (ready, sealed) in ready.iter().zip(sealed) {
             answers.push(match sealed {
@@ -172,12 +178,14 @@ impl Store {
                 Err(error) => Err(error.into()),
             });
         }
+
         // Sync even after a failure, because later commits expect existing directories to be durable.
         if self.sync_directories(&changed).is_err() {
-            answers
-                .iter_mut()
-                .for_each(|answer| *answer = Err(StoreError::Bad));
+            for answer in &mut answers {
+                *answer = Err(StoreError::Bad);
+            }
         }
+
         for committed in answers
             .iter()
             .flatten()
@@ -214,7 +222,8 @@ impl Store {
             return Ok(found);
         }
         if let Some(twin) = placed.get(&id) {
-            let (here, asked) = (twin.hash, hash);
+            let here = twin.hash;
+            let asked = hash;
             let found = CommittedFile {
                 already_there: true,
                 ..*twin
@@ -229,6 +238,7 @@ impl Store {
                 })
             };
         }
+
         let (directories, path) = self.layout.of(id);
         let mut parent = self.layout.files();
         for directory in directories {
@@ -237,9 +247,11 @@ impl Store {
             }
             parent = directory;
         }
+
         self.keep_outline(id, outline);
         self.disk.rename(from, &path)?;
         changed.insert(parent);
+
         let committed = CommittedFile {
             file: id,
             hash,

@@ -1,52 +1,14 @@
 //! Tests with a crash or disk error before every step of a commit: afterwards a file is absent or complete, and all
 //! acknowledged files exist.
 
-use std::io;
 use std::path::Path;
 
 use proptest::prelude::*;
 use wire::{FileId, NodeId};
 
-use super::disk::Step;
+use super::disk::faults::{Fault, Faults};
 use super::{Commit, CommittedFile, Expected, Store, StoreError};
 use crate::hash_bytes;
-
-/// A failure, and the step before which it happens, counted from 0.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
-    /// The process ends: this and all later steps do nothing.
-    Crash { step: usize },
-    /// Only this step fails.
-    Refuse { step: usize, errno: i32 },
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Faults {
-    planned: Option<Fault>,
-    taken: Vec<Step>,
-    pub(super) hit: bool,
-}
-
-impl Faults {
-    pub(super) fn plan(fault: Fault) -> Self {
-        Self {
-            planned: Some(fault),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn check(&mut self, step: Step) -> io::Result<()> {
-        let number = self.taken.len();
-        self.taken.push(step);
-        let errno = match self.planned {
-            Some(Fault::Crash { step }) if step <= number => libc::EIO,
-            Some(Fault::Refuse { step, errno }) if step == number => errno,
-            Some(_) | None => return Ok(()),
-        };
-        self.hit = true;
-        Err(io::Error::from_raw_os_error(errno))
-    }
-}
 
 const NODE: NodeId = NodeId([1; 16]);
 
@@ -143,6 +105,7 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
         let hit = store.disk.faults.lock().expect("no panic").hit;
         (hit, result, store.disk.is_bad())
     };
+
     let store = open(dir.path());
     assert!(!store.disk.is_bad(), "a restart clears the error");
     assert!(staging_is_empty(dir.path()));
@@ -153,6 +116,7 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
         !bad || result.is_err(),
         "a failed fsync is never acknowledged"
     );
+
     let again = put(&store, 4, content, piece).expect("no fault any more");
     assert_eq!(again.already_there, there);
     assert!(is_whole(&store, content));
@@ -205,6 +169,7 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
         let hit = store.disk.faults.lock().expect("no panic").hit;
         (hit, answers, store.disk.is_bad())
     };
+
     let store = open(dir.path());
     assert!(staging_is_empty(dir.path()));
     for (content, answer) in contents.iter().zip(&answers) {
@@ -217,6 +182,7 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
             "a failed sync is never acknowledged"
         );
     }
+
     for answer in put_each(&store, 9, contents) {
         answer.expect("no fault any more");
     }
@@ -262,8 +228,10 @@ fn each_upload_of_a_batch_commit_gets_its_own_result() {
         store.begin(upload, None).expect("begun");
         store.write(upload, 0, content).expect("written");
     }
+
     let commit = |upload, content: &[u8]| {
-        let (expected, length) = (Expected::Hash(hash_bytes(content)), content.len() as u64);
+        let expected = Expected::Hash(hash_bytes(content));
+        let length = content.len() as u64;
         Commit {
             upload,
             expected,
@@ -280,6 +248,7 @@ fn each_upload_of_a_batch_commit_gets_its_own_result() {
     ];
     store.begin(5, None).expect("begun");
     let answers = store.commit_each(&commits);
+
     let [
         Ok(new),
         Ok(known),

@@ -1,5 +1,8 @@
 //! The system calls with which a store changes its directory. Tests can inject a failure before each of them.
 
+#[cfg(test)]
+pub(super) mod faults;
+
 use std::fs::{self, File, FileTimes, Metadata, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -43,7 +46,7 @@ pub(super) struct Disk {
     /// second fsync would succeed although data is lost.
     bad: AtomicBool,
     #[cfg(test)]
-    pub(super) faults: std::sync::Mutex<super::crash_tests::Faults>,
+    pub(super) faults: std::sync::Mutex<faults::Faults>,
 }
 
 impl Disk {

@@ -148,7 +148,8 @@ impl StoreLayout {
 
     /// Lists the stored files with their lengths, and deletes outlines without a file.
     pub(super) fn scan(&self) -> io::Result<BTreeMap<FileId, u64>> {
-        let (mut found, mut outlines) = (BTreeMap::new(), Vec::new());
+        let mut found = BTreeMap::new();
+        let mut outlines = Vec::new();
         for outer in directories(&self.files())? {
             for inner in directories(&outer)? {
                 for entry in fs::read_dir(inner)? {

@@ -102,17 +102,20 @@ fn unexpected_content_is_refused_and_deleted() {
         store.write(1, 0, b"abc"),
         Err(StoreError::UploadUnknown(1))
     ));
+
     store.begin(2, Some(3)).expect("begun");
     assert!(matches!(
         store.write(2, 0, b"abcd"),
         Err(StoreError::Mismatch(_))
     ));
+
     store.begin(3, None).expect("begun");
     store.write(3, 0, b"ab").expect("written");
     assert!(matches!(
         store.commit(3, Expected::Id(FileId::of(hash_bytes(b"abc"))), 3),
         Err(StoreError::Mismatch(_))
     ));
+
     assert!(store.list().is_empty());
     assert_eq!(
         fs::read_dir(dir.path().join("staging"))
@@ -223,14 +226,16 @@ fn a_missing_or_wrong_outline_is_computed_again() {
         (outline.encode(), outline.root()),
         (kept.clone(), Some(hash_bytes(&content)))
     );
+
     for wrong in [None, Some(b"torn".to_vec()), Some(vec![7; 96])] {
         fs::remove_file(&path).expect("found");
-        wrong
-            .into_iter()
-            .for_each(|wrong| fs::write(&path, wrong).expect("written"));
+        if let Some(wrong) = wrong {
+            fs::write(&path, wrong).expect("written");
+        }
         assert_eq!(store.outline(file).expect("computed"), outline);
         assert_eq!(fs::read(&path).expect("stored"), kept);
     }
+
     drop(store);
     fs::remove_file(path.with_extension("dat")).expect("found");
     let store = Store::open(dir.path(), NODE).expect("reopened");
@@ -239,6 +244,7 @@ fn a_missing_or_wrong_outline_is_computed_again() {
         store.outline(file),
         Err(StoreError::FileUnknown(_))
     ));
+
     let small = put(&store, b"abc").expect("stored").file;
     assert_eq!(
         store.outline(small).expect("found").root(),
@@ -303,26 +309,24 @@ fn forget_hash(path: &std::path::Path) {
 fn a_modified_file_is_unchecked_until_it_is_verified() {
     let (_dir, store) = a_store();
     let content = bytes(2 * MIB);
-    let (hash, file) = (
-        hash_bytes(&content),
-        put(&store, &content).expect("stored").file,
-    );
-    let (path, stat) = (
-        store.path(file).expect("found"),
-        Stat {
-            length: content.len() as u64,
-            hash,
-        },
-    );
+    let hash = hash_bytes(&content);
+    let file = put(&store, &content).expect("stored").file;
+    let path = store.path(file).expect("found");
+    let stat = Stat {
+        length: content.len() as u64,
+        hash,
+    };
     let is_unchecked = || {
         !store.looks_sealed(file)
             && matches!(store.sealed(file), Err(StoreError::Unchecked(unchecked)) if unchecked == file)
     };
     assert_eq!(store.sealed(file).expect("unmodified"), stat);
+
     flip(&path, 5);
     assert!(is_unchecked());
     let again = store.commit(99, Expected::Hash(hash), stat.length);
     assert!(matches!(again, Err(StoreError::Unchecked(_))), "{again:?}");
+
     flip(&path, 5);
     assert!(
         is_unchecked(),
@@ -334,6 +338,7 @@ fn a_modified_file_is_unchecked_until_it_is_verified() {
         fs::metadata(&path).expect("found").permissions().mode() & 0o777,
         0o444
     );
+
     flip(&path, 5);
     assert!(matches!(store.check(file), Err(StoreError::FileUnknown(_))));
     assert!(matches!(
@@ -341,6 +346,7 @@ fn a_modified_file_is_unchecked_until_it_is_verified() {
         Err(StoreError::FileUnknown(_))
     ));
     assert_eq!(store.damaged(file).expect("set aside").1, stat.length);
+
     // A shortened file must not be sent from a mapping: reading beyond its end would kill the process.
     put(&store, &content).expect("stored again");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("permitted");
@@ -385,6 +391,7 @@ fn without_user_attributes_a_file_is_read_at_most_once() {
     let file = put(&store, &content).expect("stored").file;
     let small = put(&store, b"abc").expect("stored").file;
     let path = store.path(file).expect("found");
+
     drop(store);
     forget_hash(&path);
     let store = Store::open(dir.path(), NODE).expect("reopened");
@@ -398,6 +405,7 @@ fn without_user_attributes_a_file_is_read_at_most_once() {
         hash: hash_bytes(&content),
     };
     assert_eq!(store.sealed(file).expect("known from the outline"), stat);
+
     drop(store);
     fs::remove_file(path.with_extension("out")).expect("found");
     let store = Store::open(dir.path(), NODE).expect("reopened");
@@ -409,6 +417,7 @@ fn without_user_attributes_a_file_is_read_at_most_once() {
     forget_hash(&path);
     fs::remove_file(path.with_extension("out")).expect("found");
     assert_eq!(store.sealed(file).expect("remembered"), stat);
+
     flip(&path, 5);
     assert!(
         matches!(store.sealed(file), Err(StoreError::Unchecked(_))),

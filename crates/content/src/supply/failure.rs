@@ -39,6 +39,7 @@ impl Supply {
         else {
             return;
         };
+
         let is_first = !entry.exclusions.has_wrong(holder, self.now);
         entry
             .exclusions
@@ -46,6 +47,7 @@ impl Supply {
         if !is_first {
             return;
         }
+
         self.actions
             .push(SupplyAction::Distrust { holder, file, what });
         let wrong_files = self
@@ -69,7 +71,9 @@ impl Supply {
     pub(super) fn why_unavailable(&self, file: FileId, part: Part) -> Option<FetchError> {
         let address = FileAddress { file, piece: None };
         let exclusions = &self.files.get(&file)?.exclusions;
-        let (mut what, mut holders) = (None, Vec::new());
+
+        let mut what = None;
+        let mut holders = Vec::new();
         let mut refusal: Option<&FetchError> = None;
         for holder in &self.holders.order {
             let mut is_excluded = false;
@@ -93,6 +97,7 @@ impl Supply {
                 return None;
             }
         }
+
         // A holder is listed twice if it is excluded for both the whole file and this block.
         holders.dedup();
         what.map(|what| FetchError::Wrong {
@@ -109,9 +114,9 @@ impl Supply {
         entry.set(block, BlockProgress::Absent);
         entry.how = Fetching::Lazily;
         let tickets = entry.tickets_for(block);
-        tickets
-            .into_iter()
-            .for_each(|ticket| self.fail(ticket, why.clone()));
+        for ticket in tickets {
+            self.fail(ticket, why.clone());
+        }
     }
 
     /// Fails all tickets, and makes further reads fail immediately for a while.

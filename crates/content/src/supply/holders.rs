@@ -65,9 +65,9 @@ impl HolderViews {
             .into_iter()
             .filter(|peer| !self.order.contains(peer))
             .collect();
-        removed
-            .iter()
-            .for_each(|peer| drop(self.by_peer.remove(peer)));
+        for peer in &removed {
+            self.by_peer.remove(peer);
+        }
         for (peer, name) in peers {
             self.by_peer.entry(*peer).or_default().name.clone_from(name);
         }

@@ -120,7 +120,8 @@ impl IncomingFile {
         self.stage = FileStage::Working;
         self.is_unsealable = false;
         self.blocks.clear();
-        (self.held, self.cursor) = (0, 0);
+        self.held = 0;
+        self.cursor = 0;
     }
 
     pub(super) fn on_opened(&mut self, blocks: &[BlockState]) {

@@ -10,6 +10,7 @@ impl Supply {
             self.files.len() <= self.settings.files_max,
             "too many files"
         );
+
         for (ticket, pending) in &self.tickets {
             assert_eq!(
                 self.files[&pending.file].tickets.get(ticket),
@@ -19,12 +20,14 @@ impl Supply {
         }
         let of_files: usize = self.files.values().map(|entry| entry.tickets.len()).sum();
         assert_eq!(of_files, self.tickets.len(), "a file has an unknown ticket");
+
         for request in self.requests.values() {
             let entry = &self.files[&request.file];
             match request.part {
                 Part::File => assert_eq!(entry.stage, FileStage::Length { is_requested: true }),
                 Part::Outline => {
-                    let (from, offset) = (Some(request.to), request.offset);
+                    let from = Some(request.to);
+                    let offset = request.offset;
                     assert_eq!(
                         entry.stage,
                         FileStage::Outline {
@@ -39,9 +42,11 @@ impl Supply {
                 }
             }
         }
+
         for (file, entry) in &self.files {
             self.check_file(*file, entry);
         }
+
         let in_flight_max = self.settings.blocks_in_flight_max + DEMAND_EXTRA;
         let is_metadata = |request: &&SentRequest| !matches!(request.part, Part::Block(_));
         let metadata = self.requests.values().filter(is_metadata).count();
@@ -53,6 +58,23 @@ impl Supply {
     }
 
     fn check_file(&self, file: FileId, entry: &IncomingFile) {
+        self.check_stage(file, entry);
+        for (block, progress) in (0..).zip(&entry.blocks) {
+            self.check_block(file, entry, block, progress);
+        }
+
+        let waits_for_whole = entry
+            .tickets
+            .values()
+            .any(|need| *need == NeededData::Whole);
+        assert!(
+            !waits_for_whole || entry.how == Fetching::Whole,
+            "{file} is needed whole and fetched lazily"
+        );
+    }
+
+    /// Checks that the requests and tasks of a file are those of its stage and its blocks.
+    fn check_stage(&self, file: FileId, entry: &IncomingFile) {
         let requests = self
             .requests
             .values()
@@ -71,6 +93,7 @@ impl Supply {
             count(|block| *block == BlockProgress::Held) as u64,
             "held blocks of {file}"
         );
+
         match entry.stage {
             FileStage::Length { is_requested } | FileStage::Outline { is_requested, .. } => {
                 assert_eq!(
@@ -114,48 +137,48 @@ impl Supply {
                 assert!(!is_any_met, "a ticket for {file} can be answered");
             }
         }
-        for (block, progress) in (0..).zip(&entry.blocks) {
-            let is_queued = |queue: &VecDeque<(FileId, u64)>| {
-                queue
-                    .iter()
-                    .filter(|queued| **queued == (file, block))
-                    .count()
-            };
-            match progress {
-                BlockProgress::Queued { priority, .. } => {
-                    let expected = if *priority == Priority::Demand {
-                        [1, 0]
-                    } else {
-                        [0, 1]
-                    };
-                    assert_eq!([0, 1].map(|at| is_queued(&self.block_queues[at])), expected);
-                }
-                BlockProgress::Absent | BlockProgress::Unverified
-                    if entry.stage != FileStage::Ready => {}
-                BlockProgress::Absent | BlockProgress::Unverified => {
-                    assert!(
-                        !entry.is_demanded(block),
-                        "block {block} of {file} is demanded and not queued"
-                    );
-                    let is_in_whole = entry
-                        .length()
-                        .is_some_and(|length| self.whole.contains(&(length, file)));
-                    let will_be_fetched = entry.cursor <= block && is_in_whole;
-                    assert!(
-                        entry.how == Fetching::Lazily || will_be_fetched,
-                        "block {block} of {file} is skipped"
-                    );
-                }
-                BlockProgress::Requested | BlockProgress::Verifying | BlockProgress::Held => {}
+    }
+
+    fn check_block(
+        &self,
+        file: FileId,
+        entry: &IncomingFile,
+        block: u64,
+        progress: &BlockProgress,
+    ) {
+        let is_queued = |queue: &VecDeque<(FileId, u64)>| {
+            queue
+                .iter()
+                .filter(|queued| **queued == (file, block))
+                .count()
+        };
+
+        match progress {
+            BlockProgress::Queued { priority, .. } => {
+                let expected = if *priority == Priority::Demand {
+                    [1, 0]
+                } else {
+                    [0, 1]
+                };
+                assert_eq!([0, 1].map(|at| is_queued(&self.block_queues[at])), expected);
             }
+            BlockProgress::Absent | BlockProgress::Unverified
+                if entry.stage != FileStage::Ready => {}
+            BlockProgress::Absent | BlockProgress::Unverified => {
+                assert!(
+                    !entry.is_demanded(block),
+                    "block {block} of {file} is demanded and not queued"
+                );
+                let is_in_whole = entry
+                    .length()
+                    .is_some_and(|length| self.whole.contains(&(length, file)));
+                let will_be_fetched = entry.cursor <= block && is_in_whole;
+                assert!(
+                    entry.how == Fetching::Lazily || will_be_fetched,
+                    "block {block} of {file} is skipped"
+                );
+            }
+            BlockProgress::Requested | BlockProgress::Verifying | BlockProgress::Held => {}
         }
-        let waits_for_whole = entry
-            .tickets
-            .values()
-            .any(|need| *need == NeededData::Whole);
-        assert!(
-            !waits_for_whole || entry.how == Fetching::Whole,
-            "{file} is needed whole and fetched lazily"
-        );
     }
 }

@@ -9,6 +9,7 @@ impl Supply {
         let Some(entry) = self.files.get_mut(&file) else {
             return;
         };
+
         match part {
             Part::File => {
                 entry.stage = FileStage::Length {
@@ -37,6 +38,7 @@ impl Supply {
                 }
             }
         }
+
         self.queue_metadata(file);
     }
 
@@ -161,6 +163,7 @@ impl Supply {
             | FileStage::Ready
             | FileStage::Sealing => return true,
         };
+
         let in_turn = || {
             self.holders
                 .in_turn(file.0[0].into(), &entry.exclusions, |_| 0, self.now)
@@ -178,7 +181,9 @@ impl Supply {
             self.fail_all(file, &why);
             return true;
         };
-        let (mut offset, mut length) = (0, 0);
+
+        let mut offset = 0;
+        let mut length = 0;
         if let FileStage::Outline {
             from,
             offset: received,
@@ -218,6 +223,7 @@ impl Supply {
             self.start_task(file, SupplyTask::Check { block });
             return true;
         }
+
         let part = Part::Block(block);
         let open_requests = |peer| {
             self.requests
@@ -227,12 +233,12 @@ impl Supply {
         };
         // Files of one block take turns too.
         let turn = usize::from(file.0[0]) + block as usize;
-        let preferred = match self.settings.spreads {
-            true => self
-                .holders
+        let preferred = if self.settings.spreads {
+            self.holders
                 .in_turn(turn, &entry.exclusions, open_requests, self.now)
-                .or(entry.preferred),
-            false => entry.preferred,
+                .or(entry.preferred)
+        } else {
+            entry.preferred
         };
         let Some(to) = self
             .holders
@@ -244,6 +250,7 @@ impl Supply {
             self.fail_block(file, block, &why);
             return true;
         };
+
         entry.set(block, BlockProgress::Requested);
         let length = entry.size_of(block);
         self.send_request(file, part, block * BLOCK, length, to);

@@ -20,14 +20,23 @@ impl Supply {
             let code = u16::try_from(response.status).unwrap_or(u16::MAX);
             return self.on_refused(from, response.request, code, b"");
         }
+
         let file = response.file_uuid;
         let sent = self.requests.get(&response.request).copied();
         let Some(request) = sent.filter(|request| request.file == file && request.to == from)
         else {
             return self.on_late_response(from, response, payload_length);
         };
+
         self.requests.remove(&response.request);
         self.on_answer(response.request, &request);
+        self.on_response(&request, response, payload_length);
+    }
+
+    /// Checks a response against its request, and uses the length, block or part of the outline in it.
+    fn on_response(&mut self, request: &SentRequest, response: &FileResponse, payload_length: u64) {
+        let file = request.file;
+        let from = request.to;
         let entry = self
             .files
             .get_mut(&file)
@@ -36,28 +45,30 @@ impl Supply {
             entry.reported = Some((response.file_length, from));
             return self.open(file);
         }
+
         if entry.length() != Some(response.file_length) {
             // One of two holders reported a wrong length. Suspect the first: its report was never confirmed.
             let suspect = entry.reported.map_or(from, |(_, reporter)| reporter);
             self.requeue(file, request.part);
             return self.on_wrong_data(file, suspect, Part::File, "the file length differs");
         }
-        let is_outline = response.is_outline;
-        let received = (is_outline, response.offset, payload_length);
-        if received
-            != (
-                request.part == Part::Outline,
-                request.offset,
-                request.length,
-            )
-        {
+
+        let received = (response.is_outline, response.offset, payload_length);
+        let expected = (
+            request.part == Part::Outline,
+            request.offset,
+            request.length,
+        );
+        if received != expected {
             self.requeue(file, request.part);
             return self.on_wrong_data(file, from, request.part, "wrong size");
         }
+
         if let Part::Block(block) = request.part {
             entry.preferred = Some(from);
             return self.fill(file, block, from);
         }
+
         self.actions.push(SupplyAction::Append {
             file,
             offset: request.offset,
@@ -86,11 +97,13 @@ impl Supply {
 
     /// Uses a block that arrives after its request timed out, if it is still needed: files never change.
     fn on_late_response(&mut self, from: PeerId, response: &FileResponse, payload_length: u64) {
-        let (file, offset) = (response.file_uuid, response.offset);
+        let file = response.file_uuid;
+        let offset = response.offset;
         let is_usable = self.holders.is_known(from) && !response.is_outline;
         let Some(entry) = self.files.get_mut(&file).filter(|_| is_usable) else {
             return;
         };
+
         let block = offset / BLOCK;
         let is_needed = entry.stage == FileStage::Ready
             && !entry
@@ -112,12 +125,14 @@ impl Supply {
         if !is_needed || !offset.is_multiple_of(BLOCK) || payload_length != entry.size_of(block) {
             return;
         }
+
         self.requests
             .retain(|_, request| (request.file, request.part) != (file, Part::Block(block)));
         // If the block is wrong it is queued again, and must not be queued twice.
-        self.block_queues
-            .iter_mut()
-            .for_each(|queue| queue.retain(|queued| *queued != (file, block)));
+        for queue in &mut self.block_queues {
+            queue.retain(|queued| *queued != (file, block));
+        }
+
         if self.in_flight() < self.settings.blocks_in_flight_max + DEMAND_EXTRA {
             self.fill(file, block, from);
         } else {
@@ -183,6 +198,7 @@ impl Supply {
         self.requests.remove(&number);
         let file = request.file;
         self.requeue(file, request.part);
+
         let holder = self.holders.get_mut(from);
         holder.on_answer(self.now);
         let soon = self.now + BUSY_PAUSE;
@@ -190,6 +206,7 @@ impl Supply {
             holder.pauses_until = Some(soon);
             return;
         }
+
         let (reason, until) =
             match FetchError::of_refusal(FileAddress { file, piece: None }, code, detail) {
                 Some(error) => (Reason::Refused(error), self.now + EXCLUSION_TIME),

@@ -20,6 +20,7 @@ impl Supply {
         if let Err(why) = added {
             return self.actions.push(SupplyAction::Fail { ticket, why });
         }
+
         self.tickets.insert(
             ticket,
             PendingTicket {
@@ -36,6 +37,7 @@ impl Supply {
         if !matches!(need, NeededData::Range { .. }) {
             entry.exclusions = Exclusions::default();
         }
+
         match need {
             NeededData::Range { offset, length } => self.read_ahead(file, offset, length),
             NeededData::Whole => self.raise_fetching(file, Fetching::Whole),
@@ -43,6 +45,7 @@ impl Supply {
         }
         self.queue_metadata(file);
         self.answer_or_queue(file, ticket);
+
         // After a recent failure, fail the ticket at once, except for `NeededData::Whole`: its timeout is long enough
         // to wait for a storage node that is restarting.
         let entry = self.files.get(&file);
@@ -67,6 +70,7 @@ impl Supply {
         if wanted.hash.is_some_and(|hash| !file.names(hash)) {
             return Err(mismatch);
         }
+
         let Some(entry) = self.files.get_mut(&file) else {
             if self.files.len() >= self.settings.files_max && !self.make_room(has_ticket) {
                 return Err(local_error(file, "too many files are being fetched"));
@@ -75,6 +79,7 @@ impl Supply {
             self.open(file);
             return Ok(());
         };
+
         let before = entry.wanted;
         let known = Wanted {
             file,
@@ -86,6 +91,7 @@ impl Supply {
         {
             return Err(mismatch);
         }
+
         if known != before {
             // The file was opened without this hash or length, so restart it. Dequeue it first, because it is queued
             // under its old length.
@@ -154,9 +160,9 @@ impl Supply {
 
     fn remove_from_queues(&mut self, file: FileId) {
         self.metadata_queue.retain(|queued| *queued != file);
-        self.block_queues
-            .iter_mut()
-            .for_each(|queue| queue.retain(|(queued, _)| *queued != file));
+        for queue in &mut self.block_queues {
+            queue.retain(|(queued, _)| *queued != file);
+        }
         if let Some(length) = self.files.get(&file).and_then(IncomingFile::length) {
             self.whole.remove(&(length, file));
         }
@@ -177,7 +183,9 @@ impl Supply {
                 .filter(|(_, entry)| is_idle(entry) && is_muted(entry) == with_muted);
             let idle: Vec<FileId> = found.map(|(file, _)| *file).collect();
             if !idle.is_empty() {
-                idle.iter().for_each(|file| self.close(*file));
+                for file in &idle {
+                    self.close(*file);
+                }
                 return true;
             }
         }
@@ -218,9 +226,9 @@ impl Supply {
             return;
         };
         let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
-        tickets
-            .into_iter()
-            .for_each(|ticket| self.answer_or_queue(file, ticket));
+        for ticket in tickets {
+            self.answer_or_queue(file, ticket);
+        }
     }
 
     /// Returns false if the ticket was answered or failed before.
@@ -249,9 +257,9 @@ impl Supply {
         entry.how = Fetching::Lazily;
         let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
         self.remove_from_queues(file);
-        tickets
-            .into_iter()
-            .for_each(|ticket| self.fail(ticket, why.clone()));
+        for ticket in tickets {
+            self.fail(ticket, why.clone());
+        }
     }
 
     /// Queues the blocks that a sequential reader will need next.

@@ -1,6 +1,7 @@
 //! Tasks of the driver and their outcomes.
 
 use super::*;
+use crate::BlockState;
 
 impl Supply {
     pub(super) fn start_task(&mut self, file: FileId, task: SupplyTask) {
@@ -26,6 +27,7 @@ impl Supply {
             .files
             .get_mut(&file)
             .expect("closing a file clears the file of its tasks");
+
         match (pending.task, outcome) {
             (
                 SupplyTask::Open(_),
@@ -33,37 +35,15 @@ impl Supply {
                     blocks,
                     has_outline,
                 },
-            ) => {
-                let length = entry.length().expect("files are opened with a length");
-                assert_eq!(
-                    blocks.len() as u64,
-                    crate::blocks(length),
-                    "blocks of {file}"
-                );
-                entry.on_opened(&blocks);
-                if has_outline || outline_size(length) == 0 {
-                    self.on_ready(file);
-                } else {
-                    self.requeue(file, Part::Outline);
-                }
-            }
+            ) => self.on_opened(file, &blocks, has_outline),
             (SupplyTask::Open(_), Outcome::Sealed) | (SupplyTask::Seal, Outcome::Right) => {
-                let length = entry.length().expect("files are opened with a length");
-                for ticket in std::mem::take(&mut entry.tickets).into_keys() {
-                    self.tickets.remove(&ticket);
-                    self.actions.push(SupplyAction::Answer { ticket, length });
-                }
-                self.close(file);
+                self.on_sealed(file)
             }
             (SupplyTask::Outline { .. }, Outcome::Right) => self.on_ready(file),
             (SupplyTask::Outline { from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Outline);
-                self.on_wrong_data(
-                    file,
-                    from,
-                    Part::Outline,
-                    "the outline does not match the file",
-                );
+                let what = "the outline does not match the file";
+                self.on_wrong_data(file, from, Part::Outline, what);
             }
             (SupplyTask::Fill { block, .. } | SupplyTask::Check { block }, Outcome::Right) => {
                 entry.set(block, BlockProgress::Held);
@@ -73,12 +53,8 @@ impl Supply {
             }
             (SupplyTask::Fill { block, from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Block(block));
-                self.on_wrong_data(
-                    file,
-                    from,
-                    Part::Block(block),
-                    "a block does not match the file",
-                );
+                let what = "a block does not match the file";
+                self.on_wrong_data(file, from, Part::Block(block), what);
             }
             (SupplyTask::Check { block }, Outcome::Wrong) => self.requeue(file, Part::Block(block)),
             (SupplyTask::Seal, Outcome::Wrong) => self.restart(file),
@@ -108,6 +84,34 @@ impl Supply {
                 unreachable!("{task:?} ended with {outcome:?}")
             }
         }
+    }
+
+    fn on_opened(&mut self, file: FileId, blocks: &[BlockState], has_outline: bool) {
+        let entry = self.files.get_mut(&file).expect("the file has a task");
+        let length = entry.length().expect("files are opened with a length");
+        assert_eq!(
+            blocks.len() as u64,
+            crate::blocks(length),
+            "blocks of {file}"
+        );
+
+        entry.on_opened(blocks);
+        if has_outline || outline_size(length) == 0 {
+            self.on_ready(file);
+        } else {
+            self.requeue(file, Part::Outline);
+        }
+    }
+
+    /// Answers all tickets of a file that is complete, and closes it.
+    fn on_sealed(&mut self, file: FileId) {
+        let entry = self.files.get_mut(&file).expect("the file has a task");
+        let length = entry.length().expect("files are opened with a length");
+        for ticket in std::mem::take(&mut entry.tickets).into_keys() {
+            self.tickets.remove(&ticket);
+            self.actions.push(SupplyAction::Answer { ticket, length });
+        }
+        self.close(file);
     }
 
     pub(super) fn on_dropped(&mut self, file: FileId, block: u64) {

@@ -186,6 +186,7 @@ impl SupplyTest {
                 return "close".to_owned();
             }
         };
+
         self.works.insert(text.clone(), work);
         text
     }
@@ -381,9 +382,9 @@ impl SupplyTest {
     pub fn deliver_all(&mut self, from: PeerId) {
         loop {
             let asked: Vec<String> = self.requests.keys().map(|(_, what)| what.clone()).collect();
-            self.requests
-                .iter()
-                .for_each(|(key, _)| assert_eq!(key.0, from));
+            for key in self.requests.keys() {
+                assert_eq!(key.0, from);
+            }
             let mut is_any_new = false;
             for what in asked {
                 let block = what
@@ -434,7 +435,8 @@ impl SupplyTest {
 
     /// Fetches another file quickly, so that the window reaches its maximum.
     fn warm_up(&mut self, blocks: u64) {
-        let (wanted, length) = (self.wanted, self.length);
+        let wanted = self.wanted;
+        let length = self.length;
         self.switch_file(u64::MAX, (blocks + 1) * BLOCK);
         let absent = vec![BlockState::Absent; blocks as usize + 1];
         self.wants(Fetching::Lazily);
@@ -444,7 +446,8 @@ impl SupplyTest {
             self.reads_through(10_000 + block, blocks - block);
         }
         self.forgets();
-        (self.wanted, self.length) = (wanted, length);
+        self.wanted = wanted;
+        self.length = length;
         self.works.clear();
         self.requests.clear();
     }

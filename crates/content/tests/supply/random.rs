@@ -126,6 +126,7 @@ impl World {
             .enumerate()
             .map(file)
             .collect();
+
         let settings = SupplySettings {
             files_max,
             ..SupplySettings::default()
@@ -203,6 +204,7 @@ impl World {
                     .remove(&ticket)
                     .expect("only pending tickets are answered");
                 self.results.insert(ticket, true);
+
                 let file = &self.files[file];
                 let range = match need {
                     NeededData::Range { offset, length } => {
@@ -218,6 +220,7 @@ impl World {
                         "block {block} was not verified"
                     );
                 }
+
                 // A wrong length within the last block is only detected when that block arrives.
                 assert_eq!(blocks(length), blocks(file.length));
                 assert!(
@@ -320,13 +323,16 @@ impl World {
             return;
         };
         let file = self.index(asked.file_uuid);
-        let (length, offset, request) = (self.files[file].length, asked.offset, asked.request);
+        let length = self.files[file].length;
+        let offset = asked.offset;
+        let request = asked.request;
         let is_outline = asked.part == FilePart::Outline as u32;
         let size = if is_outline {
             outline_size(length)
         } else {
             length
         };
+
         let refusal = match behavior {
             Behavior::Silent => return,
             Behavior::Busy => Some(ErrorCode::Busy),
@@ -360,6 +366,7 @@ impl World {
                 fixed.frame(NodeId([9; 16]), &[])
             }
         };
+
         let there = size.saturating_sub(offset).min(asked.length);
         let payload_length = if matches!(behavior, Behavior::Short) {
             there / 2
@@ -391,6 +398,7 @@ impl World {
                 outcome: Outcome::Failed("no room on the disk".into()),
             });
         }
+
         let right = |is_right| {
             if is_right {
                 Outcome::Right
@@ -429,6 +437,7 @@ impl World {
             }
             SupplyTask::Seal => right(file.blocks.iter().all(|block| *block == BlockState::Held)),
         };
+
         self.step(SupplyEvent::Done { work, outcome });
     }
 
@@ -442,6 +451,7 @@ impl World {
         self.pass(Duration::from_secs(70));
         assert!(self.pending.is_empty());
         self.requests.clear();
+
         for file in 0..FILES {
             if files_max < FILES {
                 // The supply cannot hold all files at once, so forget the others first.
@@ -456,6 +466,7 @@ impl World {
                 }
                 self.pass(Duration::from_millis(20));
             }
+
             assert!(
                 self.pending.is_empty(),
                 "file {file} is not complete although nothing fails"
@@ -538,10 +549,8 @@ fn all_at_once(
         world.ask(*file, *need, Duration::from_secs(60));
         while !world.requests.is_empty() || !world.tasks.is_empty() {
             if let Some((from, asked)) = world.requests.front() {
-                let (copy, block) = (
-                    &files[world.index(asked.file_uuid)][from.0 as usize],
-                    asked.offset / BLOCK,
-                );
+                let copy = &files[world.index(asked.file_uuid)][from.0 as usize];
+                let block = asked.offset / BLOCK;
                 let behavior = match copy {
                     HolderCopy::Unknown => Behavior::Unknown,
                     HolderCopy::Away => Behavior::Silent,
@@ -562,6 +571,7 @@ fn all_at_once(
             world.work(false);
         }
     }
+
     let fared =
         (0..asks.len() as u64).map(|ticket| world.results.get(&SupplyTicket(ticket)).copied());
     fared.zip(expected).collect()

@@ -211,11 +211,13 @@ fn a_holder_with_several_wrong_files_is_only_asked_if_there_is_no_other() {
         let done = supply.done("fill 0", Outcome::Wrong);
         assert_eq!(done, [&["distrust A"], rests, &["B: block 0"]].concat());
     }
+
     supply.switch_file(5, 5);
     supply.reads(5, 0, 1);
     assert_eq!(supply.opened(&[BlockState::Absent], false), ["B: block 0"]);
     supply.sends(B, 0);
     supply.done("fill 0", Outcome::Right);
+
     supply.holders(&[A]);
     supply.switch_file(6, 5);
     supply.reads(6, 0, 1);
@@ -226,6 +228,7 @@ fn a_holder_with_several_wrong_files_is_only_asked_if_there_is_no_other() {
     );
     supply.sends(A, 0);
     supply.done("fill 0", Outcome::Right);
+
     supply.holders(&[A, B]);
     supply.advance(S(15));
     supply.switch_file(7, 5);
