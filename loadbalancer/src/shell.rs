@@ -24,6 +24,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     if config.masters.is_empty() {
         return Err("no masters: add [[masters]] to the settings or set ZG_MASTERS".into());
     }
+
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let certificate = Certificate::load(&config.certificate)?;
     let public_key = certificate.public;
@@ -37,12 +38,14 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     })?;
     let stop = signal::Stop::install(&endpoint.bell());
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
+
     let about = About {
         role: Role::LoadBalancer,
         name: config.name.clone(),
         dir: config.dir.clone(),
     };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
+
     let announcer = Announcer::new(
         config.address.as_deref(),
         config.masters.iter().map(|master| &*master.endpoint),
@@ -62,12 +65,30 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         generation: endpoint.generation(),
         timings: config.timings,
     };
+    serve(core_config, &mut endpoint, &exporter, &stop)?;
+
+    tracing::info!("load balancer stopped");
+    endpoint.close(LINGER);
+    Ok(())
+}
+
+/// Runs the core until a stop is requested, or until this node must leave the cluster or start afresh.
+fn serve(
+    core_config: core::CoreConfig,
+    endpoint: &mut Endpoint,
+    exporter: &Exporter,
+    stop: &signal::Stop,
+) -> Result<(), Box<dyn Error>> {
     let clock = Clock::new();
     let mut load_balancer = LoadBalancer::new(core_config, clock.now());
-    let (mut messages, mut actions, mut due) = (Vec::new(), Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut actions = Vec::new();
+    let mut due = Vec::new();
+
     while !stop.requested() {
         endpoint.wait(load_balancer.next_deadline());
         let now = clock.now();
+
         endpoint.drain(EVENTS_PER_TURN_MAX, &mut |from, _, frames| {
             messages.extend(frames.into_iter().next().map(|frame| (from, frame)))
         });
@@ -82,20 +103,20 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             );
         }
         load_balancer.step(Event::Tick, now, &mut actions);
+
         while !actions.is_empty() {
             std::mem::swap(&mut actions, &mut due);
             for action in due.drain(..) {
-                perform(&mut endpoint, action, &mut load_balancer, now, &mut actions);
+                perform(endpoint, action, &mut load_balancer, now, &mut actions);
             }
         }
+
         endpoint.check_membership(load_balancer.master_link())?;
         exporter.publish(|to| {
             metrics::report(&load_balancer, to);
             endpoint.traffic().write_metrics(to);
         });
     }
-    tracing::info!("load balancer stopped");
-    endpoint.close(LINGER);
     Ok(())
 }
 

@@ -43,7 +43,8 @@ fn assignments_never_exceed_the_credit() {
 #[test]
 fn the_worker_with_the_least_room_that_fits_goes_first() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     two.credit = 2;
     balancer.join(&mut one);
     balancer.join(&mut two);
@@ -112,6 +113,7 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
     let mut one = Worker::number(1);
     one.credit = 0;
     balancer.join(&mut one);
+
     assert_eq!(balancer.submit(j(1), 100), [""; 0]);
     assert_eq!(balancer.submit(j(2), 100), [""; 0]);
     assert_eq!(
@@ -128,6 +130,7 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
         ),
         [""; 0]
     );
+
     one.credit = 2;
     assert_eq!(
         balancer.heartbeat(&one),
@@ -136,12 +139,14 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
             "w1: assign #2 j1 0+1 attempt 1 with body"
         ]
     );
+
     one.jobs = vec![JobCredit {
         job: j(1),
         holding: 1,
         ..JobCredit::default()
     }];
-    (one.seen, one.credit) = (2, 1);
+    one.seen = 2;
+    one.credit = 1;
     assert_eq!(
         balancer.heartbeat(&one),
         ["w1: assign #3 j2 0+1 attempt 1 with body"]
@@ -151,9 +156,12 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
 #[test]
 fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
     let mut balancer = a_load_balancer();
-    let (mut small, mut large) = (Worker::number(1), Worker::number(2));
-    (small.cpus_milli, small.credit) = (2_000, 2);
+    let mut small = Worker::number(1);
+    let mut large = Worker::number(2);
+    small.cpus_milli = 2_000;
+    small.credit = 2;
     balancer.join(&mut small);
+
     assert_eq!(
         balancer.submit_with(
             j(1),
@@ -182,6 +190,7 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
         ),
         [""; 0]
     );
+
     assert_eq!(
         balancer.join(&mut large),
         [
@@ -198,7 +207,8 @@ fn a_job_in_an_image_waits_for_a_worker_that_runs_containers() {
         files: vec![Input::default()],
         ..JobInputs::default()
     };
-    let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
+    let mut plain = Worker::number(1);
+    let mut able = Worker::number(2);
     plain.lacks_containers = true;
     let mut balancer = a_load_balancer();
     balancer.join(&mut plain);
@@ -225,7 +235,8 @@ fn a_job_in_an_image_waits_for_a_worker_that_runs_containers() {
 #[test]
 fn the_limit_of_running_chunks_applies_to_all_workers_together() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     one.credit = 2;
     balancer.join(&mut one);
     balancer.join(&mut two);
@@ -244,7 +255,8 @@ fn the_limit_of_running_chunks_applies_to_all_workers_together() {
             "w2: assign #1 j1 2+1 attempt 1 with body"
         ]
     );
-    (one.seen, two.seen) = (1, 1);
+    one.seen = 1;
+    two.seen = 1;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
     assert_eq!(balancer.heartbeat(&two), [""; 0]);
     assert_eq!(
@@ -277,14 +289,16 @@ fn silent_disconnected_and_draining_workers_get_no_new_chunks() {
 #[test]
 fn chunks_that_a_draining_worker_has_not_started_go_to_others() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     one.credit = 10;
     balancer.join(&mut one);
     balancer.submit(j(1), 3);
     balancer.accept(&mut one, 1, 7, j(1), r(0, 3));
     assert_eq!(balancer.log(&[one.draining()]), ["w1: retract #2 j1 0+3"]);
     // Chunk 0 has started and stays.
-    (one.seen, one.credit) = (2, 9);
+    one.seen = 2;
+    one.credit = 9;
     let answer = one.retract_answer(2, j(1), r(0, 3), &[running(j(1), r(0, 1), 1)]);
     assert_eq!(balancer.receives(one.peer, &answer), [""; 0]);
     assert_eq!(
@@ -310,7 +324,8 @@ fn chunks_that_wait_on_a_worker_with_a_full_disk_go_to_others() {
 #[test]
 fn a_changed_time_limit_reaches_the_workers_that_hold_chunks() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     balancer.join(&mut one);
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 2, j(1), r(0, 2));
@@ -335,7 +350,8 @@ fn a_changed_time_limit_reaches_the_workers_that_hold_chunks() {
 #[test]
 fn chunks_that_hold_resources_are_not_retracted() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     balancer.join(&mut one);
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 2, j(1), r(0, 2));
@@ -348,6 +364,7 @@ fn a_job_with_dependencies_starts_only_released_chunks() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.join(&mut one);
+
     let after = vec![Dependency::on(DependencyKind::Each, j(9))];
     assert_eq!(
         balancer.submit_with(
@@ -363,6 +380,7 @@ fn a_job_with_dependencies_starts_only_released_chunks() {
         ),
         [""; 0]
     );
+
     let released = LogEvent::ChunksReleased {
         job: j(1),
         ranges: vec![r(2, 1), r(7, 1)],
@@ -387,6 +405,7 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
         one.peer,
         &one.heartbeat_running(&[running(j(1), r(0, 2), 1)]),
     );
+
     let change = |control| LogEvent::JobChanged { job: j(1), control };
     let held = change(JobControl {
         is_held: true,
@@ -396,6 +415,7 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     assert_eq!(balancer.wait_with(ms(101), &[&one]), [""; 0]);
     one.credit = 9;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
+
     let postponed = change(JobControl {
         begin_at: Some(WallTime(5)),
         ..JobControl::default()
@@ -405,6 +425,7 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
         [""; 0],
         "its begin time has not come yet"
     );
+
     assert_eq!(
         balancer.log(&[change(JobControl::default())]),
         ["w1: assign #3 j1 4+6 attempt 1"]
@@ -463,16 +484,20 @@ fn a_chunk_retried_by_another_primary_is_assigned_with_the_latest_attempt() {
 #[test]
 fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
-    (one.credit, two.credit) = (0, 0);
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
+    one.credit = 0;
+    two.credit = 0;
     balancer.join(&mut one);
     balancer.join(&mut two);
+
     let mut own = two.record();
     own.account = "ann".parse().ok();
     assert_eq!(
         balancer.log(&[LogEvent::NodeRegistered { node: own }]),
         [""; 0]
     );
+
     assert_eq!(balancer.submit(j(1), 4), [""; 0]);
     assert_eq!(
         balancer.log(&[LogEvent::JobPlaced {
@@ -484,7 +509,9 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
         [""; 0]
     );
     assert_eq!(balancer.submit(j(2), 4), [""; 0]);
-    (one.credit, two.credit) = (8, 8);
+
+    one.credit = 8;
+    two.credit = 8;
     assert_eq!(
         balancer.heartbeat(&one),
         [
@@ -509,6 +536,7 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     );
     balancer.accept(&mut one, 1, 4, j(1), r(0, 4));
     assert_eq!(balancer.submit(j(2), 1), [""; 0]);
+
     // The other job's unstarted chunks are retracted.
     let placed = || LogEvent::JobPlaced {
         job: j(2),
@@ -517,11 +545,10 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
         admitted: Vec::new(),
     };
     assert_eq!(balancer.log(&[placed()]), ["w1: retract #3 j1 0+8"]);
+
     // A newly started load balancer gets the exclusive placement from a snapshot.
-    let (first, second) = (
-        submit(j(1), 8, &JobSpec::default()),
-        submit(j(2), 1, &JobSpec::default()),
-    );
+    let first = submit(j(1), 8, &JobSpec::default());
+    let second = submit(j(2), 1, &JobSpec::default());
     let mut balancer = a_load_balancer();
     balancer.join(&mut one);
     let snapshot = [
@@ -538,6 +565,7 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     assert_eq!(balancer.accept(&mut one, 2, 4, j(2), r(0, 1)), [""; 0]);
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
+
     assert_eq!(balancer.end(j(2), r(0, 1), ChunkState::Finished), [""; 0]);
     let ended = LogEvent::JobEnded {
         job: j(2),
@@ -555,7 +583,9 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
 fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
-    (one.cpus_milli, one.credit) = (2_000, 2);
+    one.cpus_milli = 2_000;
+    one.credit = 2;
+
     let service = Service {
         reservation: 1,
         workload: 1,
@@ -578,6 +608,7 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
         is_exclusive: false,
         admitted: Vec::new(),
     }]);
+
     balancer.submit_with(
         j(2),
         1,
@@ -600,6 +631,7 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
             ..JobSpec::default()
         },
     );
+
     balancer.log(&[LogEvent::ChunksWaiting {
         job: j(1),
         attempt: 2,
@@ -615,6 +647,7 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
             "w1: assign #1 j3 0+1 attempt 1 with body"
         ]
     );
+
     let mut lines = balancer.wait_with(ms(1_100), &[&one]);
     lines.retain(|line| !line.contains("#1"));
     assert_eq!(lines, ["w1: assign #2 j1 0+1 attempt 2 with body"]);

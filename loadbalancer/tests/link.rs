@@ -55,6 +55,7 @@ fn the_watch_and_hello_go_to_a_new_leader_at_once_and_heartbeats_to_all_masters(
         peer: NEW_MASTER,
         address: &address_of(NEW_MASTER),
     });
+
     balancer.shows_routine = true;
     let leads = LeaderHeartbeat {
         term: 2,
@@ -67,6 +68,7 @@ fn the_watch_and_hello_go_to_a_new_leader_at_once_and_heartbeats_to_all_masters(
         ["master: watch after 0 fresh", "master: hello l1 boot 7"]
     );
     assert_eq!(balancer.receives(MASTER, &leads), [""; 0]);
+
     let heartbeat = |to| format!("{to}: heartbeat epoch 0 index 0 workers 0");
     assert_eq!(
         balancer.wait(ms(201)),

@@ -127,7 +127,8 @@ impl Cluster {
     }
 
     fn submit(&mut self, job: JobId, JobBuilder { spec, files }: JobBuilder) -> Vec<String> {
-        let (chunk_count, num_input_files) = (spec.array.count() as u32, files.len() as u64);
+        let chunk_count = spec.array.count() as u32;
+        let num_input_files = files.len() as u64;
         let fixed = SubmitJob {
             job_uuid: job,
             chunk_count,
@@ -135,7 +136,8 @@ impl Cluster {
             ..SubmitJob::DEFAULT
         };
         let frame = fixed.frame(US, &JobBody::encode(b"", &files, &spec)).into();
-        let (number, owner) = (self.balancer.index(), JobOwner::default());
+        let number = self.balancer.index();
+        let owner = JobOwner::default();
         self.log(LogEvent::JobAccepted {
             number,
             submitted_at: WallTime(0),
@@ -419,6 +421,7 @@ fn the_cost_of_a_range_does_not_grow_with_the_array() {
         assert_eq!(cluster.free(&vec![3; count]).len(), count);
         (cluster.balancer.core.steps() - before) / count as u64
     };
-    let (short, long) = (steps_per_chunk(600), steps_per_chunk(1_800));
+    let short = steps_per_chunk(600);
+    let long = steps_per_chunk(1_800);
     assert!(long <= short + short / 10, "{short} and {long} steps");
 }

@@ -12,8 +12,10 @@ use wire::*;
 /// heartbeat.
 fn two_workers(credit: u32) -> (Scenario, Worker, Worker) {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
-    (one.credit, two.credit) = (credit, 0);
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
+    one.credit = credit;
+    two.credit = 0;
     balancer.join(&mut one);
     balancer.join(&mut two);
     two.credit = credit;
@@ -25,7 +27,8 @@ fn a_processed_assignment_that_an_inventory_does_not_list_is_given_to_another_wo
     let (mut balancer, mut one, two) = two_workers(4);
     balancer.submit(j(1), 2);
     assert_eq!(balancer.heartbeat(&two), [""; 0]);
-    (one.seen, one.credit) = (1, 0);
+    one.seen = 1;
+    one.credit = 0;
     assert_eq!(
         balancer.inventory(&one, &[queued(j(1), r(0, 1), 1)]),
         ["w2: assign #1 j1 1+1 attempt 1 with body"]
@@ -123,7 +126,8 @@ fn a_clean_restart_of_a_worker_is_not_reported_as_a_crash() {
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 2));
     // The inventory of the restarted process overtakes the final inventory of the stopped one.
-    (one.boot, one.seen) = (BootNonce(2), 0);
+    one.boot = BootNonce(2);
+    one.seen = 0;
     balancer.inventory(&one, &[]);
     let stopped = Inventory {
         boot: BootNonce(1),
@@ -142,9 +146,11 @@ fn a_worker_gets_and_holds_only_chunks_of_accounts_that_it_serves() {
     let mut balancer = a_load_balancer();
     balancer.submit(j(1), 2);
     // One worker has not registered, and the other serves another account.
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
     two.account = "ann".parse().ok();
-    (one.epoch, one.credit) = (balancer.epoch, 2);
+    one.epoch = balancer.epoch;
+    one.credit = 2;
     two.credit = 2;
     assert_eq!(
         balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]),
@@ -174,18 +180,22 @@ fn a_missing_inventory_is_requested_once_per_second() {
 #[test]
 fn a_silent_worker_keeps_the_chunks_that_it_reported_in_an_earlier_epoch() {
     let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
-    (one.credit, two.credit) = (0, 0);
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
+    one.credit = 0;
+    two.credit = 0;
     balancer.join(&mut one);
     balancer.join(&mut two);
     balancer.submit(j(1), 3);
     // Another primary assigns chunks, and the workers report them to us too.
     balancer.grant_other(2);
-    (one.epoch, two.epoch) = (2, 2);
+    one.epoch = 2;
+    two.epoch = 2;
     balancer.receives(one.peer, &one.accepted(j(1), r(0, 1), 1));
     balancer.receives(two.peer, &two.accepted(j(1), r(1, 1), 1));
     balancer.grant(3);
-    (one.epoch, one.credit) = (3, 5);
+    one.epoch = 3;
+    one.credit = 5;
     assert_eq!(
         balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]),
         [""; 0]
@@ -225,7 +235,8 @@ fn a_partly_ended_assignment_is_resent_empty_and_an_inventory_is_requested() {
 fn during_the_grace_period_a_silent_worker_blocks_old_jobs_but_not_new_ones() {
     let mut balancer = a_fresh_load_balancer();
     let frame = submit(j(1), 2, &JobSpec::default());
-    let (mut one, two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let two = Worker::number(2);
     assert_eq!(
         balancer.snapshot(&[job_snapshot(&frame), one.registered(), two.registered()]),
         [""; 0]
@@ -257,7 +268,8 @@ fn a_worker_that_registers_in_our_epoch_blocks_no_job() {
     let frame = submit(j(1), 1, &JobSpec::default());
     balancer.snapshot(&[job_snapshot(&frame)]);
     balancer.grant(1);
-    let (mut one, two) = (Worker::number(1), Worker::number(2));
+    let mut one = Worker::number(1);
+    let two = Worker::number(2);
     balancer.register(&mut one);
     balancer.log(&[two.registered()]);
     one.epoch = 1;
@@ -271,7 +283,9 @@ fn a_worker_that_registers_in_our_epoch_blocks_no_job() {
 fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_view() {
     let mut balancer = a_fresh_load_balancer();
     let frame = submit(j(1), 2, &JobSpec::default());
-    let (mut one, mut two, three) = (Worker::number(1), Worker::number(2), Worker::number(3));
+    let mut one = Worker::number(1);
+    let mut two = Worker::number(2);
+    let three = Worker::number(3);
     assert_eq!(
         balancer.snapshot(&[one.registered(), two.registered(), job_snapshot(&frame)]),
         [""; 0]
@@ -279,6 +293,7 @@ fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_
     assert_eq!(balancer.grant(1), [""; 0]);
     one.epoch = 1;
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
+
     let grant = LogEvent::EpochGranted {
         load_balancer: US,
         boot: OUR_BOOT,
@@ -296,6 +311,7 @@ fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_
         ["w1: request inventory epoch 1"]
     );
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
+
     // Worker 2 may hold chunks from an earlier epoch.
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
     // Worker 3 is silent too, but it registered too late to hold such chunks.
@@ -315,6 +331,7 @@ fn canceled_chunks_are_killed_until_the_worker_confirms_it() {
         ["w1: assign #2 j1 3+1 attempt 1"]
     );
     assert_eq!(balancer.end(j(1), r(1, 1), ChunkState::Finished), [""; 0]);
+
     let canceled = LogEvent::ChunksEnded {
         job: j(1),
         state: ChunkState::Canceled,
@@ -329,10 +346,12 @@ fn canceled_chunks_are_killed_until_the_worker_confirms_it() {
         }]),
         [""; 0]
     );
+
     let request = balancer.kill_requests[0];
     // This confirmation does not count: the worker has not processed command 2 yet.
     assert_eq!(balancer.receives(one.peer, &one.killed(request)), [""; 0]);
     assert_eq!(balancer.wait(ms(210)), ["w1: assign #2 nothing"]);
+
     one.seen = 2;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
     assert_eq!(
@@ -353,6 +372,7 @@ fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
     balancer.submit(j(1), chunk_count);
     balancer.inventory(&one, &[queued(j(1), r(0, chunk_count), 1)]);
     balancer.wait_with(ms(1_000), &[&one]);
+
     // Every other chunk is canceled, so each needs its own kill, and there is one too many.
     let ranges: Vec<_> = (0..=KILLS_MAX).map(|chunk| r(2 * chunk, 1)).collect();
     let mut kills: Vec<_> = ranges
@@ -367,6 +387,7 @@ fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
         ranges,
     };
     assert_eq!(balancer.log(&[canceled]), [&kills[..], &request].concat());
+
     let listed = [
         running(j(1), r(1, 1), 1),
         running(j(1), r(2 * KILLS_MAX, 1), 1),

@@ -65,7 +65,9 @@ impl Peer {
         };
         assert_eq!(watch.is_fresh, is_snapshot);
         let mut body = Writer::new();
-        events.iter().for_each(|event| event.encode(&mut body));
+        for event in events {
+            event.encode(&mut body);
+        }
         let batch = WatchBatch {
             request: watch.request,
             after: watch.after,
@@ -147,6 +149,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     });
     us.save_secret(dir.path().join("l1.key_secret"))
         .expect("saved");
+
     let bind = Bind {
         address: "tcp://127.0.0.1:*".into(),
         class: PeerClass::Control,
@@ -162,6 +165,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     );
     std::fs::write(&settings, text).expect("written");
 
+    // The load balancer registers, becomes primary, and reads a job in the log.
     let running = Running::start(&settings);
     let (from, hello) = masters.next(Kind::NodeHello);
     let (boot, load_balancer, request) = boot_in_hello(&hello);
@@ -172,6 +176,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     };
     masters.send(from, welcome.frame(masters.node, &[]));
     masters.answer_watch(1, true, &[]);
+
     let worker_boot = BootNonce::new(1, 0);
     let registered = LogEvent::NodeRegistered {
         node: record_of(&worker, worker_boot),
@@ -188,6 +193,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
             registered,
         ],
     );
+
     let spec = JobSpec::of_command(["true"]);
     let body = JobBody::encode(b"", &[], &spec);
     let submit = SubmitJob {
@@ -207,6 +213,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
         }],
     );
 
+    // A worker with three CPUs connects, and gets three chunks after its inventory.
     let mut workers = Peer::new(&worker, Vec::new(), &keys);
     let to = workers
         .endpoint
@@ -227,6 +234,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
         panic!("an inventory_request")
     };
     assert_eq!((from, request.epoch), (to, 1));
+
     let room = WorkerRoom::unused(
         &Resources {
             cpus_milli: 3_000,
@@ -253,6 +261,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
         ..Inventory::DEFAULT
     };
     workers.send(to, inventory.frame(workers.node, &credit));
+
     let (_, frame) = workers.next(Kind::WorkerRequest);
     let Ok(Message::WorkerRequest(request, received)) = Message::decode(&frame) else {
         panic!("a worker_request")

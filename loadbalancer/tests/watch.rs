@@ -21,7 +21,8 @@ fn an_incomplete_answer_is_requested_again() {
     balancer.answers_watches = false;
     balancer.submit(j(1), 1);
     let part = |part| {
-        let (after, index) = (1, 2);
+        let after = 1;
+        let index = 2;
         WatchBatch {
             request,
             after,
@@ -49,6 +50,7 @@ fn an_incomplete_answer_is_requested_again() {
 fn outdated_malformed_and_foreign_batches_change_nothing() {
     let mut balancer = a_load_balancer();
     balancer.shows_routine = true;
+
     let batch = WatchBatch {
         after: 5,
         index: 9,
@@ -59,6 +61,7 @@ fn outdated_malformed_and_foreign_batches_change_nothing() {
         [""; 0],
         "not an answer to the current watch"
     );
+
     let request = balancer.watch_request();
     let batch = WatchBatch { request, ..batch };
     assert_eq!(
@@ -66,6 +69,7 @@ fn outdated_malformed_and_foreign_batches_change_nothing() {
         ["master: watch after 1"],
         "a gap"
     );
+
     let request = balancer.watch_request();
     let batch = WatchBatch {
         request,
@@ -78,6 +82,7 @@ fn outdated_malformed_and_foreign_batches_change_nothing() {
         [""; 0]
     );
     assert_eq!(balancer.core.index(), 1);
+
     let batch = WatchBatch {
         num_events: 0,
         ..batch
@@ -124,6 +129,7 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     balancer.submit(j(1), 4);
     balancer.submit(j(2), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 4));
+
     // Meanwhile chunk 0 has finished, chunk 1 was canceled, chunk 2 has failed once, and job 2 has ended.
     let frame = submit(j(1), 4, &JobSpec::default());
     let set = |range| ChunkSet::from_iter([range]);
@@ -150,6 +156,7 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
         ["w1: kill j1 0+2 index 4", "w1: request inventory epoch 1"]
     );
     assert_eq!(balancer.held(&one, j(1)), [r(2, 2)]);
+
     // The inventory shows that the worker has discarded chunk 2, so its second attempt can be assigned.
     one.credit = 1;
     assert_eq!(
@@ -188,6 +195,7 @@ fn a_snapshot_may_split_a_large_job_into_several_events() {
         },
     ]);
     balancer.grant(1);
+
     let mut one = Worker::number(1);
     one.credit = 0;
     balancer.join(&mut one);

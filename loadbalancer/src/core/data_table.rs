@@ -100,9 +100,11 @@ impl DataTable {
         }
         change(holders);
         self.size += holders.size();
+
         self.uses += 1;
         holders.used_at = self.uses;
         self.by_use.insert(self.uses, key);
+
         while self.size > TABLE_SIZE_MAX {
             let (_, oldest) = self
                 .by_use

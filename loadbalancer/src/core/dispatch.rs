@@ -69,13 +69,12 @@ impl LoadBalancer {
             .filter(|(until, _)| *until <= self.now)
         {
             self.log.delays.pop_first();
-            self.log
-                .jobs
-                .get_mut(&job)
-                .into_iter()
-                .for_each(|view| view.end_delays(until));
+            if let Some(view) = self.log.jobs.get_mut(&job) {
+                view.end_delays(until);
+            }
             self.touch_job(job);
         }
+
         while let Some((_, node)) = self
             .indexes
             .pause_ends
@@ -141,6 +140,7 @@ impl LoadBalancer {
         if has_reserved {
             return;
         }
+
         for _ in 0..MOVES_MAX {
             let better = self
                 .best_worker(placing.place.job.job, Some(placing.node))
@@ -154,6 +154,7 @@ impl LoadBalancer {
                 break;
             }
         }
+
         self.start(placing.place.job.job, placing.node);
     }
 
@@ -164,11 +165,13 @@ impl LoadBalancer {
         let account = view.owner.account;
         let vacancy = self.vacancy(node).expect("the worker has room");
         let order = &self.indexes.order;
+
         let mut count = self.count_for(&vacancy, view, job).min(view.allowance());
         // Its first chunk moves it behind the account's jobs that hold nothing.
         if count > 1 && view.holding == 0 && order.queues(account).flatten().nth(1).is_some() {
             count = 1;
         }
+
         if count > 1
             && let Some(rival) = self.first_job(&vacancy, Some(account))
         {
@@ -182,6 +185,7 @@ impl LoadBalancer {
                     .max(1);
             }
         }
+
         self.assign(node, job, count, None);
         self.indexes.order.on_served(account);
         self.refresh();

@@ -21,29 +21,33 @@ impl LoadBalancer {
         if self.log.grant == Some(grant) {
             return;
         }
+
         self.log.grant = Some(grant);
         let was_primary = self.primary.take().is_some();
         let own = self.own_epoch(grant);
+
         for worker in self.workers.values_mut() {
             worker.reset_epoch(self.config.timings.resend_wait);
             worker.held.forget_sequences();
             worker.next_inventory_request_at = self.now;
             worker.next_loss_at = self.now;
             worker.retract_not_before = self.now;
-            worker
-                .kills
-                .values_mut()
-                .for_each(|kill| (kill.after, kill.resend_at) = (0, self.now));
+            for kill in worker.kills.values_mut() {
+                kill.after = 0;
+                kill.resend_at = self.now;
+            }
             if own.is_none() {
                 worker.kills.clear();
             }
         }
+
         // A worker gets chunks only after its registration, and holds none after it has left.
         let registered = self
             .workers
             .iter()
             .filter(|(_, worker)| worker.registered != BootNonce::NONE);
         self.unknown = registered.map(|(node, _)| *node).collect();
+
         match own {
             Some(epoch) => {
                 self.timers
@@ -58,9 +62,9 @@ impl LoadBalancer {
                     self.log.index
                 ));
                 let nodes: Vec<NodeId> = self.workers.keys().copied().collect();
-                nodes
-                    .into_iter()
-                    .for_each(|node| self.request_inventory_if_unknown(node));
+                for node in nodes {
+                    self.request_inventory_if_unknown(node);
+                }
             }
             None if was_primary => {
                 self.note(format!(
@@ -87,10 +91,12 @@ impl LoadBalancer {
             own.grace_period = GracePeriod::Over;
             return;
         }
+
         let request = self.next_request;
         self.next_request += 1;
         own.grace_period = GracePeriod::QueryingIndex { request };
         self.timers.set(Timer::Grace, self.now + REPEAT_INTERVAL);
+
         let query = Query {
             request,
             ..Query::DEFAULT

@@ -37,6 +37,7 @@ impl LoadBalancer {
             );
             return self.actions.push(Action::Send { to: from, frame });
         }
+
         self.refresh();
         let explanation = self.explain(job);
         self.send(
@@ -60,12 +61,15 @@ impl LoadBalancer {
         let Some(view) = self.log.jobs.get(&job) else {
             return Explanation::default();
         };
-        let (order, account) = (&self.indexes.order, view.owner.account);
+
+        let order = &self.indexes.order;
+        let account = view.owner.account;
         let place = order.place(account, rank_of(job, view));
         let ahead = order
             .line()
             .take_while(|rank| **rank < place.account)
             .filter(|rank| rank.account != account);
+
         let is_paused = |node: &NodeId| view.trials.paused_until(*node).is_some();
         let paused = view.trials.failing().filter(is_paused).filter_map(|node| {
             let name = self.workers.get(&node)?.name.clone();
@@ -80,6 +84,7 @@ impl LoadBalancer {
             .keys()
             .filter_map(|node| self.workers.get(node))
             .filter(|it| !it.can_read(view));
+
         let mut explanation = Explanation {
             obstacle: self.obstacle(job, view),
             accounts_ahead: ahead.count() as u64,
@@ -98,6 +103,7 @@ impl LoadBalancer {
                 .map(|worker| worker.name.clone())
                 .collect(),
         };
+
         if matches!(explanation.obstacle, Obstacle::Scarce { .. }) {
             let kept = self
                 .indexes
@@ -107,6 +113,7 @@ impl LoadBalancer {
             let kept =
                 kept.min_by_key(|worker| self.opening(worker, view).map(|opening| opening.key()));
             let soonest = kept.or_else(|| self.workers.get(self.soonest_workers(job).first()?));
+
             // A reservation is computed only when another job could take the room. The first job in order would get it.
             let is_first = explanation.accounts_ahead == 0 && explanation.jobs_ahead == 0;
             explanation.kept_worker = soonest
@@ -128,6 +135,7 @@ impl LoadBalancer {
         if !self.is_known_enough(view) {
             return Obstacle::TakeOver;
         }
+
         let samples = self.sample_workers(job, view);
         let usable = || {
             samples
@@ -135,6 +143,7 @@ impl LoadBalancer {
                 .filter_map(|node| self.workers.get(node))
                 .filter(|it| it.listed.is_some())
         };
+
         let demand = self.demand(view);
         let fitting: Vec<&WorkerView> = usable()
             .filter(|worker| demand.fits(worker.facts(self.now)))
@@ -151,6 +160,7 @@ impl LoadBalancer {
                 why: why.unwrap_or_else(none),
             };
         }
+
         let fitting: Vec<&WorkerView> = fitting
             .into_iter()
             .filter(|worker| worker.can_read(view))
@@ -160,6 +170,7 @@ impl LoadBalancer {
                 why: "the workers that fit cannot decode the job: they run another release".into(),
             };
         }
+
         self.exceeded_quota(view, &fitting)
             .unwrap_or_else(|| self.lack_of_room(job, view, &fitting))
     }
@@ -182,7 +193,8 @@ impl LoadBalancer {
     }
 
     fn exceeded_quota(&self, view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
-        let (order, account) = (&self.indexes.order, view.owner.account);
+        let order = &self.indexes.order;
+        let account = view.owner.account;
         for kind in [LimitKind::Gpus, LimitKind::Cpus]
             .into_iter()
             .filter(|_| !view.is_service)
@@ -202,12 +214,14 @@ impl LoadBalancer {
                 });
             }
         }
+
         view.shape
             .requirements
             .named
             .iter()
             .find_map(|(name, each)| {
-                let (size, held) = (*order.quotas().pools.get(name)?, order.held_of_pool(name));
+                let size = *order.quotas().pools.get(name)?;
+                let held = order.held_of_pool(name);
                 (size.saturating_sub(held) < *each).then(|| Obstacle::Pool {
                     name: name.clone(),
                     held,
@@ -226,10 +240,9 @@ impl LoadBalancer {
             {
                 return Obstacle::None;
             }
-            let (room, need) = (
-                worker.load.room_for(view.is_service),
-                view.need_on(&worker.kind),
-            );
+
+            let room = worker.load.room_for(view.is_service);
+            let need = view.need_on(&worker.kind);
             let is_kept = self.indexes.reservations.job_of(worker.node).is_some();
             if room.count_of(&need) == 0 {
                 // Otherwise the free GPUs are fractions, the free memory is in use, or all slots are taken.
@@ -253,6 +266,7 @@ impl LoadBalancer {
                 });
             }
         }
+
         let scarcest = shortages.into_iter().max_by_key(|(_, count)| *count);
         let scarce = scarcest.map(|(name, _)| Obstacle::Scarce {
             resource: name.to_string(),

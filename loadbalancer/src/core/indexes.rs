@@ -97,6 +97,7 @@ impl LoadBalancer {
         let Some(worker) = self.workers.get(&node) else {
             return;
         };
+
         let is_gone = worker.silence == Silence::Lost || worker.has_stopped();
         let credit = worker
             .credit
@@ -104,7 +105,7 @@ impl LoadBalancer {
             .filter(|_| !is_gone || !worker.held.is_empty());
         let pools = &self.log.quotas.pools;
         let mut load = credit
-            .map(|credit| WorkerLoad::of(worker, credit, &self.log, pools))
+            .map(|credit| worker.compute_load(credit, &self.log, pools))
             .unwrap_or_default();
         if worker.unanswered.len() >= UNANSWERED_MAX {
             load.chunks = 0;
@@ -116,8 +117,9 @@ impl LoadBalancer {
         worker.freeings = worker
             .credit
             .as_ref()
-            .map(|credit| freeings(worker, credit))
+            .map(|credit| freeings(credit, worker.unanswered_ranges(), &worker.load.room))
             .unwrap_or_default();
+
         let holding: usize = worker
             .load
             .jobs
@@ -134,23 +136,26 @@ impl LoadBalancer {
                 .filter(|_| worker.freeings.len() >= holding),
         });
         if worker.listed != listed {
-            worker
-                .listed
-                .iter()
-                .for_each(|room| self.indexes.rooms.remove(room));
-            listed
-                .iter()
-                .for_each(|room| self.indexes.rooms.insert(room));
+            if let Some(room) = &worker.listed {
+                self.indexes.rooms.remove(room);
+            }
+            if let Some(room) = &listed {
+                self.indexes.rooms.insert(room);
+            }
             worker.listed = listed;
         }
-        match is_usable {
-            true => self.indexes.fresh_workers.insert(node),
-            false => self.indexes.fresh_workers.remove(&node),
-        };
-        match worker.peer.is_some() && worker.silence == Silence::No {
-            true => self.connected.insert(node),
-            false => self.connected.remove(&node),
-        };
+
+        if is_usable {
+            self.indexes.fresh_workers.insert(node);
+        } else {
+            self.indexes.fresh_workers.remove(&node);
+        }
+        if worker.peer.is_some() && worker.silence == Silence::No {
+            self.connected.insert(node);
+        } else {
+            self.connected.remove(&node);
+        }
+
         self.count_load(node, &before);
         self.drop_or_schedule(node);
     }
@@ -169,6 +174,7 @@ impl LoadBalancer {
                 changes.entry(*job).or_default()[position] = Some(load.clone());
             }
         }
+
         let is_shared = after.is_shared;
         let nothing = Resources::default();
         for (job, [old, new]) in changes {
@@ -179,12 +185,12 @@ impl LoadBalancer {
                     order.change_held(new.account, &old.held, &new.held, is_shared)
                 }
                 _ => {
-                    old.iter().for_each(|old| {
-                        order.change_held(old.account, &old.held, &nothing, before.is_shared)
-                    });
-                    new.iter().for_each(|new| {
-                        order.change_held(new.account, &nothing, &new.held, is_shared)
-                    });
+                    if let Some(old) = &old {
+                        order.change_held(old.account, &old.held, &nothing, before.is_shared);
+                    }
+                    if let Some(new) = &new {
+                        order.change_held(new.account, &nothing, &new.held, is_shared);
+                    }
                 }
             }
             self.count_job_load(node, job, &old.unwrap_or_default(), new.as_ref());
@@ -195,10 +201,12 @@ impl LoadBalancer {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;
         };
+
         let before = [view.holding > 0, view.trials.is_at_fault()];
         view.holding =
             view.holding - u64::from(old.holding) + new.map_or(0, |new| u64::from(new.holding));
         view.prefetched = view.prefetched - old.prefetched + new.map_or(0, |new| new.prefetched);
+
         let failures = view.trials.failures(node);
         view.trials.on_load(
             node,
@@ -210,6 +218,7 @@ impl LoadBalancer {
         if before != [view.holding > 0, view.trials.is_at_fault()] {
             self.indexes.stale_jobs.insert(job);
         }
+
         if view.trials.failures(node) > failures {
             self.indexes
                 .pause_ends
@@ -219,6 +228,7 @@ impl LoadBalancer {
                     .add(node, job, view.trials.failures(node), self.now);
             }
         }
+
         if new.is_some_and(|new| new.has_succeeded) && !old.has_succeeded {
             self.blames.on_success(node, job);
             self.on_job_succeeded(job);
@@ -254,8 +264,12 @@ impl LoadBalancer {
         let view = self.log.jobs.get_mut(&job).expect("found above");
         let order = &mut self.indexes.order;
         if view.listed != listed {
-            view.listed.iter().for_each(|job| order.remove(job));
-            listed.iter().for_each(|job| order.insert(job));
+            if let Some(job) = &view.listed {
+                order.remove(job);
+            }
+            if let Some(job) = &listed {
+                order.insert(job);
+            }
             view.listed = listed;
         }
         order
@@ -288,7 +302,7 @@ impl LoadBalancer {
                     "{node} is listed, but gets no chunks"
                 );
                 let credit = worker.credit.as_ref().expect("a listed worker has credit");
-                let load = WorkerLoad::of(worker, credit, &self.log, &self.log.quotas.pools);
+                let load = worker.compute_load(credit, &self.log, &self.log.quotas.pools);
                 assert_eq!(
                     worker.load.room_for(false),
                     load.room_for(false),
@@ -296,6 +310,7 @@ impl LoadBalancer {
                 );
             }
         }
+
         assert_eq!(
             self.indexes.rooms.len(),
             self.workers
@@ -310,6 +325,7 @@ impl LoadBalancer {
                 .filter_map(|view| view.listed.as_ref()),
             &cpus,
         );
+
         let is_current =
             self.primary.is_some() && self.indexes.is_all_known == self.unknown.is_empty();
         for (job, view) in &self.log.jobs {

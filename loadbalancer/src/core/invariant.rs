@@ -9,9 +9,10 @@ use super::worker_view::{Claim, KILLS_MAX, UNANSWERED_MAX, WorkerView};
 impl LoadBalancer {
     /// Panics if an invariant is broken.
     pub fn check_invariants(&self) {
-        self.workers
-            .iter()
-            .for_each(|(node, worker)| self.check_worker(*node, worker));
+        for (node, worker) in &self.workers {
+            self.check_worker(*node, worker);
+        }
+
         for (job, view) in &self.log.jobs {
             let mut held = ChunkSet::new();
             let ranges = self
@@ -19,9 +20,10 @@ impl LoadBalancer {
                 .values()
                 .flat_map(|worker| worker.all_held())
                 .filter_map(|held| held.job(*job));
-            ranges
-                .flat_map(|map| map.iter())
-                .for_each(|(range, _)| held.insert(range));
+            for (range, _) in ranges.flat_map(|map| map.iter()) {
+                held.insert(range);
+            }
+
             let mut expected = view.pending.clone();
             expected.subtract(&held);
             assert_eq!(
@@ -32,6 +34,7 @@ impl LoadBalancer {
             assert_eq!(held.len(), alive, "job {job}: ended chunks count as held");
             self.check_assigned_once(*job);
         }
+
         self.check_indexes();
         self.data.check_invariants();
         assert!(self.timers.next_deadline().is_some(), "no timer is set");
@@ -49,6 +52,7 @@ impl LoadBalancer {
             worker.inventory_epoch == 0 || Some(worker.inventory_epoch) == epoch,
             "{node}: inventory of another epoch"
         );
+
         let numbers: Vec<u64> = worker.unanswered.keys().copied().collect();
         let dense: Vec<u64> = (worker.acked + 1..worker.next).collect();
         assert_eq!(numbers, dense, "{node}: the sequence numbers have a gap");
@@ -61,6 +65,7 @@ impl LoadBalancer {
             worker.unanswered.is_empty() || worker.resend_at.is_some(),
             "{node}: no resend is scheduled"
         );
+
         for held in worker.all_held() {
             let count = held
                 .ranges()
@@ -85,6 +90,7 @@ impl LoadBalancer {
                 );
             }
         }
+
         for (_, _, held) in worker.held.ranges() {
             match held.claim {
                 Claim::Reported => {}

@@ -44,7 +44,9 @@ impl JobData {
     /// `files` has the uuids of the job's stored inputs.
     pub fn of(job: JobId, chunk_count: u32, spec: &JobSpec, files: &[FileId]) -> Self {
         let (numbering, offset) = numbering_of(&spec.array, chunk_count);
-        let (mut shared, mut per_chunk) = (Vec::new(), Vec::new());
+
+        let mut shared = Vec::new();
+        let mut per_chunk = Vec::new();
         for (&file, input) in files.iter().zip(&spec.inputs.files) {
             let bytes = input
                 .piece
@@ -55,6 +57,7 @@ impl JobData {
             if bytes <= NEGLIGIBLE_BYTES || input.path.starts_with(TABLE_PATH) {
                 continue;
             }
+
             if input.path == CHUNK_FILES_PATH {
                 let key = DataKey::ChunkFiles {
                     tree: file,
@@ -74,6 +77,7 @@ impl JobData {
                 });
             }
         }
+
         for parent in spec
             .inputs
             .results
@@ -88,6 +92,7 @@ impl JobData {
                 bytes: RESULT_BYTES,
             });
         }
+
         shared.sort_by_key(|input| (Reverse(input.bytes), input.key));
         shared.dedup();
         Self {

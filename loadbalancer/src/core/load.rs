@@ -4,12 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{Credit, WorkerRoom};
-use wire::resources::{NamedAmounts, WHOLE};
-use wire::{AccountId, Instant, JobId, Resources};
-
-use super::log_view::LogView;
-use super::worker_view::{NumberedCommand, SentRange, WorkerView};
+use wire::credit::{ChunkNeed, Credit, WorkerRoom};
+use wire::resources::WHOLE;
+use wire::{AccountId, ChunkRange, Instant, JobId, Resources};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerLoad {
@@ -35,6 +32,19 @@ pub struct JobLoad {
     pub has_succeeded: bool,
 }
 
+/// An assignment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SentRange {
+    pub job: JobId,
+    pub range: ChunkRange,
+    pub attempt: u32,
+    pub need: ChunkNeed,
+    /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the worker.
+    pub behind: Option<u32>,
+    /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
+    pub ends_at: Option<Instant>,
+}
+
 /// Resources that become free by a known time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Freeing {
@@ -43,62 +53,8 @@ pub struct Freeing {
 }
 
 impl WorkerLoad {
-    /// Computes the load of a worker whose last credit is `credit`.
-    pub fn of(worker: &WorkerView, credit: &Credit, log: &LogView, pools: &NamedAmounts) -> Self {
-        let mut load = Self {
-            room: credit.room.clone(),
-            room_beside_services: None,
-            chunks: credit.chunks.into(),
-            jobs: BTreeMap::new(),
-            is_shared: worker.kind.account.is_none(),
-        };
-        for job in &credit.jobs {
-            // A worker cannot charge an account for a job that it does not serve. A job that has ended stays charged
-            // until its programs have ended too.
-            let known = worker.load.jobs.get(&job.job).map(|known| known.account);
-            let served = || {
-                log.jobs
-                    .get(&job.job)
-                    .filter(|view| worker.serves(view))
-                    .map(|view| view.owner.account)
-            };
-            let Some(account) = known.or_else(served) else {
-                continue;
-            };
-            let of_job = JobLoad {
-                account,
-                holding: job.holding,
-                prefetched: job.prefetched.into(),
-                held: job.held.clone(),
-                failures: job.failures,
-                has_succeeded: job.has_succeeded,
-            };
-            load.jobs.insert(job.job, of_job);
-        }
-        for command in worker.unanswered.values() {
-            if let NumberedCommand::Assign(sent) = command {
-                load.add(sent);
-            }
-        }
-        let bound = Resources {
-            named: pools.clone(),
-            ..worker.kind.total
-        };
-        for job in load.jobs.values_mut() {
-            job.held.limit_to(&bound);
-        }
-        for (job, view) in log.services_on(worker) {
-            if load.jobs.get(&job).is_none_or(|of_job| of_job.holding == 0) {
-                let room = load
-                    .room_beside_services
-                    .get_or_insert_with(|| load.room.clone());
-                room.take(&view.need_on(&worker.kind), 1);
-            }
-        }
-        load
-    }
-
-    fn add(&mut self, sent: &SentRange) {
+    /// Adds an assignment that the credit does not reflect yet.
+    pub fn add(&mut self, sent: &SentRange) {
         let SentRange {
             job,
             range,
@@ -110,6 +66,7 @@ impl WorkerLoad {
             account: need.account,
             ..JobLoad::default()
         });
+
         // If the chunks that a prefetched range was to wait behind have ended meanwhile, it takes their resources again.
         let holding = behind.map_or(range.count, |behind| {
             behind.saturating_sub(of_job.holding).min(range.count)
@@ -136,7 +93,11 @@ impl WorkerLoad {
 
 /// When the resources of a worker become free, in order. Only whole GPUs are counted: those that fractions use become
 /// free together, when the last fraction has ended.
-pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
+pub fn freeings<'a>(
+    credit: &Credit,
+    unanswered: impl Iterator<Item = &'a SentRange>,
+    room: &WorkerRoom,
+) -> Vec<Freeing> {
     let mut all = Vec::new();
     let mut fractions_end = Some(Instant(0));
     let mut add = |mut resources: Resources, ends: &mut dyn Iterator<Item = Option<Instant>>| {
@@ -154,6 +115,7 @@ pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
             }
         }
     };
+
     for job in credit.jobs.iter().filter(|job| job.holding > 0) {
         let unknown = (job.ends_at.len() < job.holding as usize).then_some(None);
         add(
@@ -161,15 +123,13 @@ pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
             &mut job.ends_at.iter().copied().map(Some).chain(unknown),
         );
     }
-    for command in worker.unanswered.values() {
-        if let NumberedCommand::Assign(sent @ SentRange { behind: None, .. }) = command {
-            add(
-                sent.need.resources.clone(),
-                &mut std::iter::repeat_n(sent.ends_at, sent.range.count as usize),
-            );
-        }
+    for sent in unanswered.filter(|sent| sent.behind.is_none()) {
+        add(
+            sent.need.resources.clone(),
+            &mut std::iter::repeat_n(sent.ends_at, sent.range.count as usize),
+        );
     }
-    let room = &worker.load.room;
+
     let is_used = |free_milli: u64| free_milli < WHOLE;
     let used = room
         .devices
@@ -193,6 +153,7 @@ pub fn freeings(worker: &WorkerView, credit: &Credit) -> Vec<Freeing> {
             },
         });
     }
+
     all.sort_by_key(|freeing| freeing.at);
     all
 }

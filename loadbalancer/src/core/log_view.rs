@@ -19,9 +19,7 @@ use wire::{
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
 use super::order::WaitingJob;
-use super::reservation::Shortlist;
 use super::trials::Trials;
-use super::worker_view::WorkerView;
 
 /// Number of ranges that are looked at for chunks that have not failed on a worker.
 const UNTRIED_LOOKS_MAX: usize = 64;
@@ -57,13 +55,13 @@ impl LogView {
     /// The reserved containers that are placed on a worker, and that it can run.
     pub fn services_on<'a>(
         &'a self,
-        worker: &'a WorkerView,
+        node: NodeId,
+        kind: &'a WorkerKind,
     ) -> impl Iterator<Item = (JobId, &'a JobView)> {
-        let kind = &worker.kind;
         let fits = move |view: &JobView| {
             kind.runs_containers && kind.total.covers(&view.shape.resources())
         };
-        self.claims_on(worker.node)
+        self.claims_on(node)
             .filter(move |(_, view)| view.is_service && fits(view))
     }
 
@@ -84,6 +82,23 @@ pub struct KnownEpoch {
     pub load_balancer: NodeId,
     pub boot: BootNonce,
     pub epoch: u64,
+}
+
+/// The workers on which a job fits soonest, the best first.
+#[derive(Debug, Default)]
+pub struct Shortlist {
+    pub nodes: Vec<NodeId>,
+    /// When the search for these workers is repeated.
+    pub search_at: Instant,
+}
+
+impl Shortlist {
+    /// Makes `node` the best worker, and keeps at most `count_max` workers.
+    pub fn put_first(&mut self, node: NodeId, count_max: usize) {
+        self.nodes.retain(|other| *other != node);
+        self.nodes.insert(0, node);
+        self.nodes.truncate(count_max);
+    }
 }
 
 /// The data that dispatch needs about a job that has not ended.
@@ -146,7 +161,9 @@ impl JobView {
                 what: "a job in the log is not a submit_job",
             });
         };
-        let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
+
+        let program_length = fixed.program_length;
+        let num_input_files = fixed.num_input_files;
         let decoded = JobBody::decode(body, program_length, num_input_files)?;
         let (spec, additions) = decoded.read()?;
         let chunk_count = fixed.chunk_count;
@@ -156,6 +173,7 @@ impl JobView {
         } else {
             0
         });
+
         let view = JobView {
             number,
             owner: owner.of_job(spec.uses_machine()),
@@ -264,7 +282,9 @@ impl JobView {
     /// Releases the chunks whose retry delay has passed.
     pub fn end_delays(&mut self, now: Instant) {
         while let Some(due) = self.delayed.first_entry().filter(|due| *due.key() <= now) {
-            due.remove().ranges().for_each(|range| self.release(range));
+            for range in due.remove().ranges() {
+                self.release(range);
+            }
         }
     }
 
@@ -383,9 +403,9 @@ impl JobView {
             .flat_map(|delayed| delayed.ranges_in(range))
             .collect();
         for run in started {
-            self.delayed
-                .values_mut()
-                .for_each(|delayed| delayed.remove(run));
+            for delayed in self.delayed.values_mut() {
+                delayed.remove(run);
+            }
             self.release(run);
         }
         for run in self.pending.ranges_in(range) {
@@ -395,9 +415,9 @@ impl JobView {
 
     /// Removes the chunks of `range`, which have ended.
     pub fn end_chunks(&mut self, range: ChunkRange) {
-        self.delayed
-            .values_mut()
-            .for_each(|delayed| delayed.remove(range));
+        for delayed in self.delayed.values_mut() {
+            delayed.remove(range);
+        }
         self.pending.remove(range);
         self.unheld.remove(range);
         self.attempts.remove(range);

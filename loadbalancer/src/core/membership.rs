@@ -30,6 +30,7 @@ impl LoadBalancer {
                 .insert(node, WorkerView::new(node, self.now, resend_wait));
             self.touch_worker(node);
         }
+
         let worker = self.workers.get_mut(&node).expect("it was added above");
         // A peer that implements only the original protocol (message kinds 1 to 4) sends no boot.
         if boot == worker.boot || boot == BootNonce::NONE {
@@ -38,6 +39,7 @@ impl LoadBalancer {
         if boot < worker.boot {
             return false;
         }
+
         let former_boot = std::mem::replace(&mut worker.boot, boot);
         let held = std::mem::take(&mut worker.held);
         if !held.is_empty() {
@@ -46,6 +48,7 @@ impl LoadBalancer {
         worker
             .stopped
             .retain(|boot| worker.former.contains_key(boot));
+
         worker.reset_epoch(resend_wait);
         worker.bodies.clear();
         worker.kills.clear();
@@ -53,6 +56,7 @@ impl LoadBalancer {
         worker.last_received = self.now;
         worker.next_inventory_request_at = self.now;
         worker.next_loss_at = self.now + STOP_NOTICE_WAIT;
+
         self.blames.forget(node);
         self.touch_worker(node);
         self.note(format!("new boot {:x} of worker {node}", boot.0));
@@ -143,6 +147,7 @@ impl LoadBalancer {
         if !worker.may_hold_outdated {
             return;
         }
+
         // This includes our own assignments: a snapshot may have skipped the entry that released them.
         let is_stale = worker.held.jobs().any(|(job, map)| {
             let view = self
@@ -157,6 +162,7 @@ impl LoadBalancer {
                 })
             })
         });
+
         self.worker(node).may_hold_outdated = is_stale;
         if is_stale {
             self.request_inventory(node, epoch);
@@ -196,6 +202,7 @@ impl LoadBalancer {
             else {
                 break;
             };
+
             self.check_silence(node);
             if self.primary.is_some() {
                 if self.workers[&node]
@@ -210,9 +217,11 @@ impl LoadBalancer {
                 self.propose_loss(node);
                 self.take_back(node);
             }
+
             let at = self.next_check(&self.workers[&node]);
             self.set_check(node, at.map(|at| at.max(self.now + CHECK_INTERVAL_MIN)));
         }
+
         match self.checks.first() {
             Some((at, _)) => self
                 .timers
@@ -247,6 +256,7 @@ impl LoadBalancer {
         let Some(own) = &self.primary else {
             return silence;
         };
+
         let wants_inventory = worker.inventory_epoch != own.number
             || worker.inventory_wanted.is_some()
             || worker.may_hold_outdated;
@@ -265,6 +275,7 @@ impl LoadBalancer {
                 .map(|at| at.max(worker.next_loss_at)),
         };
         let inventory = inventory.then_some(worker.next_inventory_request_at);
+
         [
             silence,
             worker.resend_at,
@@ -342,6 +353,7 @@ impl LoadBalancer {
         if self.now < worker.next_loss_at {
             return;
         }
+
         let epoch = own.number;
         let is_lost = self.lost_at(worker).is_some_and(|at| at <= self.now);
         let mut losses = Vec::new();
@@ -351,6 +363,7 @@ impl LoadBalancer {
         if is_lost && !worker.held.is_empty() {
             losses.push((worker.boot, items_of(&worker.held)));
         }
+
         for (boot, items) in losses {
             let has_newer_boot = boot != self.workers[&node].boot;
             let was_stopped = self.workers[&node].stopped.contains(&boot);
@@ -359,6 +372,7 @@ impl LoadBalancer {
                 "worker {node}: proposing the loss of {chunks} chunks of boot {:x}",
                 boot.0
             ));
+
             for part in items.chunks(LOST_ITEMS_MAX) {
                 let lost = Lost {
                     request: self.number_request(),

@@ -33,6 +33,7 @@ mod reservation;
 mod rooms;
 mod search;
 mod sending;
+mod snapshot;
 mod trials;
 mod watch;
 mod worker_view;
@@ -205,13 +206,16 @@ pub struct LoadBalancer {
 impl LoadBalancer {
     pub fn new(config: CoreConfig, now: Instant) -> Self {
         assert!(!config.masters.is_empty(), "a load balancer needs masters");
+
         let mut timers = TimerTable::default();
         for timer in [Timer::Heartbeat, Timer::Watch] {
             timers.set(timer, now);
         }
+
         let masters = master_link::link(&config, now);
         // Answers to the previous boot may still arrive, so its numbers must not be used again.
         let next_request = ((config.boot.0 ^ config.boot.0 >> 32) << 32) + 1;
+
         Self {
             config,
             timers,
@@ -252,6 +256,7 @@ impl LoadBalancer {
                 self.masters.tick(now, &mut self.actions);
             }
         }
+
         if self.masters.target() != self.watch.to {
             // The open watch may have gone to a master that is not the leader, so send it to the new target.
             self.send_watch();
@@ -279,7 +284,8 @@ impl LoadBalancer {
     }
 
     pub fn totals(&self) -> StateSize {
-        let (jobs, workers) = (self.log.jobs.len(), self.workers.len());
+        let jobs = self.log.jobs.len();
+        let workers = self.workers.len();
         let sum = |count: fn(&log_view::JobView) -> u64| self.log.jobs.values().map(count).sum();
         StateSize {
             workers,
@@ -337,6 +343,7 @@ impl LoadBalancer {
         if !self.masters.screen(from, frame, &mut self.actions) {
             return;
         }
+
         let message = match ToLoadBalancer::decode(frame) {
             Ok(message) => message,
             Err(error) => {
@@ -346,6 +353,7 @@ impl LoadBalancer {
                     .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
+
         let sender = message.header().sender();
         match message {
             ToLoadBalancer::WorkerStatus(status, body) => {
@@ -426,14 +434,16 @@ impl LoadBalancer {
                 .into_iter()
                 .filter_map(|node| self.workers.get(&node));
             for held in holders.flat_map(|worker| worker.all_held()) {
-                held.pieces(job, *range)
-                    .for_each(|(piece, _)| free.remove(piece));
+                for (piece, _) in held.pieces(job, *range) {
+                    free.remove(piece);
+                }
             }
+
             for range in free.ranges() {
                 view.holders.remove(range);
-                view.pending
-                    .ranges_in(range)
-                    .for_each(|pending| view.unheld.insert(pending));
+                for pending in view.pending.ranges_in(range) {
+                    view.unheld.insert(pending);
+                }
             }
         }
         self.touch_job(job);

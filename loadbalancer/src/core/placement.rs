@@ -62,11 +62,13 @@ impl LoadBalancer {
             .shared
             .iter()
             .filter(|input| !has_whole(&input.key));
+
         let has_own = || {
             self.range_holders(view)
                 .is_some_and(|it| self.search_own(view, it, node).found.is_some())
         };
         let per_chunk = view.data.per_chunk.iter().filter(|_| !has_own());
+
         shared
             .chain(per_chunk)
             .fold(0, |sum, input| sum.saturating_add(input.bytes))
@@ -83,6 +85,7 @@ impl LoadBalancer {
         let mut nodes: Vec<NodeId> = shared
             .flat_map(|holders| holders.some_with_whole(from))
             .collect();
+
         if let Some(holders) = self.range_holders(view) {
             let places = view
                 .unheld
@@ -92,6 +95,7 @@ impl LoadBalancer {
             let pieces = places.flat_map(|place| holders.by_range.pieces(place));
             nodes.extend(pieces.take(HOLDER_LOOKS_MAX).map(|(_, node)| node));
         }
+
         nodes.sort_unstable();
         nodes.dedup();
         nodes
@@ -107,12 +111,14 @@ impl LoadBalancer {
             .ranges()
             .next()
             .filter(|lowest| !view.has_failed(lowest.first))?;
+
         let OwnSearch { found, cursor } = self.search_own(view, holders, node);
         let chosen = found.map_or_else(
             || chunks_of_others(view, holders, lowest),
             ChosenChunks::Own,
         );
         let is_retry = view.has_failed(chosen.range().first);
+
         self.log
             .jobs
             .get_mut(&job)
@@ -215,6 +221,7 @@ impl LoadBalancer {
                 cursor: 0,
             };
         };
+
         let rest_from = |first: u32| ChunkRange::new(first, view.chunk_count - first);
         let mut cursor = view.data.cursors.get(&node).copied().unwrap_or(0);
         let mut may_wrap = cursor > 0;
@@ -230,6 +237,7 @@ impl LoadBalancer {
                 }
                 break;
             };
+
             if let Some(found) = view.unheld.ranges_in(range).next() {
                 return OwnSearch {
                     found: Some(found),
@@ -238,6 +246,7 @@ impl LoadBalancer {
             }
             cursor = range.first + range.count;
         }
+
         OwnSearch {
             found: None,
             cursor,
@@ -267,6 +276,7 @@ fn chunks_of_others(view: &JobView, holders: &DataHolders, lowest: ChunkRange) -
     if holder.is_none() {
         return ChosenChunks::New(range);
     }
+
     let (highest, _) = holders
         .by_range
         .iter()

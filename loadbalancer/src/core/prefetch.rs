@@ -53,6 +53,7 @@ impl LoadBalancer {
             if count == 0 || is_nearly_done && self.would_move_data(job, node) {
                 return;
             }
+
             count -= self.assign(node, job, count, Some(behind));
             self.indexes
                 .order
@@ -69,6 +70,7 @@ impl LoadBalancer {
             .filter(|vacancy| vacancy.opening.is_none())?
             .worker;
         let load = worker.load.jobs.get(&credit.job)?;
+
         let window = credit.prefetch_window(load.holding);
         let missing = window.saturating_sub(load.prefetched);
         let order = &self.indexes.order;
@@ -76,6 +78,7 @@ impl LoadBalancer {
         if missing == 0 || missing < window / REFILL_DIVISOR || order.uses_pool(&view.shape) {
             return None;
         }
+
         let account = view.owner.account;
         let is_over_limit = order.is_over_limit(account);
         let heads = order.queues(account).filter_map(|queue| queue.first());
@@ -86,6 +89,7 @@ impl LoadBalancer {
         {
             return None;
         }
+
         let empty = Vacancy {
             worker,
             assumed_room: Some(WorkerRoom::unused(&worker.kind.total, 1)),
@@ -98,6 +102,7 @@ impl LoadBalancer {
         if rival.is_some_and(|rival| rival < own) {
             return None;
         }
+
         // Towards the end of the job, all queues become empty at about the same time.
         let rest = u128::from(view.unheld.len()) + u128::from(view.prefetched);
         let part = (rest * u128::from(load.holding)).div_ceil(view.holding.max(1).into());
@@ -117,6 +122,7 @@ impl LoadBalancer {
         if worker.retract.is_some() || !self.is_responsive(worker) {
             return None;
         }
+
         let overdue = || {
             worker
                 .credit
@@ -140,6 +146,7 @@ impl LoadBalancer {
         if self.take_back_at(worker).is_none_or(|at| self.now < at) {
             return;
         }
+
         let is_unwanted = |job: &JobId| {
             let view = &self.log.jobs[job];
             worker.is_leaving() || view.is_on_hold() || !self.log.admits(node, &view.shape)
@@ -155,6 +162,7 @@ impl LoadBalancer {
         if let Some((job, range)) = found {
             return self.retract(node, job, range);
         }
+
         let now = self.now;
         let worker = self.worker(node);
         if !std::mem::take(&mut worker.may_hold_unwanted) {
@@ -178,7 +186,8 @@ fn unstarted(worker: &WorkerView, job: JobId) -> Option<ChunkRange> {
             .flat_map(|map| map.iter())
             .filter(|(_, held)| !held.is_started)
     };
-    let (first, last) = (ranges().next()?.0, ranges().next_back()?.0);
+    let first = ranges().next()?.0;
+    let last = ranges().next_back()?.0;
     Some(ChunkRange::new(
         first.first,
         (last.end() - u64::from(first.first)) as u32,

@@ -36,12 +36,15 @@ impl LoadBalancer {
         if !self.on_message_from(from, node, boot) {
             return;
         }
-        let (epoch, job) = (status.epoch, status.job_uuid);
+
+        let epoch = status.epoch;
+        let job = status.job_uuid;
         let worker = self.worker(node);
         if std::mem::replace(&mut worker.is_full, status.is_full) != status.is_full {
             worker.may_hold_unwanted = true;
             self.touch_worker(node);
         }
+
         let Some((credit, body)) =
             self.read_credit(from, node, Kind::WorkerStatus, status.credit_length, body)
         else {
@@ -66,6 +69,7 @@ impl LoadBalancer {
             let range = ChunkRange::new(status.first, status.count);
             self.on_accepted_in_other_epoch(node, epoch, job, range, status.attempt);
         }
+
         if let Some(credit) = credit.filter(|_| boot != BootNonce::NONE) {
             self.on_acknowledged(node, epoch, status.seen_sequence, credit);
         }
@@ -91,6 +95,7 @@ impl LoadBalancer {
                 || self.primary.is_some()
                     && worker.is_none_or(|worker| report.number > worker.credit_number)
         };
+
         let read = CreditReport::split(body, length).and_then(|(report, rest)| {
             let Some(report) = report else {
                 return Ok((None, rest));
@@ -151,6 +156,7 @@ impl LoadBalancer {
             let Some(view) = self.log.jobs.get_mut(&job) else {
                 continue;
             };
+
             let held = worker
                 .held
                 .remove(job, ChunkRange::new(0, view.chunk_count));
@@ -186,6 +192,7 @@ impl LoadBalancer {
         if own.is_some_and(|own| worker.inventory_epoch == own && epoch < own) {
             return;
         }
+
         let Some(view) = self
             .log
             .jobs
@@ -207,6 +214,7 @@ impl LoadBalancer {
             );
             view.holders.insert(piece, node);
         }
+
         worker.may_hold_outdated = true;
         self.touch_worker(node);
         self.touch_job(job);
@@ -238,6 +246,7 @@ impl LoadBalancer {
             });
             return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, &detail);
         }
+
         let is_stopped = inventory.has_stopped;
         if is_stopped
             && let Some(worker) = self.workers.get_mut(&node)
@@ -249,6 +258,7 @@ impl LoadBalancer {
         if !self.on_message_from(from, node, inventory.boot) {
             return;
         }
+
         let now = self.now;
         let worker = self.worker(node);
         if is_stopped {
@@ -257,17 +267,26 @@ impl LoadBalancer {
             self.set_peer(node, None);
             return self.propose_loss(node);
         }
+
         let Some(credit) = credit else {
-            return self.refuse(
-                from,
-                Kind::Inventory,
-                ErrorCode::Malformed,
-                "an inventory needs a credit",
-            );
+            let detail = "an inventory needs a credit";
+            return self.refuse(from, Kind::Inventory, ErrorCode::Malformed, detail);
         };
+        self.apply_or_defer_inventory(node, inventory, credit, items);
+    }
+
+    fn apply_or_defer_inventory(
+        &mut self,
+        node: NodeId,
+        inventory: &Inventory,
+        credit: NumberedCredit,
+        items: &[ChunkItem],
+    ) {
+        let worker = self.worker(node);
         worker
             .deferred_inventory
             .take_if(|older| age_of(&older.fixed) <= age_of(inventory));
+
         // The worker has discarded results that we have not read in the log yet. Defer the inventory, or we would run
         // their chunks again.
         if self.log.index < inventory.confirmed_index {
@@ -282,6 +301,7 @@ impl LoadBalancer {
             self.deferring.insert(node);
             return;
         }
+
         self.apply_inventory(node, inventory, credit, items);
         self.request_inventory_if_unknown(node);
     }
@@ -293,8 +313,10 @@ impl LoadBalancer {
         credit: NumberedCredit,
         items: &[ChunkItem],
     ) {
-        let (epoch, seen) = (inventory.epoch, inventory.seen_sequence);
+        let epoch = inventory.epoch;
+        let seen = inventory.seen_sequence;
         self.touch_worker(node);
+
         let own = self.epoch();
         let worker = self.worker(node);
         let is_own_epoch = own == Some(epoch);
@@ -310,11 +332,13 @@ impl LoadBalancer {
         if is_outdated {
             return;
         }
+
         let is_complete = own.is_none() || is_own_epoch;
         let ended = self.reconcile(node, items, seen, is_complete);
         if !is_own_epoch {
             return;
         }
+
         let worker = self.worker(node);
         if is_first_of_epoch {
             worker.next = seen + 1;
@@ -325,6 +349,7 @@ impl LoadBalancer {
         worker.inventory_wanted = worker.inventory_wanted.filter(|wanted| seen < *wanted);
         self.unknown.remove(&node);
         self.on_acknowledged(node, epoch, seen, credit);
+
         if is_first_of_epoch {
             self.send_changed_time_limits(node);
         }
@@ -340,10 +365,9 @@ impl LoadBalancer {
             view.is_some_and(|view| view.control.time_limit_ms != view.submitted_time_limit_ms)
         };
         let held = self.workers[&node].held.jobs().map(|(job, _)| job);
-        held.filter(has_changed)
-            .collect::<Vec<JobId>>()
-            .into_iter()
-            .for_each(|job| self.send_time_limit_to(node, job));
+        for job in held.filter(has_changed).collect::<Vec<JobId>>() {
+            self.send_time_limit_to(node, job);
+        }
     }
 
     /// Updates our view of the worker's held chunks from its inventory, which reflects the commands up to `seen`.
@@ -355,29 +379,8 @@ impl LoadBalancer {
         seen: u64,
         is_complete: bool,
     ) -> Vec<(JobId, ChunkRange)> {
-        let mut listed = BTreeMap::<JobId, RangeMap<ListedState>>::new();
-        let mut ended = Vec::new();
-        let sender = &self.workers[&node];
-        for item in items {
-            let (job, range) = (item.job(), item.range());
-            // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Jobs that the
-            // worker does not serve are treated the same way.
-            let view = self.log.jobs.get(&job).filter(|view| sender.serves(view));
-            let pending: Vec<ChunkRange> = view
-                .map(|view| view.pending.ranges_in(range).collect())
-                .unwrap_or_default();
-            if item.state == holding::QUEUED || item.state == holding::RUNNING {
-                ended.extend(
-                    complement(range, pending.iter().copied())
-                        .into_iter()
-                        .map(|range| (job, range)),
-                );
-            }
-            let listed = listed.entry(job).or_default();
-            pending
-                .into_iter()
-                .for_each(|range| listed.insert(range, ListedState::of(item)));
-        }
+        let InventoryChunks { listed, ended } = self.classify_items(node, items);
+
         let worker = self
             .workers
             .get_mut(&node)
@@ -392,44 +395,67 @@ impl LoadBalancer {
                 ));
             }
             for (job, ranges) in &released {
-                ranges
-                    .iter()
-                    .for_each(|range| drop(worker.held.remove(*job, *range)));
+                for range in ranges {
+                    worker.held.remove(*job, *range);
+                }
             }
         }
+
         worker.may_hold_outdated = true;
         released.extend(listed.keys().map(|job| (*job, Vec::new())));
         for (job, map) in listed {
             let Some(view) = self.log.jobs.get_mut(&job) else {
                 continue;
             };
-            for (
-                range,
-                ListedState {
-                    attempt,
-                    is_started,
-                },
-            ) in map.iter()
-            {
+            for (range, state) in map.iter() {
+                let held = HeldState {
+                    claim: Claim::Reported,
+                    attempt: state.attempt,
+                    is_started: state.is_started,
+                };
                 for piece in unassigned(&worker.held, job, range) {
-                    worker.held.set(
-                        job,
-                        piece,
-                        HeldState {
-                            claim: Claim::Reported,
-                            attempt,
-                            is_started,
-                        },
-                    );
+                    worker.held.set(job, piece, held);
                     view.unheld.remove(piece);
                     view.holders.insert(piece, node);
                 }
             }
         }
-        released
-            .into_iter()
-            .for_each(|(job, ranges)| self.release(job, &ranges));
+
+        for (job, ranges) in released {
+            self.release(job, &ranges);
+        }
         ended
+    }
+
+    /// Compares the items of a worker's inventory with the view of the log.
+    fn classify_items(&self, node: NodeId, items: &[ChunkItem]) -> InventoryChunks {
+        let mut listed = BTreeMap::<JobId, RangeMap<ListedState>>::new();
+        let mut ended = Vec::new();
+        let sender = &self.workers[&node];
+        for item in items {
+            let job = item.job();
+            let range = item.range();
+            // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Jobs that the
+            // worker does not serve are treated the same way.
+            let view = self.log.jobs.get(&job).filter(|view| sender.serves(view));
+            let pending: Vec<ChunkRange> = view
+                .map(|view| view.pending.ranges_in(range).collect())
+                .unwrap_or_default();
+
+            if item.state == holding::QUEUED || item.state == holding::RUNNING {
+                ended.extend(
+                    complement(range, pending.iter().copied())
+                        .into_iter()
+                        .map(|range| (job, range)),
+                );
+            }
+
+            let listed = listed.entry(job).or_default();
+            for range in pending {
+                listed.insert(range, ListedState::of(item));
+            }
+        }
+        InventoryChunks { listed, ended }
     }
 
     pub(super) fn on_retract_answer(
@@ -448,6 +474,7 @@ impl LoadBalancer {
             let detail = "the retract answer has no credit, or its last item is cut off";
             return self.refuse(from, Kind::RetractAnswer, ErrorCode::Malformed, detail);
         };
+
         if !self.on_message_from(from, node, answer.boot) {
             return;
         }
@@ -459,6 +486,7 @@ impl LoadBalancer {
         {
             return;
         }
+
         if self.log.index < answer.confirmed_index {
             worker.deferred_retract_answer = Some(DeferredList {
                 fixed: *answer,
@@ -478,10 +506,12 @@ impl LoadBalancer {
         credit: NumberedCredit,
         items: &[ChunkItem],
     ) {
-        let (epoch, seen) = (answer.epoch, answer.seen_sequence);
+        let epoch = answer.epoch;
+        let seen = answer.seen_sequence;
         if Some(epoch) != self.epoch() {
             return;
         }
+
         let worker = self
             .workers
             .get_mut(&node)
@@ -497,23 +527,26 @@ impl LoadBalancer {
             {
                 listed.insert(item.range(), ListedState::of(item));
             }
+
             let returned = unlisted(
                 worker.held.pieces(retract.job, retract.range),
                 &listed,
                 seen,
             );
-            returned
-                .iter()
-                .for_each(|range| drop(worker.held.remove(retract.job, *range)));
+            for range in &returned {
+                worker.held.remove(retract.job, *range);
+            }
             if returned.is_empty() {
                 worker.retract_not_before = self.now + self.config.timings.resend_wait;
             }
             for (range, _) in listed.iter().filter(|(_, listed)| listed.is_started) {
                 worker.held.mark_started(retract.job, range);
             }
+
             self.release(retract.job, &returned);
             self.touch_worker(node);
         }
+
         self.on_acknowledged(node, epoch, seen, credit);
     }
 
@@ -578,6 +611,7 @@ impl LoadBalancer {
             if worker.deferred_inventory.is_some() || worker.deferred_retract_answer.is_some() {
                 self.deferring.insert(node);
             }
+
             if let Some(DeferredList {
                 fixed,
                 credit,
@@ -597,6 +631,14 @@ impl LoadBalancer {
             }
         }
     }
+}
+
+/// The chunks in an inventory, by their state in the log.
+struct InventoryChunks {
+    /// Chunks that are pending.
+    listed: BTreeMap<JobId, RangeMap<ListedState>>,
+    /// Chunks that have ended in the log, but are queued or running on the worker.
+    ended: Vec<(JobId, ChunkRange)>,
 }
 
 /// State of a range in a worker's list.

@@ -13,7 +13,7 @@ use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId, NodeId, Resources};
 
 use super::LoadBalancer;
-use super::log_view::JobView;
+use super::log_view::{JobView, Shortlist};
 use super::order::{PlaceInLine, Tier};
 use super::worker_view::WorkerView;
 
@@ -45,13 +45,6 @@ pub struct KeptFor {
     account: AccountId,
     /// The first sequence number that is sent to the worker under this reservation.
     pub first_sequence: u64,
-}
-
-/// The workers on which a job fits soonest, the best first.
-#[derive(Debug, Default)]
-pub struct Shortlist {
-    nodes: Vec<NodeId>,
-    search_at: Instant,
 }
 
 /// When a worker has room for a chunk.
@@ -127,6 +120,7 @@ impl LoadBalancer {
                 ..Default::default()
             },
         );
+
         for (node, kept) in before.kept {
             self.indexes.order.stop_keeping(kept.account);
             self.indexes.fresh_workers.insert(node);
@@ -144,6 +138,7 @@ impl LoadBalancer {
         if kept.len() >= RESERVATIONS_MAX || served.len() + hopeless.len() >= 2 * RESERVATIONS_MAX {
             return None;
         }
+
         let order = &self.indexes.order;
         order
             .line()
@@ -162,7 +157,8 @@ impl LoadBalancer {
 
     /// Keeps a worker for the next chunk of a job that fits nowhere.
     pub(super) fn reserve(&mut self, place: PlaceInLine) {
-        let (job, account) = (place.job.job, place.account.account);
+        let job = place.job.job;
+        let account = place.account.account;
         if self.log.jobs[&job].shortlist.search_at <= self.now {
             let shortlist = Shortlist {
                 nodes: self.soonest_workers(job),
@@ -170,17 +166,12 @@ impl LoadBalancer {
             };
             self.log.jobs.get_mut(&job).expect("it waits").shortlist = shortlist;
         }
+
         let view = &self.log.jobs[&job];
-        let (order, reservations) = (&self.indexes.order, &self.indexes.reservations);
-        let within_limits = match view.is_service {
-            true => u64::MAX,
-            false => order.count_within_limits(account, &view.shape.resources()),
-        };
-        let wanted = view
-            .allowance()
-            .min(within_limits)
-            .min(order.count_within_pools(&view.shape));
+        let reservations = &self.indexes.reservations;
+        let wanted = self.reservations_wanted(view, account);
         let count = reservations.workers_of(job).count() as u64;
+
         let judge = |node: &NodeId| {
             let worker = self
                 .workers
@@ -194,32 +185,19 @@ impl LoadBalancer {
             .into_iter()
             .chain(reservations.changed.iter().filter_map(judge))
             .min_by_key(|it| it.0);
+
         let Some((_, node)) = best.filter(|_| count < wanted) else {
             let is_hopeless = wanted == 0 || count == 0 && view.shortlist.nodes.is_empty();
-            match is_hopeless {
-                true => self.indexes.reservations.hopeless.insert(job),
-                false => self
-                    .indexes
-                    .reservations
-                    .served
-                    .insert((place.job.tier, account)),
-            };
+            let reservations = &mut self.indexes.reservations;
+            if is_hopeless {
+                reservations.hopeless.insert(job);
+            } else {
+                reservations.served.insert((place.job.tier, account));
+            }
             return;
         };
-        let kind = &self.workers[&node].kind;
-        if kind.account.is_none() {
-            self.indexes
-                .order
-                .keep(account, &view.need_on(kind).resources);
-        }
-        self.indexes.reservations.kept.insert(
-            node,
-            KeptFor {
-                job,
-                account,
-                first_sequence: self.workers[&node].next,
-            },
-        );
+
+        self.keep_worker(node, job, account);
         if count + 1 == wanted {
             self.indexes
                 .reservations
@@ -227,17 +205,38 @@ impl LoadBalancer {
                 .insert((place.job.tier, account));
         }
         if best != incumbent {
-            let nodes = &mut self
-                .log
-                .jobs
-                .get_mut(&job)
-                .expect("it waits")
-                .shortlist
-                .nodes;
-            nodes.retain(|other| *other != node);
-            nodes.insert(0, node);
-            nodes.truncate(RESERVATIONS_MAX);
+            let view = self.log.jobs.get_mut(&job).expect("it waits");
+            view.shortlist.put_first(node, RESERVATIONS_MAX);
         }
+    }
+
+    /// Number of the job's chunks that could start if workers had room for them.
+    fn reservations_wanted(&self, view: &JobView, account: AccountId) -> u64 {
+        let order = &self.indexes.order;
+        let within_limits = if view.is_service {
+            u64::MAX
+        } else {
+            order.count_within_limits(account, &view.shape.resources())
+        };
+        view.allowance()
+            .min(within_limits)
+            .min(order.count_within_pools(&view.shape))
+    }
+
+    /// Records a reservation. On a shared worker, it counts towards the share of the account.
+    fn keep_worker(&mut self, node: NodeId, job: JobId, account: AccountId) {
+        let worker = &self.workers[&node];
+        if worker.kind.account.is_none() {
+            let need = self.log.jobs[&job].need_on(&worker.kind);
+            self.indexes.order.keep(account, &need.resources);
+        }
+
+        let kept = KeptFor {
+            job,
+            account,
+            first_sequence: worker.next,
+        };
+        self.indexes.reservations.kept.insert(node, kept);
     }
 
     /// Searches the workers on which a chunk of the job fits soonest.
@@ -249,6 +248,7 @@ impl LoadBalancer {
         let kinds: Vec<_> = kinds
             .filter(|(kind, _)| demand.misfits_of(kind).next().is_none())
             .collect();
+
         // The workers that a job names may be anywhere in the index.
         let is_named = !view.shape.requirements.nodes.is_empty();
         let looks = if is_named {
@@ -264,6 +264,7 @@ impl LoadBalancer {
                     .flat_map(|(_, workers)| workers.most_promising(looks)),
             ),
         }
+
         let mut seen = BTreeSet::new();
         let judge =
             |node: NodeId| Some((self.opening(self.workers.get(&node)?, view)?.key(), node));
@@ -290,10 +291,12 @@ impl LoadBalancer {
         {
             return None;
         }
+
         let chunk = view.need_on(&worker.kind);
         let need = in_whole_gpus(&chunk);
         let mut total = worker.kind.total.clone();
-        for (_, service) in self.log.services_on(worker).filter(|_| !view.is_service) {
+        let services = self.log.services_on(worker.node, &worker.kind);
+        for (_, service) in services.filter(|_| !view.is_service) {
             total.subtract(&service.need_on(&worker.kind).resources, 1);
         }
         let is_within_limits = view.is_service
@@ -305,6 +308,7 @@ impl LoadBalancer {
         if !total.covers(&need) || !is_within_limits {
             return None;
         }
+
         let room = worker.load.room_for(view.is_service);
         let mut free = room.free.clone();
         free.gpus_milli = room
@@ -330,6 +334,7 @@ impl LoadBalancer {
             later.add(&freeing.resources, 1);
             later.limit_to(&worker.kind.total);
         }
+
         let at = Some(at).filter(|_| later.covers(&need));
         let start = at.unwrap_or(self.now);
         if worker
@@ -338,6 +343,7 @@ impl LoadBalancer {
         {
             return None;
         }
+
         let mut spare = if at.is_some() { later } else { free };
         spare.subtract(&need, 1);
         Some(Opening {

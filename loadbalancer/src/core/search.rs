@@ -131,6 +131,7 @@ impl LoadBalancer {
         if count == 0 || !self.may_run(worker, view) {
             return 0;
         }
+
         if let Some(opening) = &vacancy.opening
             && view
                 .end_after(self.now)
@@ -139,6 +140,7 @@ impl LoadBalancer {
         {
             count = count.min(opening.count_beside(&view.need_on(&worker.kind)));
         }
+
         if let Some(until) = view.trials.paused_until(worker.node) {
             // A chunk that has failed here is left to the workers on which the job runs.
             let is_left = view.holding > 0 && view.untried_range(worker.node).is_none();
@@ -146,6 +148,7 @@ impl LoadBalancer {
                 until <= self.now && worker.load.holding(job) == 0 && !is_left,
             ));
         }
+
         count
             .min(worker.load.chunks)
             .min(self.count_admitted(worker, view))
@@ -156,6 +159,7 @@ impl LoadBalancer {
         let Some(admitted) = view.shape.admitted.get(&worker.node) else {
             return u64::MAX;
         };
+
         let is_of_project = |job: &JobId| {
             self.log
                 .jobs
@@ -201,11 +205,13 @@ impl LoadBalancer {
         if free.cpus_milli < shape.cpus_milli || free.gpus_milli < shape.requirements.gpus_milli {
             return None;
         }
+
         let owner = worker.kind.account.unwrap_or_default();
         let need = shape.need_on(&worker.kind, owner);
         if !free.covers(&need.resources) {
             return None;
         }
+
         let facts = worker.facts(self.now);
         let mut limits = AllowedLimits {
             first: None,
@@ -221,6 +227,7 @@ impl LoadBalancer {
                 .last
                 .min(opening.at?.since(self.now).checked_sub(shape.grace)?);
         }
+
         let may_run =
             self.demand_of(shape, owner).fits(facts) && self.log.admits(worker.node, shape);
         (may_run && self.indexes.order.count_within_pools(shape) > 0).then_some(limits)
@@ -245,6 +252,7 @@ impl LoadBalancer {
         if !is_served || self.count_for_account(vacancy, shape, account, is_service) == 0 {
             return None;
         }
+
         let looks = if limits == AllowedLimits::ALL {
             usize::MAX
         } else {
@@ -280,6 +288,7 @@ impl LoadBalancer {
             .kind
             .account
             .filter(|_| shape.placement.is_none());
+
         let of_queues = limits
             .filter(|limits| *limits == AllowedLimits::ALL)
             .into_iter()
@@ -291,6 +300,7 @@ impl LoadBalancer {
                     .filter(move |account| Some(**account) != skipped);
                 accounts.map(move |account| self.first_of_queue(vacancy, *account, shape, limits))
             });
+
         let of_shortest = limits
             .filter(|limits| *limits != AllowedLimits::ALL)
             .into_iter()
@@ -314,6 +324,7 @@ impl LoadBalancer {
                     .take(SHORT_LOOKS_MAX);
                 wanted.map(move |(_, rank, account)| self.place_if_fits(vacancy, *account, *rank))
             });
+
         std::iter::once(None).chain(of_queues).chain(of_shortest)
     }
 
@@ -340,6 +351,7 @@ impl LoadBalancer {
                     )
                 })
             });
+
         let cpus_milli = vacancy.room(true).free.cpus_milli;
         let narrow = order
             .shapes
@@ -347,6 +359,7 @@ impl LoadBalancer {
             .take_while(|(shape, _)| shape.cpus_milli <= cpus_milli);
         let by_shape =
             narrow.flat_map(|(shape, jobs)| self.tries_of_shape(vacancy, shape, jobs, skipped));
+
         let mut best = None;
         for found in by_shape {
             best = best.into_iter().chain(found).min();
@@ -367,6 +380,7 @@ impl LoadBalancer {
             .placement
             .iter()
             .map(|nodes| Box::new(nodes.iter().copied()) as Box<dyn Iterator<Item = _>>);
+
         let of_kinds =
             kinds
                 .take_while(|_| shape.placement.is_none())
@@ -382,6 +396,7 @@ impl LoadBalancer {
                         .then(|| workers.with_room(&shape.need_on(kind, owner).resources))?;
                     Some(Box::new(nodes) as Box<dyn Iterator<Item = _>>)
                 });
+
         placed.chain(of_kinds)
     }
 
@@ -396,6 +411,7 @@ impl LoadBalancer {
         if self.indexes.order.count_within_pools(shape) == 0 {
             return None;
         }
+
         let waits = |account: AccountId| jobs.accounts.contains(&account);
         let kinds = self
             .indexes
@@ -432,6 +448,7 @@ impl LoadBalancer {
                 room,
             })
         };
+
         let mut found: Vec<Preference> = known.and_then(preference).into_iter().collect();
         for nodes in self.with_room(&view.shape, self.indexes.rooms.serving(view.owner.account)) {
             for (looks, node) in nodes.enumerate() {
@@ -450,6 +467,7 @@ impl LoadBalancer {
                 }
             }
         }
+
         let best = *best_of(&found)?;
         if best.missing_bytes > NEGLIGIBLE_BYTES {
             found.extend(

@@ -8,11 +8,11 @@
 use content::SealedRange;
 use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, WorkerRequest};
 
+use super::load::SentRange;
 use super::log_view::JobView;
 use super::placement::ChosenChunks;
 use super::worker_view::{
-    Claim, HeldState, KILLS_MAX, NumberedCommand, SentRange, UnansweredKill, UnansweredRetract,
-    WorkerView,
+    Claim, HeldState, KILLS_MAX, NumberedCommand, UnansweredKill, UnansweredRetract, WorkerView,
 };
 use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 
@@ -42,6 +42,7 @@ impl LoadBalancer {
             .jobs
             .get_mut(&job)
             .expect("the chosen job has not ended");
+
         let run = chosen
             .or_else(|| view.next_in_order(node, worker.load.holding(job)))
             .expect("the job waits");
@@ -56,6 +57,7 @@ impl LoadBalancer {
             (1..=room.min(worker.load.chunks)).contains(&range.count.into()),
             "{node} has no room for {range:?}"
         );
+
         let sent = SentRange {
             job,
             range,
@@ -65,6 +67,7 @@ impl LoadBalancer {
             ends_at: view.end_after(self.now),
         };
         let sequence = worker.number(NumberedCommand::Assign(sent.clone()));
+
         worker.held.set(
             job,
             range,
@@ -77,6 +80,7 @@ impl LoadBalancer {
         view.holders.insert(range, node);
         view.has_body.insert(node);
         worker.bodies.entry(job).or_insert(sequence);
+
         let frame = request_frame(sealer, worker, epoch, sequence, &sent, Some(view));
         self.actions.push(Action::Send { to, frame });
         self.record_data(node, job, range);
@@ -128,7 +132,8 @@ impl LoadBalancer {
 
     /// Sends all unanswered commands again, and the retract if only its `retract_answer` is missing.
     pub(super) fn resend(&mut self, node: NodeId) {
-        let (us, sealer) = (self.config.node, self.sealer(node));
+        let us = self.config.node;
+        let sealer = self.sealer(node);
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get_mut(&node)) else {
             return;
         };
@@ -136,9 +141,11 @@ impl LoadBalancer {
             worker.resend_at = None;
             return;
         }
+
         worker.resend_wait = (worker.resend_wait * 2).min(RESEND_WAIT_MAX);
         worker.resend_at = Some(self.now + worker.resend_wait);
         let Some(to) = worker.peer else { return };
+
         let mut send = |frame| self.actions.push(Action::Send { to, frame });
         let mut partly_gone = None;
         for (&sequence, command) in &worker.unanswered {
@@ -183,6 +190,7 @@ impl LoadBalancer {
                 }
             }
         }
+
         if let Some(retract) = worker
             .retract
             .as_ref()
@@ -202,7 +210,8 @@ impl LoadBalancer {
 
     /// Sends a worker the time limit of a job. The limit also applies to running chunks.
     pub(super) fn send_time_limit_to(&mut self, node: NodeId, job: JobId) {
-        let (epoch, us) = (self.epoch(), self.config.node);
+        let epoch = self.epoch();
+        let us = self.config.node;
         let worker = self
             .workers
             .get_mut(&node)
@@ -227,6 +236,7 @@ impl LoadBalancer {
         let Some(worker) = self.workers.get_mut(&node) else {
             return;
         };
+
         let includes = |kill: &UnansweredKill| {
             kill.job == job && kill.range.first <= range.first && range.end() <= kill.range.end()
         };
@@ -238,8 +248,10 @@ impl LoadBalancer {
             worker.inventory_wanted = Some(worker.next - 1);
             return self.schedule_check(node);
         }
-        let (index, after, resend_at) =
-            (self.log.index, worker.next - 1, self.now + REPEAT_INTERVAL);
+
+        let index = self.log.index;
+        let after = worker.next - 1;
+        let resend_at = self.now + REPEAT_INTERVAL;
         let kill = UnansweredKill {
             job,
             range,
@@ -315,8 +327,7 @@ fn request_frame(
     let Some(view) = view else {
         return empty.frame(us, &[]);
     };
-    let (count, chunk_count, job_number) = (range.count, view.chunk_count, view.number);
-    let (memory, time_limit_ms) = (view.control.memory.unwrap_or(0), view.time_limit_ms());
+
     let sealed = SealedRange {
         job,
         range,
@@ -324,53 +335,46 @@ fn request_frame(
         epoch,
         worker: sealer.worker,
     };
-    let seal = content::seal(sealer.key, &sealed).mac;
-    let mut user_name = [0; 32];
     let is_foreign = worker
         .kind
         .account
         .is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
-    // On somebody else's machine, a user of this name is another person.
-    let name = view
-        .owner
-        .user_name
-        .as_deref()
-        .filter(|_| !is_foreign)
-        .unwrap_or_default()
-        .as_bytes();
-    user_name[..name.len().min(32)].copy_from_slice(&name[..name.len().min(32)]);
-    let limits = WorkerRequest {
-        memory,
-        time_limit_ms,
+    let known = WorkerRequest {
+        count: range.count,
+        attempt,
+        seal: content::seal(sealer.key, &sealed).mac,
+        behind: behind.unwrap_or(0),
+        chunk_count: view.chunk_count,
+        job_number: view.number,
+        memory: view.control.memory.unwrap_or(0),
+        time_limit_ms: view.time_limit_ms(),
         account: view.owner.account.padded(),
         is_foreign,
-        ..empty
-    };
-    let of_job = WorkerRequest {
-        chunk_count,
-        job_number,
         user_id: view.owner.user_id.unwrap_or(0),
-        user_name,
-        ..limits
-    };
-    let known = WorkerRequest {
-        count,
-        attempt,
-        seal,
-        behind: behind.unwrap_or(0),
-        ..of_job
+        // On somebody else's machine, a user of this name is another person.
+        user_name: padded_name(view.owner.user_name.as_deref().filter(|_| !is_foreign)),
+        ..empty
     };
     if worker.bodies.get(&job) != Some(&sequence) {
         return known.frame(us, &[]);
     }
-    let (program_length, num_input_files) = (view.program_length, view.num_input_files);
-    WorkerRequest {
-        program_length,
-        num_input_files,
+
+    let with_body = WorkerRequest {
+        program_length: view.program_length,
+        num_input_files: view.num_input_files,
         is_known: false,
         ..known
-    }
-    .frame(us, view.body())
+    };
+    with_body.frame(us, view.body())
+}
+
+/// A user name as a `worker_request` has it: cut off, or padded with zeros.
+fn padded_name(name: Option<&str>) -> [u8; 32] {
+    let name = name.unwrap_or_default().as_bytes();
+    let mut padded = [0; 32];
+    let length = name.len().min(padded.len());
+    padded[..length].copy_from_slice(&name[..length]);
+    padded
 }
 
 /// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is `None`, the request

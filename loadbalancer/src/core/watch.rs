@@ -64,7 +64,8 @@ impl LoadBalancer {
 
     pub(super) fn on_watch_batch(&mut self, from: PeerId, frame: &[u8], batch: &WatchBatch) {
         let is_answer = self.masters.contains(from) && Some(batch.request) == self.watch.request;
-        let (part, parts) = (usize::from(batch.part), usize::from(batch.parts));
+        let part = usize::from(batch.part);
+        let parts = usize::from(batch.parts);
         if !is_answer || part != self.watch.parts.len() || part >= parts || parts > PARTS_MAX {
             return;
         }

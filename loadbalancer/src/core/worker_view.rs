@@ -7,16 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use wire::credit::{ChunkNeed, Credit};
+use wire::credit::Credit;
 use wire::job::{WorkerFacts, WorkerKind};
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
+use wire::resources::NamedAmounts;
 use wire::{
-    BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer,
+    BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, Resources,
+    RetractAnswer,
 };
 
-use super::load::{Freeing, WorkerLoad};
-use super::log_view::JobView;
+use super::load::{Freeing, JobLoad, SentRange, WorkerLoad};
+use super::log_view::{JobView, LogView};
 use super::rooms::ListedRoom;
 
 /// A worker with this many unanswered commands gets no new ones.
@@ -120,7 +122,9 @@ impl HeldChunks {
             .pieces(job, range)
             .filter(|(_, state)| state.attempt <= attempt_max);
         let old: Vec<ChunkRange> = old.map(|(piece, _)| piece).collect();
-        old.iter().for_each(|piece| drop(self.remove(job, *piece)));
+        for piece in &old {
+            self.remove(job, *piece);
+        }
         old
     }
 
@@ -179,19 +183,6 @@ pub enum NumberedCommand {
     Limit {
         job: JobId,
     },
-}
-
-/// An assignment.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SentRange {
-    pub job: JobId,
-    pub range: ChunkRange,
-    pub attempt: u32,
-    pub need: ChunkNeed,
-    /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the worker.
-    pub behind: Option<u32>,
-    /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
-    pub ends_at: Option<Instant>,
 }
 
 /// A credit that has arrived.
@@ -368,6 +359,67 @@ impl WorkerView {
         job.unreadable_on.get(&self.node) != Some(&self.boot)
     }
 
+    /// The assignments that the worker has not acknowledged yet.
+    pub fn unanswered_ranges(&self) -> impl Iterator<Item = &SentRange> {
+        self.unanswered
+            .values()
+            .filter_map(|command| match command {
+                NumberedCommand::Assign(sent) => Some(sent),
+                NumberedCommand::Retract { .. } | NumberedCommand::Limit { .. } => None,
+            })
+    }
+
+    /// Computes the load of the worker, whose last credit is `credit`.
+    pub fn compute_load(&self, credit: &Credit, log: &LogView, pools: &NamedAmounts) -> WorkerLoad {
+        let mut load = WorkerLoad {
+            room: credit.room.clone(),
+            room_beside_services: None,
+            chunks: credit.chunks.into(),
+            jobs: BTreeMap::new(),
+            is_shared: self.kind.account.is_none(),
+        };
+
+        for job in &credit.jobs {
+            // A worker cannot charge an account for a job that it does not serve. A job that has ended stays charged
+            // until its programs have ended too.
+            let account = match (self.load.jobs.get(&job.job), log.jobs.get(&job.job)) {
+                (Some(known), _) => known.account,
+                (None, Some(view)) if self.serves(view) => view.owner.account,
+                (None, _) => continue,
+            };
+            let of_job = JobLoad {
+                account,
+                holding: job.holding,
+                prefetched: job.prefetched.into(),
+                held: job.held.clone(),
+                failures: job.failures,
+                has_succeeded: job.has_succeeded,
+            };
+            load.jobs.insert(job.job, of_job);
+        }
+        for sent in self.unanswered_ranges() {
+            load.add(sent);
+        }
+
+        let bound = Resources {
+            named: pools.clone(),
+            ..self.kind.total
+        };
+        for job in load.jobs.values_mut() {
+            job.held.limit_to(&bound);
+        }
+
+        for (job, view) in log.services_on(self.node, &self.kind) {
+            if load.jobs.get(&job).is_none_or(|of_job| of_job.holding == 0) {
+                let room = load
+                    .room_beside_services
+                    .get_or_insert_with(|| load.room.clone());
+                room.take(&view.need_on(&self.kind), 1);
+            }
+        }
+        load
+    }
+
     /// Records a command as unanswered, and returns its sequence number.
     pub fn number(&mut self, command: NumberedCommand) -> u64 {
         let sequence = self.next;
@@ -388,6 +440,7 @@ impl WorkerView {
         {
             return false;
         }
+
         self.unanswered = self.unanswered.split_off(&(seen + 1));
         self.acked = seen;
         if is_new {
@@ -401,7 +454,9 @@ impl WorkerView {
     pub fn reset_epoch(&mut self, resend_wait: Duration) {
         let acked = self.acked;
         self.bodies.retain(|_, sequence| *sequence <= acked);
-        self.bodies.values_mut().for_each(|sequence| *sequence = 0);
+        for sequence in self.bodies.values_mut() {
+            *sequence = 0;
+        }
         self.inventory_epoch = 0;
         self.next = 1;
         self.acked = 0;

@@ -12,6 +12,7 @@ pub(super) fn report(core: &LoadBalancer, to: &mut Metrics) {
         waiting,
         held,
     } = core.totals();
+
     to.gauge(
         "loadbalancer_is_primary",
         "1 if this load balancer is primary.",
@@ -27,6 +28,7 @@ pub(super) fn report(core: &LoadBalancer, to: &mut Metrics) {
         "Index of the last log entry received from the masters.",
         core.index(),
     );
+
     to.gauge("loadbalancer_workers", "Known workers.", workers);
     to.gauge("loadbalancer_jobs", "Jobs that have not ended.", jobs);
     let chunks = [("waiting", waiting), ("assigned", held)]

@@ -347,6 +347,7 @@ impl Scenario {
         let mut actions = Vec::new();
         self.core.step(event, self.now, &mut actions);
         self.core.check_invariants();
+
         let mut lines = Vec::new();
         for action in actions {
             match action {
@@ -359,6 +360,7 @@ impl Scenario {
                         Message::Watch(watch, _) => self.watch = Some(watch),
                         _ => {}
                     }
+
                     let is_routine = matches!(
                         message.kind(),
                         Kind::NodeHello | Kind::LoadBalancerHeartbeat | Kind::Watch
@@ -419,10 +421,12 @@ impl Scenario {
                 lines.extend(alive.iter().flat_map(|worker| self.heartbeat(worker)));
                 heartbeat_at = heartbeat_at + ms(1000);
             }
+
             lines.extend(self.answer_watch());
             if next == end {
                 return lines;
             }
+
             // A timer set to the current time is due at once, so advance the clock or the loop would never end.
             if self
                 .core
@@ -447,7 +451,9 @@ impl Scenario {
     /// Appends an entry to the log, and answers the watch.
     pub fn log(&mut self, events: &[LogEvent<'_>]) -> Vec<String> {
         let mut body = Writer::new();
-        events.iter().for_each(|event| event.encode(&mut body));
+        for event in events {
+            event.encode(&mut body);
+        }
         self.log.push((events.len() as u32, body.bytes));
         self.answer_watch()
     }
@@ -466,7 +472,8 @@ impl Scenario {
             .iter()
             .flat_map(|(_, bytes)| bytes.clone())
             .collect();
-        let (request, after) = (watch.request, watch.after);
+        let request = watch.request;
+        let after = watch.after;
         let batch = WatchBatch {
             request,
             after,
@@ -496,8 +503,11 @@ impl Scenario {
         let welcomed = self.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[]));
         let Watch { request, after, .. } = self.watch.take().expect("a watch");
         let mut body = Writer::new();
-        events.iter().for_each(|event| event.encode(&mut body));
-        let (index, num_events) = (self.index(), events.len() as u32);
+        for event in events {
+            event.encode(&mut body);
+        }
+        let index = self.index();
+        let num_events = events.len() as u32;
         let batch = WatchBatch {
             request,
             after,
@@ -537,11 +547,9 @@ impl Scenario {
     }
 
     pub fn submit_with(&mut self, job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<String> {
-        let (number, owner, frame) = (
-            self.index(),
-            JobOwner::default(),
-            submit(job, chunk_count, spec),
-        );
+        let number = self.index();
+        let owner = JobOwner::default();
+        let frame = submit(job, chunk_count, spec);
         self.log(&[LogEvent::JobAccepted {
             number,
             submitted_at: WallTime(0),
@@ -559,7 +567,8 @@ impl Scenario {
         let frame = [submit(job, 1, spec), additions.to_record()]
             .concat()
             .into();
-        let (number, owner) = (self.index(), JobOwner::default());
+        let number = self.index();
+        let owner = JobOwner::default();
         self.log(&[LogEvent::JobAccepted {
             number,
             submitted_at: WallTime(0),
@@ -602,7 +611,8 @@ impl Scenario {
         job: JobId,
         range: ChunkRange,
     ) -> Vec<String> {
-        (worker.seen, worker.credit) = (seen, credit);
+        worker.seen = seen;
+        worker.credit = credit;
         [
             self.step(Event::Received {
                 from: worker.peer,
@@ -635,26 +645,7 @@ fn chunks(job: JobId, first: u32, count: u32) -> String {
 /// A message as text, with the fields that the tests check. `#` marks the sequence number of a command.
 fn message_text(message: Message<'_>) -> String {
     match message {
-        Message::WorkerRequest(m, body) => {
-            assert_eq!(m.is_known, body.is_empty());
-            let with_body = if body.is_empty() { "" } else { " with body" };
-            let assigned = match (m.count, m.time_limit_ms) {
-                (0, 0) => "nothing".into(),
-                (0, u64::MAX) => "nothing, no time limit".into(),
-                (0, limit) => format!("nothing, time limit {limit} ms"),
-                _ => format!(
-                    "{} attempt {}",
-                    chunks(m.job_uuid, m.first, m.count),
-                    m.attempt
-                ),
-            };
-            let behind = if m.behind > 0 {
-                format!(" behind {}", m.behind)
-            } else {
-                String::new()
-            };
-            format!("assign #{} {assigned}{behind}{with_body}", m.sequence)
-        }
+        Message::WorkerRequest(m, body) => request_text(&m, body),
         Message::Retract(m, _) => format!(
             "retract #{} {}",
             m.sequence,
@@ -666,24 +657,7 @@ fn message_text(message: Message<'_>) -> String {
             m.index
         ),
         Message::InventoryRequest(m, _) => format!("request inventory epoch {}", m.epoch),
-        Message::Lost(m, body) => {
-            let stopped = if m.was_stopped { " stopped" } else { "" };
-            let restarted = if m.has_newer_boot { " restarted" } else { "" };
-            let items = records_of::<ChunkItem>(body, m.num_items)
-                .expect("whole items")
-                .iter();
-            let text = |it: &ChunkItem| {
-                format!(", {} attempt {}", chunks(it.job(), it.first, it.count), {
-                    it.attempt
-                })
-            };
-            let items: String = items.map(text).collect();
-            format!(
-                "lost w{} boot {}{stopped}{restarted}{items}",
-                m.worker_uuid.0[0] - 0x10,
-                m.worker_boot.0
-            )
-        }
+        Message::Lost(m, body) => lost_text(&m, body),
         Message::Query(..) => "query".into(),
         Message::NodeHello(m, body) => {
             let name = NodeNames::from_record(body).expect("names").name;
@@ -708,4 +682,47 @@ fn message_text(message: Message<'_>) -> String {
         ),
         other => panic!("unexpected {:?}", other.kind()),
     }
+}
+
+fn request_text(m: &wire::WorkerRequest, body: &[u8]) -> String {
+    assert_eq!(m.is_known, body.is_empty());
+
+    let with_body = if body.is_empty() { "" } else { " with body" };
+    let assigned = match (m.count, m.time_limit_ms) {
+        (0, 0) => "nothing".into(),
+        (0, u64::MAX) => "nothing, no time limit".into(),
+        (0, limit) => format!("nothing, time limit {limit} ms"),
+        _ => format!(
+            "{} attempt {}",
+            chunks(m.job_uuid, m.first, m.count),
+            m.attempt
+        ),
+    };
+    let behind = if m.behind > 0 {
+        format!(" behind {}", m.behind)
+    } else {
+        String::new()
+    };
+    format!("assign #{} {assigned}{behind}{with_body}", m.sequence)
+}
+
+fn lost_text(m: &wire::Lost, body: &[u8]) -> String {
+    let stopped = if m.was_stopped { " stopped" } else { "" };
+    let restarted = if m.has_newer_boot { " restarted" } else { "" };
+
+    let items = records_of::<ChunkItem>(body, m.num_items)
+        .expect("whole items")
+        .iter();
+    let text = |it: &ChunkItem| {
+        format!(", {} attempt {}", chunks(it.job(), it.first, it.count), {
+            it.attempt
+        })
+    };
+    let items: String = items.map(text).collect();
+
+    format!(
+        "lost w{} boot {}{stopped}{restarted}{items}",
+        m.worker_uuid.0[0] - 0x10,
+        m.worker_boot.0
+    )
 }
