@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use content::{LocalIdentity, Store};
+use node::disk::StallProbe;
 use node::metrics::{About, Exporter};
 use node::{
-    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity,
-    PeerClass, signal,
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, Frames,
+    NodeIdentity, PeerClass, signal,
 };
 use wire::record::Placement;
 use wire::{Duration, Instant, PeerId, Role};
@@ -48,42 +49,11 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         boot: identity.boot,
         certificate: certificate.clone(),
     };
-    let mut binds = vec![Bind {
-        address: config.bind.clone(),
-        class: PeerClass::Control,
-    }];
-    let bulk_bind = config
-        .bulk_bind
-        .as_deref()
-        .map(|setting| config.bulk_address(setting));
-    binds.extend(bulk_bind.map(|address| Bind {
-        address,
-        class: PeerClass::Bulk,
-    }));
-    let mut endpoint = Endpoint::open(EndpointConfig {
-        binds,
-        certificates_dir: config.certificates_dir.clone(),
-        token_check: Some(Arc::new(move |node, token| {
-            content::verify_bulk_token(&receipt_key, node, token)
-        })),
-        ..EndpointConfig::new(identity.node, identity.boot, certificate)
-    })?;
+    let mut endpoint = open_endpoint(config, &identity, certificate, receipt_key)?;
     let stop = signal::Stop::install(&endpoint.bell());
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
+    let (control, bulk) = announced_endpoints(config, &endpoint);
 
-    let bound = endpoint.bound();
-    let announcer = Announcer::new(
-        config.address.as_deref(),
-        config.masters.iter().map(|master| &*master.endpoint),
-    );
-    let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
-    let bulk = config
-        .bulk_endpoint
-        .as_deref()
-        .map(|setting| config.bulk_address(setting));
-    let bulk = bulk
-        .or_else(|| Some(announcer.endpoint(None, bound.get(1)?)))
-        .unwrap_or_default();
     let about = About {
         role: Role::Storage,
         name: config.name.clone(),
@@ -103,8 +73,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         bulk_endpoint: bulk,
         public_key,
         pid: std::process::id(),
-        cpus_milli: std::thread::available_parallelism()
-            .map_or(0, |cpus| cpus.get() as u32 * 1_000),
+        cpus_milli: cpus_milli(),
         memory: memory(),
         placement: Placement {
             weight: config.weight.unwrap_or_else(|| weight(&config.dir)),
@@ -119,43 +88,71 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             ..StorageLimits::default()
         },
     };
+
     if config.lease_s < LEASE_MIN {
         tracing::warn!(
             "lease_s is below {} s: outputs of chunks may be deleted before their results are recorded",
             LEASE_MIN.as_secs()
         );
     }
-    let clock = Clock::new();
-    let now = clock.now();
-    let core = Storage::new(core_config, now);
-    let mut shell = Shell {
-        endpoint,
-        disk,
-        core,
-        clock,
-        now,
-        actions: Vec::new(),
-    };
-    let mut probe = node::disk::StallProbe::start(&config.dir)?;
+
+    let mut shell = Shell::new(core_config, endpoint, disk);
+    let mut probe = StallProbe::start(&config.dir)?;
     if node::disk::free_bytes(&config.dir) < node::disk::STORAGE_FREE_BYTES_MIN {
         shell.step(Event::DiskFull, Vec::new());
     }
-    while !stop.requested() {
-        shell.turn();
-        if let Some(is_stalled) = probe.change(shell.now) {
-            shell.step(Event::DiskStalled { is_stalled }, Vec::new());
-        }
-        shell.endpoint.check_membership(shell.core.master_link())?;
-        exporter.publish(|to| {
-            metrics::report(&shell.core, &store, to);
-            shell.endpoint.traffic().write_metrics(to);
-        });
-    }
+    shell.serve(&stop, &mut probe, &exporter, &store)?;
+
     tracing::info!("storage node stopped");
     let Shell { endpoint, disk, .. } = shell;
     endpoint.close(LINGER);
     disk.close();
     Ok(())
+}
+
+/// Binds the control socket, and the bulk socket if the settings have one.
+fn open_endpoint(
+    config: &Config,
+    identity: &NodeIdentity,
+    certificate: Certificate,
+    receipt_key: [u8; 32],
+) -> Result<Endpoint, EndpointError> {
+    let mut binds = vec![Bind {
+        address: config.bind.clone(),
+        class: PeerClass::Control,
+    }];
+    if let Some(setting) = &config.bulk_bind {
+        binds.push(Bind {
+            address: config.bulk_address(setting),
+            class: PeerClass::Bulk,
+        });
+    }
+
+    Endpoint::open(EndpointConfig {
+        binds,
+        certificates_dir: config.certificates_dir.clone(),
+        token_check: Some(Arc::new(move |node, token| {
+            content::verify_bulk_token(&receipt_key, node, token)
+        })),
+        ..EndpointConfig::new(identity.node, identity.boot, certificate)
+    })
+}
+
+/// The addresses at which peers reach the control socket and the bulk socket. The second is empty if there is none.
+fn announced_endpoints(config: &Config, endpoint: &Endpoint) -> (String, String) {
+    let bound = endpoint.bound();
+    let announcer = Announcer::new(
+        config.address.as_deref(),
+        config.masters.iter().map(|master| &*master.endpoint),
+    );
+
+    let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
+    let bulk = match (&config.bulk_endpoint, bound.get(1)) {
+        (Some(setting), _) => config.bulk_address(setting),
+        (None, Some(bound)) => announcer.endpoint(None, bound),
+        (None, None) => String::new(),
+    };
+    (control, bulk)
 }
 
 struct Shell {
@@ -169,9 +166,47 @@ struct Shell {
 }
 
 impl Shell {
+    fn new(core_config: CoreConfig, endpoint: Endpoint, disk: StoreThreads) -> Self {
+        let clock = Clock::new();
+        let now = clock.now();
+        let core = Storage::new(core_config, now);
+        Self {
+            endpoint,
+            disk,
+            core,
+            clock,
+            now,
+            actions: Vec::new(),
+        }
+    }
+
+    /// Runs the core until a stop is requested, or until this node must leave the cluster or start afresh.
+    fn serve(
+        &mut self,
+        stop: &signal::Stop,
+        probe: &mut StallProbe,
+        exporter: &Exporter,
+        store: &Store,
+    ) -> Result<(), Box<dyn Error>> {
+        while !stop.requested() {
+            self.turn();
+            if let Some(is_stalled) = probe.change(self.now) {
+                self.step(Event::DiskStalled { is_stalled }, Vec::new());
+            }
+
+            self.endpoint.check_membership(self.core.master_link())?;
+            exporter.publish(|to| {
+                metrics::report(&self.core, store, to);
+                self.endpoint.traffic().write_metrics(to);
+            });
+        }
+        Ok(())
+    }
+
     fn turn(&mut self) {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
+
         let mut messages = Vec::new();
         self.endpoint
             .drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
@@ -183,6 +218,7 @@ impl Shell {
                 };
                 messages.push((from, key, frames));
             });
+
         for (from, key, mut frames) in messages {
             let payload = frames.split_off(1);
             let length = payload.first().map_or(0, |payload| payload.len() as u64);
@@ -196,6 +232,7 @@ impl Shell {
                 payload,
             );
         }
+
         while let Some(FinishedOrder {
             ticket,
             result,
@@ -204,6 +241,7 @@ impl Shell {
         {
             self.step(Event::Performed { ticket, result }, content);
         }
+
         self.step(Event::Tick, Vec::new());
     }
 
@@ -252,6 +290,11 @@ fn weight(dir: &Path) -> u32 {
     u32::try_from(node::disk::total_bytes(dir) >> 30)
         .unwrap_or(u32::MAX)
         .max(1)
+}
+
+/// CPUs of this machine in thousandths; 0 if their number is unknown.
+fn cpus_milli() -> u32 {
+    std::thread::available_parallelism().map_or(0, |cpus| cpus.get() as u32 * 1_000)
 }
 
 /// Memory of this machine in bytes.

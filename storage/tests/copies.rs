@@ -218,6 +218,7 @@ fn an_unavailable_node_is_replaced_by_the_next_and_checked_again_later() {
         3,
         [placed(2, 1, ""), placed(3, 1, ""), placed(4, 1, "")],
     );
+
     node.receives(C, &commit(5, 7));
     let first = committed(&mut node, 1);
     let second = not_copied(&mut node, 2);
@@ -225,6 +226,7 @@ fn an_unavailable_node_is_replaced_by_the_next_and_checked_again_later() {
         first[0].starts_with("#2 copy 1 to") && second[0].starts_with("#3 copy 1 to"),
         "the next node is asked"
     );
+
     let third = copied(&mut node, 3, vec![sealed(7)]);
     assert!(third[0].starts_with("#4 copy 1 to") && third[0] != second[0] && third[0] != first[0]);
     let done = copied(&mut node, 4, vec![sealed(7)]);
@@ -232,6 +234,7 @@ fn an_unavailable_node_is_replaced_by_the_next_and_checked_again_later() {
         done[0].contains("done 5") && done[0].matches("and on").count() == 2,
         "{done:?}"
     );
+
     // The first node is checked again after a while, and then gets files again.
     let asked = node.wait(Duration::from_secs(10));
     let unavailable = first[0].split(' ').nth(4).expect("a name");

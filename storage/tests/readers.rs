@@ -74,11 +74,13 @@ fn a_file_is_read_after_the_masters_have_agreed() {
             };
             node.receives(M1, &heartbeat.frame(MASTER, b""));
         }
+
         let asked = node.receives_from(ANN, &request);
         assert!(
             asked.len() == 1 && asked[0].starts_with("to 101: "),
             "{asked:?}"
         );
+
         let number = node.last_query.expect("it was asked");
         let served = answer(&mut node, number, &[true]);
         assert!(
@@ -90,6 +92,7 @@ fn a_file_is_read_after_the_masters_have_agreed() {
             "answered twice"
         );
     }
+
     // Requests of operators and nodes need no query.
     assert!(node.receives(wire::PeerId(9), &read())[0].contains(" read "));
 }
@@ -103,6 +106,7 @@ fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
         answer(&mut node, number, verdicts)
     };
     assert!(is_refused(&read(), &[false])[0].contains("file_unknown"));
+
     let begin = PutBegin {
         upload: 1,
         file_length: 6,
@@ -116,6 +120,7 @@ fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
     node.receives_from(ANN, &begin.frame(CLIENT, &[]));
     let number = node.last_query.take().expect("it is asked again");
     answer(&mut node, number, &[true, false]);
+
     let mut is_refused = |message: &[u8]| {
         node.receives_from(ANN, message);
         let number = node.last_query.take().expect("it is asked each time");
@@ -161,7 +166,8 @@ fn a_node_that_knows_many() -> Scenario {
         } else {
             (Role::Client, number.div_ceil(2))
         };
-        let (key, account) = (ClientKey([number; 32]), u64::from(account).into());
+        let key = ClientKey([number; 32]);
+        let account = u64::from(account).into();
         AdmittedKey {
             key,
             role: role as u8,
@@ -196,7 +202,8 @@ fn uploads_are_limited_by_account_and_a_tenth_stays_free_for_nodes() {
 
 #[test]
 fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
-    let (mut node, worker) = (a_node_that_knows_many(), ClientKey([40; 32]));
+    let mut node = a_node_that_knows_many();
+    let worker = ClientKey([40; 32]);
     for (bits, word) in [(0, "not_allowed"), (1, " read ")] {
         node.receives_from(worker, &read());
         let number = node.last_query.take().expect("it was asked");
@@ -208,7 +215,8 @@ fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
 
 #[test]
 fn workers_have_a_copy_checked_at_most_once_an_hour() {
-    let (mut node, worker) = (a_node_that_knows_many(), ClientKey([40; 32]));
+    let mut node = a_node_that_knows_many();
+    let worker = ClientKey([40; 32]);
     let check = HaveRequest {
         num_files: 1,
         is_checked: true,

@@ -158,6 +158,7 @@ fn unexpected_messages_are_refused_and_errors_are_not_answered() {
 fn a_modified_file_is_checked_once_before_it_is_served() {
     let mut node = a_storage_node(limits(), &[]);
     let unchecked = |file| Err(DiskError::Unchecked(file));
+
     node.receives(C, &ranged(1, 0, 10));
     node.receives(C, &ranged(2, 10, 10));
     let refused = node.finished(1, unchecked(file()));
@@ -169,6 +170,7 @@ fn a_modified_file_is_checked_once_before_it_is_served() {
         node.finished(2, unchecked(file())),
         ["to 1: error not_ready request 2 regarding 3"]
     );
+
     // Only one check runs at a time, so none starts for the other file until its request is repeated.
     node.receives(C, &ranged(3, 0, 10));
     let other = FileId::of(hash_bytes(b"another"));
@@ -176,6 +178,7 @@ fn a_modified_file_is_checked_once_before_it_is_served() {
         node.finished(4, unchecked(other)),
         ["to 1: error not_ready request 3 regarding 3"]
     );
+
     assert_eq!(
         node.performed(3, DiskOutput::Checked { is_right: true }),
         [""; 0]

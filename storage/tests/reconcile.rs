@@ -94,7 +94,8 @@ fn send_page(
 ) -> Vec<String> {
     let mut body: Vec<u8> = files.iter().flat_map(|(file, _)| file.0).collect();
     body.extend(wire::bits(files.iter().map(|(_, is_to_go)| *is_to_go)));
-    let (last, num_files) = (FileId([0xFF; 16]), files.len() as u32);
+    let last = FileId([0xFF; 16]);
+    let num_files = files.len() as u32;
     let fixed = ReconcileFiles {
         last,
         num_files,

@@ -42,11 +42,9 @@ fn admit(site: &Site, name: &str) {
 }
 
 fn fetch(site: &Site, running: &Running, file: FileId, more: &[&str]) -> (Option<i32>, String) {
-    let (server, mine, output) = (
-        site.path("s1.key"),
-        site.path("seed.key_secret"),
-        site.path("output"),
-    );
+    let server = site.path("s1.key");
+    let mine = site.path("seed.key_secret");
+    let output = site.path("output");
     let _ = std::fs::remove_file(&output);
     let file = file.to_string();
     let mut arguments = vec![

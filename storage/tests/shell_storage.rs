@@ -28,6 +28,7 @@ fn whole(file: FileId) -> FileAddress {
 fn files_can_be_stored_and_fetched_over_both_sockets() {
     let site = Site::new();
     let mut running = site.start(ANY_PORT);
+
     for mut holder in [site.connect(&running), site.connect_bulk(&running)] {
         for length in [0, 1, MIB - 1, MIB, MIB + 1, 20 * MIB + 7] {
             let content = bytes(length);
@@ -43,6 +44,7 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
                 (stored.file, stored.hash, stored.length),
                 (FileId::of(hash), hash, length as u64)
             );
+
             let [receipt] = stored.receipts[..] else {
                 panic!("one receipt: {stored:?}")
             };
@@ -56,6 +58,7 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
                 length as u64,
                 &receipt.mac
             ));
+
             let fetched = fetch(&mut holder, &stored, None).expect("fetched");
             assert!(fetched == content);
             if length > 10 {
@@ -64,11 +67,13 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
                 assert!(fetched == content[3..length - 2]);
             }
         }
+
         let known = FileId::of(hash_bytes(&bytes(MIB)));
         assert_eq!(
             holder.have(&[known, FileId::NIL, known], TIMEOUT),
             Ok(vec![true, false, true])
         );
+
         let of = |hash| StoredFile {
             file: FileId::of(hash),
             hash,
@@ -81,6 +86,7 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
             fetch(&mut holder, &unknown, None),
             Err(FetchError::FileUnknown(whole(unknown.file)))
         );
+
         let beyond = fetch(
             &mut holder,
             &of(hash_bytes(&bytes(MIB))),
@@ -91,6 +97,7 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
             "{beyond:?}"
         );
     }
+
     assert_eq!(running.terminate(), Some(0));
     assert_eq!(
         std::fs::read_dir(site.path("data/staging"))
@@ -104,7 +111,8 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
 fn a_block_that_takes_four_seconds_is_sent_only_once() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
-    let (there, new) = (bytes(3 * MIB / 2), bytes(4 * MIB / 3));
+    let there = bytes(3 * MIB / 2);
+    let new = bytes(4 * MIB / 3);
     let stored = site
         .connect(&running)
         .put(
@@ -113,10 +121,12 @@ fn a_block_that_takes_four_seconds_is_sent_only_once() {
             TIMEOUT,
         )
         .expect("stored");
+
     let link = slow_link::to(&running.control, MIB / 4);
     let through_link = || site.connect_to(&link.address);
     // The timeout is shorter than one block takes, so a partly sent block must count as progress.
     let timeout = Duration::from_secs(3);
+
     std::thread::scope(|scope| {
         let upload = scope.spawn(|| {
             through_link().put(
@@ -131,7 +141,9 @@ fn a_block_that_takes_four_seconds_is_sent_only_once() {
             new.len() as u64
         );
     });
-    let (carried, needed) = (link.bytes_carried(), there.len() + new.len());
+
+    let carried = link.bytes_carried();
+    let needed = there.len() + new.len();
     assert!(
         carried < needed * 11 / 10,
         "{carried} bytes were sent for {needed}"
@@ -141,7 +153,8 @@ fn a_block_that_takes_four_seconds_is_sent_only_once() {
 #[test]
 fn an_unencrypted_socket_requires_a_token() {
     let site = Site::new();
-    let (known, other) = (NodeId::random(), NodeId::random());
+    let known = NodeId::random();
+    let other = NodeId::random();
     for (node, name) in [(known, "known"), (other, "other")] {
         let certificate = Certificate::new()
             .with("role", Role::Client)
@@ -160,7 +173,8 @@ fn an_unencrypted_socket_requires_a_token() {
         running.bulk
     );
     let connect = |node, endpoint| {
-        let (role, class) = (Role::Storage, PeerClass::Bulk);
+        let role = Role::Storage;
+        let class = PeerClass::Bulk;
         let address = HolderAddress {
             endpoint,
             key: None,
@@ -244,6 +258,7 @@ fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
     let content = bytes(20 * MIB);
     let hash = hash_bytes(&content);
     let path = site.path("late");
+
     // The last byte cannot be read yet, so the first attempt fails.
     let parts = || {
         let late = SourcePart::File {
@@ -258,6 +273,7 @@ fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
     };
     let failed = holder.put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT);
     assert!(matches!(failed, Err(PutError::Local { .. })), "{failed:?}");
+
     std::fs::write(&path, &content[content.len() - 1..]).expect("written");
     let stored = holder
         .put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT)
@@ -305,6 +321,7 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
     let mut holder = site.connect(&running);
+
     let endless = SourcePart::File {
         path: "/dev/zero".into(),
         offset: 0,
@@ -326,6 +343,7 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
         ),
         "{refused:?}"
     );
+
     let wrong = holder.put_hashed(
         &mut Source::of_bytes(bytes(9)),
         hash_bytes(b"whatever"),
@@ -342,6 +360,7 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
         ),
         "{wrong:?}"
     );
+
     assert_eq!(
         std::fs::read_dir(site.path("data/staging"))
             .expect("exists")
@@ -404,6 +423,7 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
             TIMEOUT,
         )
         .expect("stored");
+
     let mut client = RawClient::connect(&site, &running);
     let request = FileRequest {
         file_uuid: stored.file,
@@ -419,6 +439,7 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
         String::from_utf8_lossy(detail).contains("ranges"),
         "{detail:?}"
     );
+
     assert_eq!(
         fetch(&mut holder, &stored, Some((65 * MIB as u64 - 2, 2))),
         Ok(vec![0, 0])
@@ -510,6 +531,7 @@ fn a_missing_outline_is_created_again_before_it_is_sent() {
             TIMEOUT,
         )
         .expect("stored");
+
     let name = stored.file.to_string();
     let outline = site
         .path("data/files")
@@ -518,8 +540,10 @@ fn a_missing_outline_is_created_again_before_it_is_sent() {
         .join(format!("{name}.out"));
     let kept = std::fs::read(&outline).expect("exists");
     std::fs::remove_file(&outline).expect("changed");
+
     let mut client = RawClient::connect(&site, &running);
-    let (file_uuid, part) = (stored.file, FilePart::Outline as u32);
+    let file_uuid = stored.file;
+    let part = FilePart::Outline as u32;
     let request = FileRequest {
         file_uuid,
         length: 96,
@@ -527,6 +551,7 @@ fn a_missing_outline_is_created_again_before_it_is_sent() {
         part,
         ..FileRequest::DEFAULT
     };
+
     let mut refusals = 0;
     let received = loop {
         let answer = client.request(request.frame(client.node, &[]));

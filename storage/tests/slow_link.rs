@@ -40,10 +40,8 @@ pub fn to(server: &str, bytes_per_second: usize) -> SlowLink {
                 return;
             };
             for (from, to) in [(&client, &upstream), (&upstream, &client)] {
-                let (from, to) = (
-                    from.try_clone().expect("a descriptor"),
-                    to.try_clone().expect("a descriptor"),
-                );
+                let from = from.try_clone().expect("a descriptor");
+                let to = to.try_clone().expect("a descriptor");
                 let count = count.clone();
                 thread::spawn(move || forward(from, to, bytes_per_second, &count));
             }

@@ -291,6 +291,7 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
     node.receives(C, &begin(5, 7));
     let unchecked = || Err(DiskError::Unchecked(sealed(7).file));
     assert_eq!(node.finished(1, unchecked()), ["#2 check"]);
+
     assert_eq!(
         node.receives(PeerId(2), &begin(5, 7)),
         ["to 2: error busy request 1005 regarding 30"]
@@ -303,6 +304,7 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
         node.receives(C, &commit(5, 7)),
         ["to 1: error busy request 2005 regarding 34"]
     );
+
     assert_eq!(
         node.performed(2, DiskOutput::Checked { is_right: true }),
         ["#3 begin 1 length Some(7)"]
@@ -312,6 +314,7 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
         granted,
         ["to 1: grant 5 request 1005 contiguous 7 credit 0 flags 1"]
     );
+
     // Before the commit, the file was modified again.
     assert_eq!(node.receives(C, &commit(5, 7)), ["#4 commit 2 length 7"]);
     let refused = node.finished(4, unchecked());

@@ -37,6 +37,7 @@ impl Storage {
             .copy_targets
             .next(file, &copies.asked)
             .filter(|_| !is_complete);
+
         match next
             .filter(|node| !self.copy_targets.unavailable.contains(&node.node))
             .cloned()
@@ -74,6 +75,7 @@ impl Storage {
         else {
             unreachable!("a copy returned {result:?}")
         };
+
         self.counts.copies += files.len() as u64;
         if is_unavailable {
             self.copy_targets.unavailable.insert(node);
@@ -129,10 +131,12 @@ impl Storage {
             to,
             sealed,
         } = client;
+
         let mut body = Writer::new();
         for node in [&[self.config.node], others].concat() {
             body.plain(&self.receipt(node, sealed));
         }
+
         let fixed = PutDone {
             request: *request,
             upload: key.1,
@@ -157,12 +161,14 @@ impl Storage {
         if self.leader() != Some(from) || is_busy {
             return;
         }
+
         let mut by_target: BTreeMap<NodeId, Vec<FileId>> = BTreeMap::new();
         for file in files {
             for target in self.copy_targets.all(*file) {
                 by_target.entry(target).or_default().push(*file);
             }
         }
+
         for to in self.copy_targets.others.clone() {
             if let Some(files) = by_target.remove(&to.node) {
                 self.copy_in_background(to, files);
@@ -174,6 +180,7 @@ impl Storage {
     pub(super) fn on_background_copied(&mut self, node: NodeId, result: DiskResult) {
         let files = self.count_copies(node, result);
         let Some(leader) = self.leader() else { return };
+
         for sealed in files {
             let Sealed { file, hash, length } = sealed;
             let receipts = [self.config.node, node]
@@ -188,6 +195,7 @@ impl Storage {
                 receipts,
             }
             .encode(&mut body);
+
             let fixed = RecordFile {
                 request: self.next_request(),
                 ..RecordFile::DEFAULT

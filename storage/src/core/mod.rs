@@ -27,8 +27,8 @@ use content::{Ask, ServeRefusal, StoreError};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::record::Placement;
 use wire::{
-    BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FixedPart, Instant, JobId, Kind,
-    MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
+    BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FileRequest, FixedPart, Instant,
+    JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
 };
 
 pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
@@ -36,7 +36,7 @@ pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed}
 use copy_targets::CopyTargets;
 use lease::Leases;
 use pending::PendingOrder;
-use readers::{MAY_WRITE, Readers};
+use readers::{MAY_WRITE, Readers, SenderRights};
 use reconcile::TRASH_INTERVAL;
 use upload_table::UploadTable;
 
@@ -263,6 +263,7 @@ impl Storage {
             timers.set(Timer::Trash, now + TRASH_INTERVAL);
             timers.set(Timer::Scrub, now + TRASH_INTERVAL);
         }
+
         let mut storage = Self {
             masters: register::link(&config, now),
             copy_targets: CopyTargets::new(config.placement.failure_domain.clone()),
@@ -306,10 +307,12 @@ impl Storage {
             Event::DiskStalled { is_stalled } => self.is_stalled = is_stalled,
             Event::Tick => {}
         }
+
         while let Some(timer) = self.timers.pop_due(now) {
             self.on_timer(timer);
         }
         self.masters.tick(now, &mut self.actions);
+
         if self.leader() != leader {
             // While there was no leader, clients could not record the files that they stored.
             self.renew_all_leases();
@@ -339,6 +342,7 @@ impl Storage {
         if !self.masters.screen(from, frame, &mut self.actions) {
             return;
         }
+
         let message = match ToStorage::decode(frame) {
             Ok(message) => message,
             Err(error) => {
@@ -348,28 +352,33 @@ impl Storage {
                     .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
-        let (sender, kind) = (message.header().sender(), message.kind());
-        // `None` = all files.
-        let mut readable = None;
-        let keyed = self.keyed_peer(key);
-        let account = keyed.and_then(|keyed| keyed.account);
-        let is_worker = keyed.is_some_and(|keyed| keyed.is_worker);
-        if let Some(keyed) = keyed {
-            readable = self.readable(from, keyed, frame, &message);
-            if readable.is_none() {
-                return;
-            }
+
+        if let Some(rights) = self.rights_of(from, key, frame, &message) {
+            self.on_message(from, message, &rights, payload);
         }
-        let may_read = |file: FileId| readable.as_ref().is_none_or(|files| files.contains(&file));
+    }
+
+    fn on_message(
+        &mut self,
+        from: PeerId,
+        message: ToStorage<'_>,
+        rights: &SenderRights,
+        payload: u64,
+    ) {
+        let sender = message.header().sender();
+        let kind = message.kind();
         // A block has no request number, so a refusal names the upload.
         let request = if let ToStorage::PutBlock(block, _) = message {
             block.upload
         } else {
             message.request()
         };
+
         let result = match message {
             ToStorage::HaveRequest(have, body) => {
-                self.on_have_request(from, &have, body, is_worker, may_read)
+                self.on_have_request(from, &have, body, rights.is_worker, |file| {
+                    rights.may_read(file)
+                })
             }
             // Senders turn to another node if this one is silent, as they do if it is dead.
             ToStorage::PutBegin(..) | ToStorage::PutBlock(..) | ToStorage::PutCommit(..)
@@ -377,32 +386,23 @@ impl Storage {
             {
                 return;
             }
-            ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => Err(refusal(
-                ErrorCode::NotAllowed,
-                "this key does not allow storing files",
-            )),
-            ToStorage::PutBegin(begin, _) => self.on_put_begin(
-                from,
-                account,
-                sender,
-                &begin,
-                may_read(FileId::of(begin.hash)),
-            ),
+            ToStorage::PutBegin(..) if !rights.is_worker && !rights.may_read(MAY_WRITE) => {
+                Err(refusal(
+                    ErrorCode::NotAllowed,
+                    "this key does not allow storing files",
+                ))
+            }
+            ToStorage::PutBegin(begin, _) => {
+                let may_read = rights.may_read(FileId::of(begin.hash));
+                self.on_put_begin(from, rights.account, sender, &begin, may_read)
+            }
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {
-                self.on_put_commit(from, sender, &commit, may_read(FileId::of(commit.hash)))
+                let may_read = rights.may_read(FileId::of(commit.hash));
+                self.on_put_commit(from, sender, &commit, may_read)
             }
-            ToStorage::FileRequest(request, _) if !may_read(request.file_uuid) => {
-                // The job may just have ended. The worker must not conclude that the file is lost.
-                let why = match is_worker {
-                    true => refusal(
-                        ErrorCode::NotAllowed,
-                        "no live job of this worker needs the file",
-                    ),
-                    false => StoreError::FileUnknown(request.file_uuid).into(),
-                };
-                let frame = Ask::of(&request).refusal(self.config.node, &why);
-                return self.actions.push(Action::Send { to: from, frame });
+            ToStorage::FileRequest(request, _) if !rights.may_read(request.file_uuid) => {
+                return self.refuse_read(from, &request, rights.is_worker);
             }
             ToStorage::FileRequest(request, _) => {
                 return self.on_file_request(from, Ask::of(&request));
@@ -428,9 +428,26 @@ impl Storage {
                 return self.on_request_committed(committed.request);
             }
         };
+
         if let Err(refusal) = result {
             self.refuse(from, kind, request, &refusal);
         }
+    }
+
+    /// Refuses a request for a file that its sender may not read.
+    fn refuse_read(&mut self, to: PeerId, request: &FileRequest, is_worker: bool) {
+        // The job may just have ended. The worker must not conclude that the file is lost.
+        let why = if is_worker {
+            refusal(
+                ErrorCode::NotAllowed,
+                "no live job of this worker needs the file",
+            )
+        } else {
+            StoreError::FileUnknown(request.file_uuid).into()
+        };
+
+        let frame = Ask::of(request).refusal(self.config.node, &why);
+        self.actions.push(Action::Send { to, frame });
     }
 
     fn on_performed(&mut self, ticket: DiskTicket, result: DiskResult) {
@@ -506,6 +523,7 @@ impl Storage {
         if self.checks.len() >= self.config.limits.checks_max {
             return false;
         }
+
         self.checks.insert(file);
         self.order(PendingOrder::Check { file }, DiskOrder::Check { file });
         true
@@ -552,6 +570,7 @@ impl Storage {
     pub fn check_invariants(&self) {
         let limits = &self.config.limits;
         assert!(self.uploads.open.len() <= limits.uploads_max);
+
         let mut read_bytes = 0;
         let mut writes: BTreeMap<u64, u32> = BTreeMap::new();
         let mut checks = BTreeSet::new();
@@ -564,6 +583,7 @@ impl Storage {
                 assert!(checks.insert(*file), "{file} is checked twice");
             }
         }
+
         assert!(self.checks == checks && checks.len() <= limits.checks_max);
         assert_eq!(read_bytes, self.read_bytes);
         assert!(self.read_bytes <= limits.read_bytes_max);

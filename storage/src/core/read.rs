@@ -69,7 +69,8 @@ impl Storage {
         is_worker: bool,
         may_read: impl Fn(FileId) -> bool,
     ) -> Result<(), ServeRefusal> {
-        let (request, num_files) = (have.request, have.num_files);
+        let request = have.request;
+        let num_files = have.num_files;
         let (ids, rest) = body.as_chunks::<16>();
         if ids.len() as u64 != u64::from(num_files) || !rest.is_empty() {
             let detail = format!(
@@ -81,6 +82,7 @@ impl Storage {
         if self.requests_of(from) >= self.config.limits.reads_per_peer_max {
             return Err(busy("too many simultaneous requests"));
         }
+
         let shown = |id: &[u8; 16]| {
             Some(FileId(*id))
                 .filter(|file| may_read(*file))
@@ -97,6 +99,7 @@ impl Storage {
         {
             return Err(busy("one of the files is being deleted"));
         }
+
         self.order(
             PendingOrder::Have {
                 to: from,
@@ -135,7 +138,9 @@ impl Storage {
             ..HaveResponse::DEFAULT
         };
         self.send(to, &fixed, &bits);
-        damaged.into_iter().for_each(|file| self.on_damaged(file));
+        for file in damaged {
+            self.on_damaged(file);
+        }
     }
 
     /// Number of requests from one peer that wait for the disk.

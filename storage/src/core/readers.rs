@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::query::{CheckReadable, FileVerdicts, Question};
-use wire::{Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Role, ToStorage};
+use wire::{Answer, ClientKey, Duration, FileId, Instant, PeerId, Role, ToStorage};
 
-use super::{Action, Storage};
+use super::{Action, Storage, busy};
 
 /// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
@@ -31,6 +31,20 @@ pub(super) struct Readers {
     waiting: BTreeMap<u64, WaitingMessage>,
 }
 
+impl Readers {
+    /// Drops expired answers, and messages that have waited too long.
+    fn sweep(&mut self, now: Instant, has_leader: bool) {
+        if now < self.sweep_at {
+            return;
+        }
+
+        self.sweep_at = now + ANSWER_TIME;
+        self.allowed.retain(|_, until| now < *until || !has_leader);
+        self.waiting
+            .retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
+    }
+}
+
 #[derive(Debug)]
 struct WaitingMessage {
     from: PeerId,
@@ -51,11 +65,34 @@ pub(super) enum LimitedAccount {
 
 /// A peer whose rights the masters decide.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyedPeer {
+struct KeyedPeer {
     key: ClientKey,
     /// The account whose limits apply. `None` for a worker that serves all accounts.
+    account: Option<LimitedAccount>,
+    is_worker: bool,
+}
+
+/// The rights of the sender of one message.
+pub(super) struct SenderRights {
+    /// The account whose limits apply, if any.
     pub account: Option<LimitedAccount>,
     pub is_worker: bool,
+    /// The files in the message that the sender may read; `None` = all files.
+    readable: Option<BTreeSet<FileId>>,
+}
+
+impl SenderRights {
+    const UNLIMITED: Self = Self {
+        account: None,
+        is_worker: false,
+        readable: None,
+    };
+
+    pub fn may_read(&self, file: FileId) -> bool {
+        self.readable
+            .as_ref()
+            .is_none_or(|files| files.contains(&file))
+    }
 }
 
 /// A placeholder uuid that no file has. A query for it returns whether the account may store files.
@@ -90,11 +127,32 @@ fn files_of(message: &ToStorage<'_>, is_worker: bool) -> Vec<FileId> {
 }
 
 impl Storage {
+    /// The rights of the sender of a message. `None` if the masters must be asked first.
+    pub(super) fn rights_of(
+        &mut self,
+        from: PeerId,
+        key: ClientKey,
+        frame: &[u8],
+        message: &ToStorage<'_>,
+    ) -> Option<SenderRights> {
+        let Some(sender) = self.keyed_peer(key) else {
+            return Some(SenderRights::UNLIMITED);
+        };
+
+        let readable = self.readable(from, sender, frame, message)?;
+        Some(SenderRights {
+            account: sender.account,
+            is_worker: sender.is_worker,
+            readable: Some(readable),
+        })
+    }
+
     /// The peer with this key. `None` if it may read and store everything.
-    pub(super) fn keyed_peer(&self, key: ClientKey) -> Option<KeyedPeer> {
+    fn keyed_peer(&self, key: ClientKey) -> Option<KeyedPeer> {
         if key == ClientKey::default() || self.config.masters.is_empty() {
             return None;
         }
+
         // The masters sort their list. A key that it lacks counts with the operators' tokens.
         let keys = self.masters.keys();
         let listed = keys
@@ -115,64 +173,40 @@ impl Storage {
 
     /// Returns those files in a message that its sender may read. Returns `None` if the masters must be asked first;
     /// the message is then queued, or refused with `busy`.
-    pub(super) fn readable(
+    fn readable(
         &mut self,
         from: PeerId,
         sender: KeyedPeer,
         frame: &[u8],
         message: &ToStorage<'_>,
     ) -> Option<BTreeSet<FileId>> {
-        let (now, key, files) = (self.now, sender.key, files_of(message, sender.is_worker));
+        let now = self.now;
+        let key = sender.key;
         let has_leader = self.leader().is_some();
-        if now >= self.readers.sweep_at {
-            self.readers.sweep_at = now + ANSWER_TIME;
-            self.readers
-                .allowed
-                .retain(|_, until| now < *until || !has_leader);
-            self.readers
-                .waiting
-                .retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
+        self.readers.sweep(now, has_leader);
+
+        let never_expires = sender.is_worker && !has_leader;
+        let mut allowed = BTreeSet::new();
+        let mut unknown = BTreeSet::new();
+        for file in files_of(message, sender.is_worker) {
+            let allowed_until = self.readers.allowed.get(&(key, file));
+            if allowed_until.is_some_and(|until| now < *until || never_expires) {
+                allowed.insert(file);
+            } else if !self.readers.refused.contains(&file) {
+                unknown.insert(file);
+            }
         }
-        let is_current = |until: &Instant| now < *until || sender.is_worker && !has_leader;
-        let known = |file: &FileId| match self
-            .readers
-            .allowed
-            .get(&(key, *file))
-            .is_some_and(is_current)
-        {
-            true => Some(true),
-            false => self.readers.refused.contains(file).then_some(false),
-        };
-        // Sorted, without duplicates.
-        let unknown: BTreeSet<FileId> = files
-            .iter()
-            .filter(|file| known(file).is_none())
-            .copied()
-            .collect();
         if unknown.is_empty() {
-            return Some(
-                files
-                    .into_iter()
-                    .filter(|file| known(file) == Some(true))
-                    .collect(),
-            );
+            return Some(allowed);
         }
+
         let may_ask = self.readers.waiting.len() < WAITING_MAX && unknown.len() <= FILES_MAX;
         let Some(leader) = self.leader().filter(|_| may_ask) else {
-            let detail = "cannot ask the masters who may read this file: try again";
-            let node = self.config.node;
-            let (kind, request) = (message.kind(), message.request());
-            let frame = wire::error_frame(
-                node,
-                ErrorCode::Busy,
-                Some(kind),
-                request,
-                wire::JobId::NIL,
-                detail,
-            );
-            self.actions.push(Action::Send { to: from, frame });
+            let why = busy("cannot ask the masters who may read this file: try again");
+            self.refuse(from, message.kind(), message.request(), &why);
             return None;
         };
+
         let request = self.next_request();
         let files: Vec<FileId> = unknown.into_iter().collect();
         let question = CheckReadable {
@@ -183,6 +217,7 @@ impl Storage {
             to: leader,
             frame: question.frame(self.config.node, request, 0),
         });
+
         let waiting = WaitingMessage {
             from,
             sender,
@@ -205,6 +240,7 @@ impl Storage {
         if are_allowed.len() != waiting.files.len() {
             return;
         }
+
         let KeyedPeer { key, is_worker, .. } = waiting.sender;
         let until = self.now
             + if is_worker {
@@ -219,6 +255,7 @@ impl Storage {
                 self.readers.refused.insert(file);
             }
         }
+
         self.on_frame(waiting.from, key, &waiting.frame, 0);
         self.readers.refused.clear();
     }

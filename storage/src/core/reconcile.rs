@@ -97,22 +97,26 @@ impl Storage {
         let Ok(DiskOutput::Compared { missing, unlisted }) = result else {
             unreachable!("a comparison returned {result:?}")
         };
+
         self.reconciler.is_comparing = false;
         let stored_meanwhile = std::mem::take(&mut self.reconciler.stored_meanwhile);
         let is_missing = |file: &FileId| !stored_meanwhile.contains(file) && !to_go.contains(file);
         self.reconciler
             .damaged
             .extend(missing.into_iter().filter(is_missing));
+
         to_go.extend(unlisted);
-        let (leases, lease) = match is_removed {
-            true => (
+        let (leases, lease) = if is_removed {
+            (
                 &mut self.reconciler.short_leases,
                 self.config.limits.lease.min(SHORT_LEASE),
-            ),
-            false => (&mut self.reconciler.leases, self.config.limits.lease),
+            )
+        } else {
+            (&mut self.reconciler.leases, self.config.limits.lease)
         };
         leases.turn(lease, self.now);
         to_go.retain(|file| !self.reconciler.keeps_all && !leases.has(*file, self.now));
+
         // Lost files are more urgent: they have to be copied again.
         self.report_damaged();
         if !to_go.is_empty() && self.reconciler.dropping.is_none() {

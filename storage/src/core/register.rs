@@ -60,7 +60,9 @@ impl Storage {
     /// Sends a heartbeat to the leader, or to every master while the leader is unknown.
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
-            let (boot, is_full, is_stalled) = (self.config.boot, self.is_full, self.is_stalled);
+            let boot = self.config.boot;
+            let is_full = self.is_full;
+            let is_stalled = self.is_stalled;
             let frame = WorkerStatus {
                 boot,
                 is_full,

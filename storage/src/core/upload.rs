@@ -35,6 +35,7 @@ impl Storage {
         let key = (sender, begin.upload);
         let request = begin.request;
         let length = Some(begin.file_length).filter(|length| *length != LENGTH_UNKNOWN);
+
         if let Some(upload) = self.uploads.open.get_mut(&key) {
             let is_same = (upload.hash, upload.length) == (begin.hash, length);
             if is_same {
@@ -62,42 +63,12 @@ impl Storage {
                 ) => Err(busy("another upload with this number is in progress")),
             };
         }
-        let limits = &self.config.limits;
-        if let Some(length) = length.filter(|length| *length > limits.file_size_max) {
-            let detail = format!(
-                "a file of {length} bytes exceeds the limit of {} bytes",
-                limits.file_size_max
-            );
-            return Err(refusal(ErrorCode::TooLarge, detail));
-        }
-        let of_account = self
-            .uploads
-            .open
-            .values()
-            .filter(|upload| upload.account == account)
-            .count();
-        let (open, max) = (self.uploads.open.len(), limits.uploads_max);
-        let account_max = (max / 8).max(1);
-        if account.is_some() && of_account >= account_max {
-            return Err(busy(format!(
-                "this account has {account_max} simultaneous uploads, which is the limit"
-            )));
-        }
-        // A tenth stays free for nodes, so that results can always be stored.
-        if open
-            >= if account.is_none() {
-                max
-            } else {
-                max - max / 10
-            }
-        {
-            return Err(busy(format!(
-                "the limit of {max} simultaneous uploads is reached"
-            )));
-        }
+
+        self.check_upload_limits(account, length)?;
         if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {
             return Err(busy(DELETING));
         }
+
         let upload = Upload {
             number: self.uploads.next_number(),
             peer: from,
@@ -114,6 +85,49 @@ impl Storage {
         let order = upload.begin_order(begin.is_checked);
         self.uploads.open.insert(key, upload);
         self.order(PendingOrder::Begin { key, request }, order);
+        Ok(())
+    }
+
+    /// Checks that a new upload stays within the limits of this node and of its account.
+    fn check_upload_limits(
+        &self,
+        account: Option<LimitedAccount>,
+        length: Option<u64>,
+    ) -> Result<(), ServeRefusal> {
+        let limits = &self.config.limits;
+        if let Some(length) = length.filter(|length| *length > limits.file_size_max) {
+            let detail = format!(
+                "a file of {length} bytes exceeds the limit of {} bytes",
+                limits.file_size_max
+            );
+            return Err(refusal(ErrorCode::TooLarge, detail));
+        }
+
+        let of_account = self
+            .uploads
+            .open
+            .values()
+            .filter(|upload| upload.account == account)
+            .count();
+        let max = limits.uploads_max;
+        let account_max = (max / 8).max(1);
+        if account.is_some() && of_account >= account_max {
+            return Err(busy(format!(
+                "this account has {account_max} simultaneous uploads, which is the limit"
+            )));
+        }
+
+        // A tenth stays free for nodes, so that results can always be stored.
+        let open_max = if account.is_none() {
+            max
+        } else {
+            max - max / 10
+        };
+        if self.uploads.open.len() >= open_max {
+            return Err(busy(format!(
+                "the limit of {max} simultaneous uploads is reached"
+            )));
+        }
         Ok(())
     }
 
@@ -146,6 +160,7 @@ impl Storage {
             .expect("an upload is not aborted while the disk begins it");
         assert_eq!(upload.state, UploadState::Beginning);
         let to = upload.peer;
+
         match result {
             Ok(DiskOutput::Begun) => {
                 upload.state = UploadState::Open;
@@ -193,6 +208,7 @@ impl Storage {
             let detail = format!("a block needs 1 to {BLOCK_SIZE} bytes in the second frame");
             return Err(refusal(ErrorCode::InvalidRequest, detail));
         }
+
         let Some(upload) = self.uploads.open.get_mut(&key) else {
             return Err(refusal(
                 ErrorCode::UploadUnknown,
@@ -214,6 +230,7 @@ impl Storage {
         {
             return Err(busy("the upload has exceeded its credit"));
         }
+
         upload.blocks_in_flight += 1;
         self.uploads.blocks_in_flight += 1;
         let number = upload.number;
@@ -243,6 +260,7 @@ impl Storage {
         else {
             return;
         };
+
         upload.blocks_in_flight -= 1;
         let to = upload.peer;
         match result {
@@ -285,6 +303,7 @@ impl Storage {
         if !self.renew_lease(FileId::of(commit.hash)) {
             return Err(busy(DELETING));
         }
+
         let mut hash = commit.hash;
         let number = if let Some(upload) = self.uploads.open.get_mut(&key) {
             if upload.is_secret {
@@ -318,6 +337,7 @@ impl Storage {
             // new number, and looks for the file.
             self.uploads.next_number()
         };
+
         let is_copy = commit.is_copy;
         let order = DiskOrder::Commit {
             upload: number,
@@ -378,6 +398,7 @@ impl Storage {
         } else {
             to
         };
+
         match result {
             Ok(DiskOutput::Committed(sealed)) => {
                 self.on_stored(sealed.file);

@@ -78,12 +78,14 @@ impl Copier {
         files: &[FileId],
         copied: &mut Vec<Sealed>,
     ) -> Result<(), String> {
-        let (store, clock) = (self.store.clone(), self.clock);
+        let store = self.store.clone();
+        let clock = self.clock;
         let holder = self
             .holders
             .to(&HolderAddress::of_node(to))
             .map_err(|error| error.to_string())?;
         let until = clock.now() + LIST_TIME;
+
         // A single small file is sent without asking first whether the other node has it.
         let is_small = |file| {
             store
@@ -96,6 +98,7 @@ impl Copier {
                 .have(files, COPY_TIMEOUT)
                 .map_err(|error| error.to_string())?,
         };
+
         for (file, is_known) in files.iter().zip(known) {
             // A file that may have been modified is checked first. A missing one is skipped.
             let stat = store.sealed(*file).or_else(|_| store.check(*file));
@@ -107,6 +110,7 @@ impl Copier {
                 hash,
                 length,
             };
+
             match if is_known {
                 Ok(())
             } else {
@@ -124,6 +128,7 @@ impl Copier {
                 // The problem is this file, not the node.
                 Err(error) => tracing::warn!(node = to.name, %file, %error, "cannot copy a file"),
             }
+
             if clock.now() >= until {
                 break;
             }

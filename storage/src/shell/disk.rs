@@ -69,12 +69,14 @@ impl StoreThreads {
         let (outbox, finished) = channel::to_owner(FINISHED_MAX, bell);
         let start = |name: &str, work: fn(&Store, &Receiver<DiskJob>, &Outbox<FinishedOrder>)| {
             let (orders, jobs) = channel::unbounded();
-            let (store, outbox) = (store.clone(), outbox.clone());
+            let store = store.clone();
+            let outbox = outbox.clone();
             let thread = thread::Builder::new()
                 .name(name.into())
                 .spawn(move || work(&store, &jobs, &outbox))?;
             io::Result::Ok((orders, thread))
         };
+
         let unavailable = Arc::default();
         // Each of the threads takes the next order.
         let start_copiers = |count: usize| {
@@ -82,15 +84,17 @@ impl StoreThreads {
             for _ in 0..count {
                 let mut copier =
                     Copier::new(ourselves.clone(), store.clone(), Arc::clone(&unavailable));
-                let (jobs, outbox) = (jobs.clone(), outbox.clone());
+                let jobs = jobs.clone();
+                let outbox = outbox.clone();
                 thread::Builder::new()
                     .name("copier".into())
                     .spawn(move || copy(&mut copier, &jobs, &outbox))?;
             }
             io::Result::Ok(orders)
         };
-        let ((writer, write_thread), (reader, read_thread)) =
-            (start("disk-write", write)?, start("disk-read", read)?);
+
+        let (writer, write_thread) = start("disk-write", write)?;
+        let (reader, read_thread) = start("disk-read", read)?;
         Ok(Self {
             writer,
             reader,
@@ -124,6 +128,7 @@ impl StoreThreads {
                 is_awaited: false, ..
             } => &self.background_copier,
         };
+
         thread
             .send(DiskJob {
                 ticket,
@@ -208,6 +213,7 @@ fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrde
                 ));
                 continue;
             }
+
             let (result, content) = perform(store, order, payload.as_deref().unwrap_or(&[]));
             if finished
                 .send(FinishedOrder {
@@ -220,6 +226,7 @@ fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrde
                 return;
             }
         }
+
         let all: Vec<Commit> = commits.iter().map(|(_, commit)| *commit).collect();
         for ((ticket, _), committed) in commits.iter().zip(store.commit_each(&all)) {
             let sealed = committed.map(|it| Sealed {
@@ -302,53 +309,72 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
                 is_right: is_right(store, file),
             })
         }
-        DiskOrder::Have { files, is_read } => {
-            let is_damaged =
-                |file: &FileId| is_read && store.have(*file) && !is_right(store, *file);
-            let damaged = files.iter().copied().filter(is_damaged).collect();
-            Ok(DiskOutput::Had {
-                bits: wire::bits(files.iter().map(|file| store.looks_sealed(*file))),
-                damaged,
-            })
-        }
+        DiskOrder::Have { files, is_read } => Ok(have(store, &files, is_read)),
         DiskOrder::Compare {
             group,
             after,
             last,
             files,
         } => Ok(compare(store, group, after, last, &files)),
-        DiskOrder::Discard { files } => {
-            for file in files {
-                tracing::info!(%file, "moving a deleted file to the trash");
-                if let Err(error) = store.trash(file) {
-                    tracing::warn!(%file, %error, "cannot delete a file; the next comparison tries again");
-                }
-            }
-            Ok(DiskOutput::Discarded)
-        }
-        DiskOrder::EmptyTrash { age } => {
-            // Deleted files are only kept if there is room.
-            let is_full =
-                || node::disk::free_bytes(store.dir()) < node::disk::STORAGE_FREE_BYTES_MIN;
-            let age = if is_full() { Duration::ZERO } else { age };
-            if let Err(error) = store.empty_trash(age) {
-                tracing::warn!(%error, "cannot empty the trash");
-            }
-            Ok(DiskOutput::TrashEmptied { is_full: is_full() })
-        }
-        DiskOrder::Scrub { after } => {
-            let next = store.next_after(after);
-            let length = next.map_or(0, |file| store.length(file).unwrap_or(0));
-            let is_right = next.is_none_or(|file| is_right(store, file));
-            Ok(DiskOutput::Scrubbed {
-                file: next.unwrap_or(FileId::NIL),
-                length,
-                is_right,
-            })
-        }
+        DiskOrder::Discard { files } => Ok(discard(store, files)),
+        DiskOrder::EmptyTrash { age } => Ok(empty_trash(store, age)),
+        DiskOrder::Scrub { after } => Ok(scrub(store, after)),
         DiskOrder::Copy { .. } => unreachable!("copiers perform copies"),
     };
     (result, content)
+}
+
+/// Reports which of the files are stored. With `is_read`, their content is checked first.
+fn have(store: &Store, files: &[FileId], is_read: bool) -> DiskOutput {
+    let mut damaged = Vec::new();
+    for &file in files {
+        if is_read && store.have(file) && !is_right(store, file) {
+            damaged.push(file);
+        }
+    }
+
+    DiskOutput::Had {
+        bits: wire::bits(files.iter().map(|file| store.looks_sealed(*file))),
+        damaged,
+    }
+}
+
+fn discard(store: &Store, files: Vec<FileId>) -> DiskOutput {
+    for file in files {
+        tracing::info!(%file, "moving a deleted file to the trash");
+        if let Err(error) = store.trash(file) {
+            tracing::warn!(%file, %error, "cannot delete a file; the next comparison tries again");
+        }
+    }
+    DiskOutput::Discarded
+}
+
+fn empty_trash(store: &Store, age: Duration) -> DiskOutput {
+    // Deleted files are only kept if there is room.
+    let age = if is_full(store) { Duration::ZERO } else { age };
+    if let Err(error) = store.empty_trash(age) {
+        tracing::warn!(%error, "cannot empty the trash");
+    }
+
+    DiskOutput::TrashEmptied {
+        is_full: is_full(store),
+    }
+}
+
+fn is_full(store: &Store) -> bool {
+    node::disk::free_bytes(store.dir()) < node::disk::STORAGE_FREE_BYTES_MIN
+}
+
+/// Checks the content of the file that follows `after`.
+fn scrub(store: &Store, after: FileId) -> DiskOutput {
+    let next = store.next_after(after);
+    let length = next.map_or(0, |file| store.length(file).unwrap_or(0));
+    let is_right = next.is_none_or(|file| is_right(store, file));
+    DiskOutput::Scrubbed {
+        file: next.unwrap_or(FileId::NIL),
+        length,
+        is_right,
+    }
 }
 
 fn disk_error(error: StoreError) -> DiskError {
@@ -389,17 +415,14 @@ fn compare(
     last: FileId,
     listed: &[FileId],
 ) -> DiskOutput {
-    let mut differences = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut unlisted = Vec::new();
     match store.is_of(group) {
         Ok(true) => {
             let stored: BTreeSet<FileId> = store.between(after, last).into_iter().collect();
             let listed: BTreeSet<FileId> = listed.iter().copied().collect();
-            differences
-                .0
-                .extend(listed.difference(&stored).take(COMPARED_MAX));
-            differences
-                .1
-                .extend(stored.difference(&listed).take(COMPARED_MAX));
+            missing.extend(listed.difference(&stored).take(COMPARED_MAX));
+            unlisted.extend(stored.difference(&listed).take(COMPARED_MAX));
         }
         Ok(false) => tracing::error!(
             "{} belongs to another group of masters, so nothing is deleted; see its file GROUP",
@@ -409,7 +432,7 @@ fn compare(
             tracing::warn!(%error, "cannot read the group of masters that this store belongs to")
         }
     }
-    let (missing, unlisted) = differences;
+
     DiskOutput::Compared { missing, unlisted }
 }
 
@@ -443,6 +466,7 @@ fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> Di
             .map_err(|error| refused(error.into()))?;
         free = node::disk::free_bytes(store.dir());
     }
+
     if !is_result && free < needed {
         tracing::warn!(
             free,
@@ -451,6 +475,7 @@ fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> Di
         );
         return Err(refused(StoreError::DiskFull.into()));
     }
+
     store
         .begin(upload, length)
         .map_err(|error| refused(error.into()))?;

@@ -13,6 +13,7 @@ pub(super) fn report(core: &Storage, store: &Store, to: &mut Metrics) {
         scrubbed_bytes,
         damaged_files,
     } = core.counts();
+
     to.gauge("storage_files", "Stored files.", files);
     to.gauge(
         "storage_file_bytes",
@@ -24,6 +25,7 @@ pub(super) fn report(core: &Storage, store: &Store, to: &mut Metrics) {
         "Uploads in progress.",
         core.upload_count(),
     );
+
     to.counter(
         "storage_copies_made",
         "Files copied to other storage nodes.",

@@ -129,7 +129,9 @@ impl Site {
 
     /// A client's connection to the bulk socket.
     pub fn connect_bulk(&self, running: &Running) -> Holder {
-        let (endpoint, role, class) = (running.bulk.clone(), Role::Storage, PeerClass::Bulk);
+        let endpoint = running.bulk.clone();
+        let role = Role::Storage;
+        let class = PeerClass::Bulk;
         let address = HolderAddress {
             endpoint,
             key: None,

@@ -82,7 +82,9 @@ pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
         limits,
     };
     let storage = Storage::new(config, Instant(0));
-    let (last_query, begun, looked_for) = (None, None, Vec::new());
+    let last_query = None;
+    let begun = None;
+    let looked_for = Vec::new();
     Scenario {
         storage,
         now: Instant(0),
@@ -107,6 +109,7 @@ impl Scenario {
         let mut actions = Vec::new();
         self.storage.step(event, self.now, &mut actions);
         self.storage.check_invariants();
+
         for action in &actions {
             match action {
                 Action::Send { frame, .. } => {
@@ -130,6 +133,7 @@ impl Scenario {
                 self.hello_request = hello.request;
             }
         }
+
         // Hide `Remember` actions without keys, which no test checks.
         actions.retain(
             |action| !matches!(action, Action::Remember { contacts } if contacts.keys.is_empty()),
@@ -198,7 +202,8 @@ impl Scenario {
             ..LeaderHeartbeat::DEFAULT
         };
         self.receives(M1, &heartbeat.frame(MASTER, &[]));
-        let (request, num_keys) = (self.hello_request, keys.len() as u32);
+        let request = self.hello_request;
+        let num_keys = keys.len() as u32;
         let welcome = NodeWelcome {
             request,
             nodes_version,
@@ -258,7 +263,8 @@ pub fn begin(upload: u64, length: u64) -> Vec<u8> {
 }
 
 pub fn begin_with_flags(upload: u64, file_length: u64, is_checked: bool) -> Vec<u8> {
-    let (request, hash) = (upload + 1_000, sealed(0).hash);
+    let request = upload + 1_000;
+    let hash = sealed(0).hash;
     PutBegin {
         request,
         upload,
@@ -280,7 +286,8 @@ pub fn block(upload: u64, offset: u64) -> Vec<u8> {
 }
 
 pub fn commit(upload: u64, file_length: u64) -> Vec<u8> {
-    let (request, hash) = (upload + 2_000, sealed(0).hash);
+    let request = upload + 2_000;
+    let hash = sealed(0).hash;
     PutCommit {
         request,
         upload,
@@ -369,6 +376,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
         GenericMessage::peek(frame).expect("a header").sender(),
         NODE
     );
+
     let text = match Message::decode(frame).expect("a valid message") {
         Message::PutGrant(m, _) => format!(
             "grant {} request {} contiguous {} credit {} flags {}",
@@ -397,6 +405,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
                 )
             };
             assert!(receipts.iter().all(is_valid) && receipts[0].node == NODE);
+
             let others: String = receipts[1..]
                 .iter()
                 .map(|receipt| format!(" and on {}", receipt.node.0[0]))
@@ -407,8 +416,11 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
             )
         }
         Message::FileResponse(m, _) => {
-            let (header, outline) = (m.header.length, if m.is_outline { " outline" } else { "" });
-            let (request, offset, length) = (m.request, m.offset, m.file_length);
+            let header = m.header.length;
+            let outline = if m.is_outline { " outline" } else { "" };
+            let request = m.request;
+            let offset = m.offset;
+            let length = m.file_length;
             format!(
                 "response of {header}{outline} request {request} offset {offset} file_length {length}"
             )
@@ -442,6 +454,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
         Message::Query(m, _) => format!("query {}", m.request),
         other => panic!("unexpected {other:?}"),
     };
+
     format!("to {}: {text}", to.0)
 }
 
