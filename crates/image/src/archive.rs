@@ -140,6 +140,7 @@ impl<'a> Archive<'a> {
         if !is_tar(ArchivePart::whole(file).map_err(unread)?) {
             return wrong("not a tar archive: create one with `docker save`");
         }
+
         let length = file.metadata().map_err(unread)?.len();
         file.rewind().map_err(unread)?;
         let left = Cell::new(HEADERS_SIZE_MAX);
@@ -147,11 +148,13 @@ impl<'a> Archive<'a> {
             from: file,
             left: &left,
         });
+
         let mut members = BTreeMap::new();
         for entry in archive.entries_with_seek().map_err(unread)? {
             let entry = entry.map_err(unread)?;
             left.set(HEADERS_SIZE_MAX);
-            let (name, at) = (entry.path_bytes(), entry.raw_file_position());
+            let name = entry.path_bytes();
+            let at = entry.raw_file_position();
             let end = at.saturating_add(entry.size());
             if end
                 .checked_next_multiple_of(TAR_BLOCK_SIZE)
@@ -159,6 +162,7 @@ impl<'a> Archive<'a> {
             {
                 return wrong("the archive is incomplete");
             }
+
             let member = match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous => Member::Bytes(at, end),
                 EntryType::Symlink => {
@@ -186,9 +190,11 @@ impl<'a> Archive<'a> {
             let why = "not an image archive: it has neither manifest.json nor index.json. Create one with `docker save`";
             return Err(ImageError::Wrong(why.into()));
         };
+
         let description: ImageConfig = self.read(&config)?;
         let own = architecture();
-        let (os, architecture) = (description.os, description.architecture);
+        let os = description.os;
+        let architecture = description.architecture;
         if os.as_deref().is_some_and(|os| !matches!(os, "" | "linux"))
             || architecture
                 .as_deref()
@@ -199,6 +205,7 @@ impl<'a> Archive<'a> {
                 "the image is for {os}/{architecture}, this machine is linux/{own}"
             )));
         }
+
         let ids = description.rootfs.diff_ids;
         if ids.len() != layers.len() {
             let why = format!(
@@ -208,6 +215,7 @@ impl<'a> Archive<'a> {
             );
             return Err(ImageError::Wrong(why));
         }
+
         let layers = layers.iter().map(|name| self.part(name));
         let layers = layers
             .zip(ids)
@@ -253,6 +261,7 @@ impl<'a> Archive<'a> {
                 );
                 return Err(ImageError::Wrong(why));
             };
+
             name = blob(&image.digest);
             let is_list =
                 |kind: &String| kind.contains("image.index") || kind.contains("manifest.list");
@@ -266,6 +275,7 @@ impl<'a> Archive<'a> {
                 return Ok((blob(&manifest.config.digest), layers));
             }
         }
+
         Err(ImageError::Wrong(
             "the indexes of the archive are nested too deeply".into(),
         ))

@@ -95,12 +95,14 @@ impl DeviceSpecs {
         };
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_spec).collect();
         paths.sort();
+
         let read = |path: &PathBuf| {
             let text = fs::read_to_string(path).map_err(|error| error.to_string());
             let spec = text
                 .and_then(|text| serde_yaml_ng::from_str(&text).map_err(|error| error.to_string()));
             spec.map_err(|error| format!("cannot read the CDI file {}: {error}", path.display()))
         };
+
         let mut all = Self {
             specs: Vec::new(),
             errors: Vec::new(),
@@ -136,6 +138,7 @@ impl DeviceSpecs {
                 .filter(|(_, edits)| has_file(edits))
                 .min_by_key(|(_, edits)| edits.device_nodes.len());
             let (at, of_device) = found.ok_or(*file)?;
+
             if !used_specs.contains(&at) {
                 used_specs.push(at);
                 edits.add(&self.specs[at].container_edits);

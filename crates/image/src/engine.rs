@@ -123,6 +123,7 @@ impl Engine {
                 Err(error) => Some(Err(error)),
             }
         });
+
         let imported = call(&self.socket, TRANSFER_TIMEOUT, async |docker| {
             let options = CreateImageOptionsBuilder::new()
                 .from_src("-")
@@ -136,6 +137,7 @@ impl Engine {
             }
             Ok(())
         });
+
         let packed = packer.join().expect("packing does not panic");
         imported.and_then(|()| {
             packed.map_err(|error| format!("cannot pack the image for the Docker Engine: {error}"))
@@ -312,6 +314,7 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
     let request: ContainerCreateBody = serde_json::from_slice(&fs::read(REQUEST)?)?;
     let has_input = request.open_stdin == Some(true);
     let terminations = signal(SignalKind::terminate())?;
+
     let options = CreateContainerOptionsBuilder::new().name(name).build();
     match docker
         .create_container(Some(options.clone()), request.clone())
@@ -327,6 +330,7 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
         }
         created => created?,
     };
+
     let attached = AttachContainerOptionsBuilder::new()
         .stdin(has_input)
         .stdout(true)
@@ -335,6 +339,7 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
         .build();
     let AttachContainerResults { output, input } =
         docker.attach_container(name, Some(attached)).await?;
+
     docker.start_container(name, None).await?;
     Ok(ContainerStreams {
         output,
@@ -350,82 +355,30 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
         mut input,
         mut terminations,
     } = streams;
-    let write_output = async {
-        let mut first_error = None;
-        while let Some(Ok(piece)) = output.next().await {
-            let written = match piece {
-                LogOutput::StdErr { message } => io::stderr().write_all(&message),
-                LogOutput::StdOut { message } | LogOutput::Console { message } => {
-                    write_unbuffered(&message)
-                }
-                LogOutput::StdIn { .. } => Ok(()),
-            };
-            first_error = first_error.or(written.err());
-        }
-        first_error
-    };
     let mut waited = docker.wait_container(name, None);
-    let ended = async { tokio::join!(waited.next(), write_output) };
-    let forward_input = async {
-        let mut piece = vec![0; 64 * 1024];
-        if let Some(input) = &mut input {
-            while let Ok(length @ 1..) = io::stdin().read(&mut piece)
-                && input.write_all(&piece[..length]).await.is_ok()
-            {}
-            // Signals the end of the input to the program.
-            let _ = input.shutdown().await;
-        }
-    };
-    let forward_signals = async {
-        while terminations.recv().await.is_some() {
-            let _ = docker
-                .kill_container(
-                    name,
-                    Some(KillContainerOptionsBuilder::new().signal("SIGTERM").build()),
-                )
-                .await;
-        }
-    };
+    let ended = async { tokio::join!(waited.next(), write_output(&mut output)) };
+
     let mut usage = ContainerUsage::default();
-    let measure = async {
-        let (mut pause, pause_max) = PAUSES;
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause + pause / 5).min(pause_max);
-            let options = StatsOptionsBuilder::new()
-                .stream(false)
-                .one_shot(true)
-                .build();
-            let Some(Ok(stats)) = docker.stats(name, Some(options)).next().await else {
-                continue;
-            };
-            let cpu_ns = stats
-                .cpu_stats
-                .and_then(|cpu| cpu.cpu_usage)
-                .and_then(|cpu| cpu.total_usage);
-            let memory = stats
-                .memory_stats
-                .and_then(|memory| memory.max_usage.or(memory.usage));
-            usage.cpu_us = usage.cpu_us.max(cpu_ns.unwrap_or(0) / 1000);
-            usage.memory_bytes = usage.memory_bytes.max(memory.unwrap_or(0));
-            // Written each time, because this process may be killed.
-            let _ = write_usage(&usage);
-        }
-    };
     let background = async {
-        tokio::join!(forward_input, forward_signals, measure);
+        tokio::join!(
+            forward_input(input.as_mut()),
+            forward_signals(docker, name, &mut terminations),
+            measure(docker, name, &mut usage)
+        );
         pending::<()>().await;
     };
     let (ended, write_error) = tokio::select! {
         ended = ended => ended,
         () = background => unreachable!("it never ends"),
     };
+
     let code = match ended {
         Some(Ok(ended)) => ended.status_code,
         Some(Err(Error::DockerContainerWaitError { code, .. })) => code,
         Some(Err(error)) => return Err(error),
         None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
     };
+
     // The exit code is known, so further errors are ignored.
     let state = docker
         .inspect_container(name, None)
@@ -434,6 +387,7 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
         .and_then(|found| found.state);
     usage.is_out_of_memory = state.and_then(|state| state.oom_killed) == Some(true);
     let _ = write_usage(&usage);
+
     match write_error {
         // Outside a container, the program itself would have received the write error and failed.
         Some(error) if code == 0 => {
@@ -443,6 +397,73 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
             Ok(1)
         }
         _ => Ok(code as i32),
+    }
+}
+
+/// Copies the container's output to that of this process, until it ends. Returns the first write error.
+async fn write_output(
+    mut output: impl Stream<Item = Result<LogOutput, Error>> + Unpin,
+) -> Option<io::Error> {
+    let mut first_error = None;
+    while let Some(Ok(piece)) = output.next().await {
+        let written = match piece {
+            LogOutput::StdErr { message } => io::stderr().write_all(&message),
+            LogOutput::StdOut { message } | LogOutput::Console { message } => {
+                write_unbuffered(&message)
+            }
+            LogOutput::StdIn { .. } => Ok(()),
+        };
+        first_error = first_error.or(written.err());
+    }
+    first_error
+}
+
+/// Copies the standard input of this process to the container, if that has an input.
+async fn forward_input(input: Option<impl AsyncWrite + Unpin>) {
+    let Some(mut input) = input else { return };
+
+    let mut piece = vec![0; 64 * 1024];
+    while let Ok(length @ 1..) = io::stdin().read(&mut piece)
+        && input.write_all(&piece[..length]).await.is_ok()
+    {}
+
+    // Signals the end of the input to the program.
+    let _ = input.shutdown().await;
+}
+
+async fn forward_signals(docker: &Docker, name: &str, terminations: &mut Signal) {
+    while terminations.recv().await.is_some() {
+        let options = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+        let _ = docker.kill_container(name, Some(options)).await;
+    }
+}
+
+/// Updates `usage` at growing intervals. Never returns.
+async fn measure(docker: &Docker, name: &str, usage: &mut ContainerUsage) {
+    let (mut pause, pause_max) = PAUSES;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = (pause + pause / 5).min(pause_max);
+
+        let options = StatsOptionsBuilder::new()
+            .stream(false)
+            .one_shot(true)
+            .build();
+        let Some(Ok(stats)) = docker.stats(name, Some(options)).next().await else {
+            continue;
+        };
+
+        let cpu_ns = stats
+            .cpu_stats
+            .and_then(|cpu| cpu.cpu_usage)
+            .and_then(|cpu| cpu.total_usage);
+        let memory = stats
+            .memory_stats
+            .and_then(|memory| memory.max_usage.or(memory.usage));
+        usage.cpu_us = usage.cpu_us.max(cpu_ns.unwrap_or(0) / 1000);
+        usage.memory_bytes = usage.memory_bytes.max(memory.unwrap_or(0));
+        // Written each time, because this process may be killed.
+        let _ = write_usage(usage);
     }
 }
 

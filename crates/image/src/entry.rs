@@ -55,16 +55,16 @@ impl TarEntry {
                 _ => {}
             }
         }
+
         let header = entry.header();
         let id =
             |id: u64| u32::try_from(id).map_err(|_| malformed("the ID of an owner is too large"));
-        let (name, link) = (
-            entry.path_bytes().into_owned(),
-            entry.link_name_bytes().unwrap_or_default().into_owned(),
-        );
+        let name = entry.path_bytes().into_owned();
+        let link = entry.link_name_bytes().unwrap_or_default().into_owned();
         if name.len().max(link.len()) > NAME_SIZE_MAX {
             return Err(malformed("a name is too long"));
         }
+
         Ok(Self {
             name,
             kind,

@@ -43,7 +43,8 @@ pub(crate) fn pack_tree(root: &Path, to: impl Write) -> io::Result<()> {
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(root.join(&directory))? {
             let entry = entry?;
-            let (name, metadata) = (directory.join(entry.file_name()), entry.metadata()?);
+            let name = directory.join(entry.file_name());
+            let metadata = entry.metadata()?;
             let file = (metadata.is_file() && metadata.nlink() > 1)
                 .then(|| (metadata.dev(), metadata.ino()));
             if let Some(first) = file.and_then(|file| packed.get(&file)) {

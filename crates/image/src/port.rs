@@ -35,6 +35,7 @@ impl Port {
         listener.set_nonblocking(true)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (open, mut closed) = oneshot::channel();
+
         thread::Builder::new().name("port".into()).spawn(move || {
             // The process may have ended since it was found.
             let network = || File::open(format!("/proc/{}/ns/net", find()?)).ok();
@@ -50,6 +51,7 @@ impl Port {
                     None => {}
                 }
             };
+
             // From here on, this thread's new sockets are in the container's network. The listener stays in the host's.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
             runtime.block_on(forward(listener, inside, closed))

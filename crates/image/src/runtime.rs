@@ -120,6 +120,7 @@ impl Container<'_> {
             .chain(self.edits.mounts.iter().map(of_driver))
             .collect();
         let device = |node: &DeviceNode| json!({ "PathOnHost": node.host_path(), "PathInContainer": node.path, "CgroupPermissions": "rw" });
+
         let User {
             uid,
             gid,
@@ -128,6 +129,7 @@ impl Container<'_> {
         } = self.user;
         let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
         let mount = |mount: &BindMount| json!({ "Type": "bind", "Source": mount.source, "Target": mount.path, "ReadOnly": !mount.is_writable });
+
         let request = json!({
             "Image": image,
             "Hostname": self.name,
@@ -167,6 +169,7 @@ impl Container<'_> {
             home: _,
         } = self.user;
         let capabilities: &[&str] = if *uid == 0 { CAPABILITIES } else { &[] };
+
         let mut config = json!({
             "ociVersion": "1.0.0",
             "process": {
@@ -197,6 +200,7 @@ impl Container<'_> {
                 "seccomp": seccomp(),
             },
         });
+
         let variables = config["process"]["env"]
             .as_array()
             .into_iter()
@@ -268,11 +272,13 @@ impl Container<'_> {
             own("mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"]),
             own("sysfs", "/sys", &["nosuid", "noexec", "nodev", "ro"]),
         ];
+
         mounts.extend(self.mounts.iter().map(|mount| {
             let access = if mount.is_writable { "rw" } else { "ro" };
             let options = ["rbind", access, "nosuid", "nodev"];
             json!({ "destination": mount.path, "type": "bind", "source": mount.source, "options": options })
         }));
+
         let bind = |source: &str, at: &str, options: Vec<&str>| json!({ "destination": at, "type": "bind", "source": source, "options": options });
         for node in &self.edits.device_nodes {
             mounts.push(bind(

@@ -127,6 +127,7 @@ impl FileTree {
             self.remove(&path, &name)?;
             return Ok(false);
         }
+
         let node = match entry.kind {
             EntryType::Directory => TreeNode::Directory(DirectoryNode {
                 rights: Rights::of(entry),
@@ -148,6 +149,7 @@ impl FileTree {
             // Devices and the like are ignored: the runtime provides /dev.
             _ => return Ok(false),
         };
+
         self.names_size += name.len() as u64;
         let layer = self.layer;
         let parent = self.directory(&path)?;
@@ -160,7 +162,8 @@ impl FileTree {
                 }),
                 TreeNode::Directory(new),
             ) => {
-                (*seen, old.rights) = (layer, new.rights);
+                *seen = layer;
+                old.rights = new.rights;
             }
             (_, node) => drop(parent.children.insert(name, Child { layer, node })),
         }
@@ -262,12 +265,14 @@ impl FileTree {
         // The components resolved so far, each with its directory if it is one.
         let mut at: Vec<(Vec<u8>, Option<&DirectoryNode>)> = Vec::new();
         let mut rest: Vec<Vec<u8>> = path.iter().rev().cloned().collect();
-        let (mut links, mut linked_names) = (0, 0);
+        let mut links = 0;
+        let mut linked_names = 0;
         while let Some(name) = rest.pop() {
             if name == b".." {
                 at.pop();
                 continue;
             }
+
             let parent = at
                 .last()
                 .map_or(Some(&self.root), |(_, directory)| *directory);
@@ -291,10 +296,12 @@ impl FileTree {
                     continue;
                 }
             };
+
             links += 1;
             if links > LINKS_MAX {
                 return Err("the path has too many links, or a link loop".into());
             }
+
             if target.starts_with(b"/") {
                 at.clear();
             }
@@ -310,6 +317,7 @@ impl FileTree {
                 ));
             }
         }
+
         Ok(at.into_iter().map(|(name, _)| name).collect())
     }
 }

@@ -80,11 +80,14 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
     limits.bytes_max -= plain.as_ref().map_or(0, |(_, length)| *length);
     let archive = Archive::open(plain.as_ref().map_or(archive, |(file, _)| file))?;
     let description = archive.describe()?;
-    let (staging, root) = (into.join("files"), into.join("rootfs"));
+
+    let staging = into.join("files");
+    let root = into.join("rootfs");
     fs::create_dir_all(&staging).map_err(|error| machine(&staging, error))?;
     // Trying is the only reliable test for the permission to change owners.
     let can_chown = lchown(&staging, Some(0), Some(0)).is_ok();
-    let (tree, files) = (FileTree::new(), Vec::new());
+    let tree = FileTree::new();
+    let files = Vec::new();
     let mut unpacking = Unpacking {
         staging,
         tree,
@@ -94,6 +97,7 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
         limits,
         can_chown,
     };
+
     let bytes_left = Cell::new(limits.bytes_max);
     for (number, (part, id)) in description.layers.into_iter().enumerate() {
         let name = format!("layer {}", number + 1);
@@ -108,6 +112,7 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
             read => read?,
         }
     }
+
     let image = unpacking.image(description.settings)?;
     let tree = std::mem::replace(&mut unpacking.tree, FileTree::new());
     unpacking
@@ -166,6 +171,7 @@ impl Unpacking {
             from: layer,
             left: &headers_left,
         });
+
         self.tree.begin_layer();
         for content in archive.entries().map_err(unread)? {
             let mut content = content.map_err(unread)?;
@@ -176,6 +182,7 @@ impl Unpacking {
                     String::from_utf8_lossy(&entry.name)
                 ))
             };
+
             let is_file = self.tree.add(&entry, self.files.len()).map_err(wrong)?;
             self.entries += 1;
             if is_file {
@@ -186,6 +193,7 @@ impl Unpacking {
                 self.contents_size = self.contents_size.saturating_add(size);
             }
             self.check_limits()?;
+
             headers_left.set(u64::MAX);
             if is_file {
                 self.write_staged(&entry, &mut content, name)?;
@@ -194,6 +202,7 @@ impl Unpacking {
             io::copy(&mut content, &mut io::sink()).map_err(unread)?;
             headers_left.set(HEADERS_SIZE_MAX);
         }
+
         // The hash includes the padding at the end.
         let mut layer = archive.into_inner().from;
         io::copy(&mut layer, &mut io::sink()).map_err(unread)?;

@@ -18,6 +18,7 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
         .map_or((name, None), |(user, group)| (user, Some(group)));
     let user = if user.is_empty() { "0" } else { user };
     let number = user.parse::<u32>().ok();
+
     // NAME:x:UID:GID:…:HOME:SHELL
     let known = lines(passwd).find(|line| match number {
         Some(uid) => field::<u32>(line, 2) == Some(uid),
@@ -31,6 +32,7 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
             line,
         ))
     });
+
     let mut found = match (known, number) {
         (Some((name, uid, gid, line)), _) => {
             let is_member = |line: &Vec<&str>| {
@@ -56,6 +58,7 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
         },
         (None, None) => return Err(format!("user '{user}' is not in the image's /etc/passwd")),
     };
+
     if let Some(name) = named_group.filter(|group| !group.is_empty()) {
         // NAME:x:GID:MEMBERS
         let named = || {

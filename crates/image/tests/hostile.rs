@@ -159,6 +159,7 @@ fn an_archive_that_expands_beyond_the_limit_is_refused() {
     let packed = packed.finish().expect("it packs");
     assert!(packed.len() < 64 << 10);
     let archive = saved(&config(&[layer], "{}"), std::slice::from_ref(&packed));
+
     let site = Site::new();
     let refused = site
         .unpack_within(
@@ -171,6 +172,7 @@ fn an_archive_that_expands_beyond_the_limit_is_refused() {
         .expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
     assert!(refused.to_string().contains("1048576 bytes"), "{refused}");
+
     // The limit also applies if the archive as a whole is compressed.
     let refused = Site::new()
         .unpack_within(
@@ -349,6 +351,7 @@ fn a_file_that_is_not_an_image_archive_is_refused_with_the_reason() {
         let refusal = Site::new().refusal(&archive);
         assert!(refusal.contains(word), "{word}: {refusal}");
     }
+
     // A truncated archive is refused, wherever it was cut.
     let whole = image_of(vec![
         Layer::default()
@@ -362,10 +365,8 @@ fn a_file_that_is_not_an_image_archive_is_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_owner_of_a_file_is_kept_by_number() {
-    if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: only root can change owners");
-    }
     let site = Site::new();
     let mut layer = Layer::default().file("a", "");
     layer.0[108..116].copy_from_slice(b"0001750\0");
@@ -376,6 +377,7 @@ fn the_owner_of_a_file_is_kept_by_number() {
         .sum::<u32>()
         + 8 * 32;
     layer.0[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+
     site.unpack(&image_of(vec![layer])).expect("it unpacks");
     assert_eq!(
         fs::metadata(site.path("a")).expect("it is there").uid(),

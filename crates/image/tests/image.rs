@@ -33,6 +33,7 @@ fn later_layers_replace_and_remove_files_of_earlier_ones() {
         .file("opaque/sub/new", "")
         .file("lib/libc.so", "through the link")
         .hard_link("etc/c", "etc/b");
+
     site.unpack(&image_of(vec![first, second]))
         .expect("it unpacks");
     let names = [
@@ -54,6 +55,7 @@ fn later_layers_replace_and_remove_files_of_earlier_ones() {
         (site.read("etc/a"), site.read("etc/c")),
         ("new".to_owned(), "kept".to_owned())
     );
+
     let inode = |name: &str| fs::metadata(site.path(name)).expect("it is there").ino();
     assert_eq!(inode("etc/b"), inode("etc/c"));
     assert_eq!(
@@ -252,6 +254,7 @@ fn long_names_are_not_truncated() {
             pax.as_bytes(),
         )
         .file("cut", "by PAX");
+
     let site = Site::new();
     site.unpack(&image_of(vec![layer])).expect("it unpacks");
     assert_eq!(
@@ -280,6 +283,7 @@ fn layers_from_a_registry_are_packed_as_an_image() {
         file.rewind().expect("it has a beginning");
         packed.push(file);
     }
+
     let mut archive = tempfile::tempfile().expect("made");
     image::pack(
         "acme/hello:1",
@@ -288,6 +292,7 @@ fn layers_from_a_registry_are_packed_as_an_image() {
         &mut archive,
     )
     .expect("packed");
+
     let mut bytes = Vec::new();
     archive
         .rewind()
