@@ -62,6 +62,7 @@ impl TransferError {
         use object_store::Error::{
             Generic, NotFound, PermissionDenied, Precondition, Unauthenticated,
         };
+
         let mut why = error.to_string();
         for source in
             std::iter::successors(std::error::Error::source(&error), |source| source.source())
@@ -72,6 +73,7 @@ impl TransferError {
             }
         }
         let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
+
         let has = |parts: &[&str]| parts.iter().any(|part| why.contains(part));
         match error {
             NotFound { .. } => Self::Missing(url.into()),
@@ -79,11 +81,10 @@ impl TransferError {
             _ if matches!(error, PermissionDenied { .. } | Unauthenticated { .. })
                 || has(&DENIED) =>
             {
-                let hint = match url.starts_with("s3:") {
-                    true => {
-                        ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
-                    }
-                    false => "",
+                let hint = if url.starts_with("s3:") {
+                    ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
+                } else {
+                    ""
                 };
                 Self::Lasting(format!("access to {url} is denied ({why}){hint}"))
             }
@@ -99,7 +100,8 @@ impl TransferError {
 /// Refuses variables that would be ignored, or for which the libraries have no clear error.
 pub(crate) fn check_variables() -> Result<(), TransferError> {
     for (name, value) in std::env::vars_os() {
-        let (name, text) = (name.to_string_lossy(), value.to_string_lossy());
+        let name = name.to_string_lossy();
+        let text = value.to_string_lossy();
         let why = match &*name {
             TIMEOUT_VARIABLE if text.parse::<u64>().is_err() => {
                 format!("must be a number of seconds, not '{text}'")
@@ -143,7 +145,9 @@ pub(crate) async fn answer<T>(
 pub(crate) async fn patiently<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, TransferError>,
 ) -> Result<T, TransferError> {
-    let (mut since, mut pause, patience) = (None, PAUSE_MIN, patience());
+    let mut since = None;
+    let mut pause = PAUSE_MIN;
+    let patience = patience();
     loop {
         let why = match attempt().await {
             Err(TransferError::Outage(why)) => why,

@@ -73,14 +73,17 @@ impl<'a> WantedObject<'a> {
         // Some servers ignore the condition.
         self.check(&response.meta)?;
         let own_time = SystemTime::from(response.meta.last_modified);
+
         // The path may be a link to an input.
         let _ = fs::remove_file(self.path);
         let mut file = File::create_new(self.path).map_err(failed)?;
-        let (mut pieces, mut length) = (response.into_stream(), 0);
+        let mut pieces = response.into_stream();
+        let mut length = 0;
         while let Some(piece) = answer(self.url, async { pieces.next().await.transpose() }).await? {
             file.write_all(&piece).map_err(failed)?;
             length += piece.len() as u64;
         }
+
         // Only S3 sends one version whatever happens meanwhile. The others send what a file has at that moment.
         if store.scheme != Scheme::S3 && self.version.is_some() {
             self.check(&store.describe(key).await?)?;
@@ -91,6 +94,7 @@ impl<'a> WantedObject<'a> {
                 self.url, self.size
             )));
         }
+
         let time = modified.or(Some(own_time).filter(|time| *time > SystemTime::UNIX_EPOCH));
         time.map_or(Ok(()), |time| file.set_modified(time))
             .map_err(failed)

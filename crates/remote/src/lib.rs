@@ -40,6 +40,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         reason = "the other provider needs a C++ toolchain, and the gateway uses this one"
     )]
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     let Some((verb, rest)) = arguments.split_first() else {
         return fail(&TransferError::usage(), 2);
     };
@@ -67,10 +68,12 @@ fn with_objects(time: &OsString, count: &OsString, rest: &[OsString]) -> ExitCod
         }
         Ok((program, name, arguments))
     });
+
     let (program, name, arguments) = match fetched {
         Ok(command) => command,
         Err(error) => return fail(&error, NOT_FETCHED),
     };
+
     let error = Command::new(program).arg0(name).args(arguments).exec();
     eprintln!("zg: cannot run {}: {error}", program.display());
     ExitCode::from(if error.kind() == std::io::ErrorKind::NotFound {

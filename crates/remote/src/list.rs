@@ -24,7 +24,8 @@ pub(crate) async fn print(url: &str) -> Result<(), TransferError> {
             .strip_prefix(prefix.as_ref())
             .unwrap_or(key)
             .trim_start_matches('/');
-        let (url, version) = (store.url_of(&object.location), version_of(&object));
+        let url = store.url_of(&object.location);
+        let version = version_of(&object);
         let line = json!({ "key": key, "path": path, "url": url, "version": version, "size": object.size });
         writeln!(stdout, "{line}").map_err(failed)?;
     }
@@ -54,15 +55,15 @@ async fn find(
             Err(error) => return Err(error),
         }
     }
+
     let names: Vec<&str> = whole.as_ref().split('/').collect();
     let literal = names
         .iter()
         .take_while(|name| !PathPattern::has_wildcard(name))
         .count();
-    let (prefix, rest) = (
-        store.key(&names[..literal].join("/"))?,
-        names[literal..].join("/"),
-    );
+    let prefix = store.key(&names[..literal].join("/"))?;
+    let rest = names[literal..].join("/");
+
     let mut objects = below(
         store,
         &prefix,
@@ -74,6 +75,7 @@ async fn find(
         let pattern = pattern.map_err(|error| TransferError::Lasting(format!("{url}: {error}")))?;
         objects.retain(|object| pattern.matches(object.location.as_ref()));
     }
+
     let mut files = Vec::with_capacity(objects.len());
     for object in objects
         .into_iter()
@@ -83,6 +85,7 @@ async fn find(
             files.push(object);
         }
     }
+
     if files.is_empty() {
         return Err(TransferError::Lasting(format!("no object matches {url}")));
     }
@@ -104,7 +107,8 @@ async fn below(
         );
     }
     // Only a stream shows the progress of a listing with many pages.
-    let (mut stream, mut objects) = (store.objects.list(Some(prefix)), Vec::new());
+    let mut stream = store.objects.list(Some(prefix));
+    let mut objects = Vec::new();
     while let Some(object) = answer(&url, async { stream.next().await.transpose() }).await? {
         objects.push(object);
     }

@@ -26,15 +26,18 @@ pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(),
             "{url}: only s3:// and hdfs:// can be written"
         )));
     }
+
     let chunk = std::env::var("ZG_CHUNK")
         .ok()
         .filter(|_| width > 0)
         .map(|chunk| format!("{chunk:0>width$}"));
+
     let root = directory
         .canonicalize()
         .map_err(|error| TransferError::local(directory, error))?;
     let mut files = Vec::new();
     find_files(&root, Path::new(""), &mut files)?;
+
     let key_of = |file: &Path| {
         let name = file
             .to_str()
@@ -46,6 +49,7 @@ pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(),
         ];
         store.key(&names.into_iter().flatten().collect::<Vec<_>>().join("/"))
     };
+
     for file in files {
         let key = key_of(&file)?;
         patiently(async || put(&store, &root.join(&file), &key).await)
@@ -58,6 +62,7 @@ pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(),
                 | TransferError::Changed(_)
                 | TransferError::Lasting(_) => error,
             })?;
+
         if store.scheme == Scheme::Hdfs {
             let name = file.file_name().expect("it is a file").display();
             let temporary =
@@ -101,6 +106,7 @@ fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(),
     if inner.components().count() > DEPTH_MAX {
         return Err(refused(inner, "it is nested too deeply"));
     }
+
     for entry in fs::read_dir(root.join(inner)).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let path = inner.join(entry.file_name());
@@ -122,9 +128,11 @@ fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(),
                 ));
             }
         }
-        match entry.path().is_dir() {
-            true => find_files(root, &path, files)?,
-            false => files.push(path),
+
+        if entry.path().is_dir() {
+            find_files(root, &path, files)?;
+        } else {
+            files.push(path);
         }
     }
     Ok(())
@@ -142,7 +150,8 @@ async fn put(
     path: &Path,
     key: &object_store::path::Path,
 ) -> Result<(), TransferError> {
-    let (url, failed) = (store.url_of(key), |error| TransferError::local(path, error));
+    let url = store.url_of(key);
+    let failed = |error| TransferError::local(path, error);
     let length = path.metadata().map_err(failed)?.len();
     if length <= PART_SIZE_MIN {
         return answer(
@@ -154,6 +163,7 @@ async fn put(
         .await
         .map(drop);
     }
+
     let mut upload = answer(&url, store.objects.put_multipart(key)).await?;
     let written = put_parts(
         &mut *upload,

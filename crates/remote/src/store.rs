@@ -1,6 +1,7 @@
 //! Opens the store of a URL, with the settings in the variables of the job.
 
 use std::env;
+use std::fmt::Display;
 
 use hdfs_native_object_store::HdfsObjectStoreBuilder;
 use object_store::aws::AmazonS3Builder;
@@ -35,78 +36,26 @@ pub(crate) struct RemoteStore {
 impl RemoteStore {
     /// Returns the store, and the rest of the URL. A key is taken as it is written, without decoding `%`.
     pub(crate) fn open(url: &str) -> Result<(Self, &str), TransferError> {
-        let wrong = |why: &dyn std::fmt::Display| TransferError::Lasting(format!("{url}: {why}"));
         let (scheme, rest) = url.split_once("://").ok_or_else(TransferError::usage)?;
         let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
         let base = format!("{scheme}://{host}/");
-        // Outages are waited out above the library, in the same way for all stores.
-        let retry = RetryConfig {
-            max_retries: 1,
-            ..RetryConfig::default()
-        };
-        let options = ClientOptions::new()
-            .with_allow_http(true)
-            .with_timeout_disabled();
-        let (scheme, objects, base, key): (_, Box<dyn ObjectStore>, _, _) = match scheme {
-            "s3" => {
-                let mut builder = AmazonS3Builder::from_env().with_bucket_name(host);
-                if S3_IDENTITIES.iter().all(|name| env::var_os(name).is_none()) {
-                    builder = builder.with_skip_signature(true);
-                }
-                let store = builder
-                    .with_retry(retry)
-                    .with_client_options(options)
-                    .build();
-                (
-                    Scheme::S3,
-                    Box::new(store.map_err(|error| wrong(&error))?),
-                    base,
-                    key,
-                )
-            }
-            "hdfs" => {
-                let builder = HdfsObjectStoreBuilder::new();
-                // Without a host, Hadoop's settings name the file system.
-                let store = if host.is_empty() {
-                    builder
-                } else {
-                    builder.with_url(format!("hdfs://{host}"))
-                }
-                .build();
-                let hint = |error| {
-                    wrong(&format_args!(
-                        "{error}. Name the NameNode, as in hdfs://HOST:8020/PATH"
-                    ))
-                };
-                (Scheme::Hdfs, Box::new(store.map_err(hint)?), base, key)
-            }
-            "http" | "https" => {
-                let store = HttpBuilder::new()
-                    .with_url(url)
-                    .with_retry(retry)
-                    .with_client_options(options)
-                    .build();
-                (
-                    Scheme::Web,
-                    Box::new(store.map_err(|error| wrong(&error))?),
-                    url.to_owned(),
-                    "",
-                )
-            }
+
+        let (scheme, objects, base, key) = match scheme {
+            "s3" => (Scheme::S3, open_s3(url, host)?, base, key),
+            "hdfs" => (Scheme::Hdfs, open_hdfs(url, host)?, base, key),
+            "http" | "https" => (Scheme::Web, open_web(url)?, url.to_owned(), ""),
             _ => {
-                return Err(wrong(
-                    &"only s3://, hdfs://, https:// and http:// are supported",
-                ));
+                let why = "only s3://, hdfs://, https:// and http:// are supported";
+                return Err(unusable(url, why));
             }
         };
-        Ok((
-            Self {
-                scheme,
-                objects,
-                base,
-            },
-            key,
-        ))
+
+        let store = Self {
+            scheme,
+            objects,
+            base,
+        };
+        Ok((store, key))
     }
 
     pub(crate) fn url_of(&self, key: &Path) -> String {
@@ -138,4 +87,60 @@ pub(crate) fn version_of(object: &ObjectMeta) -> Option<&str> {
         .e_tag
         .as_deref()
         .filter(|tag| !tag.is_empty() && !tag.starts_with("W/"))
+}
+
+fn open_s3(url: &str, bucket: &str) -> Result<Box<dyn ObjectStore>, TransferError> {
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    if S3_IDENTITIES.iter().all(|name| env::var_os(name).is_none()) {
+        builder = builder.with_skip_signature(true);
+    }
+
+    let store = builder
+        .with_retry(retry_config())
+        .with_client_options(client_options())
+        .build()
+        .map_err(|error| unusable(url, error))?;
+    Ok(Box::new(store))
+}
+
+fn open_hdfs(url: &str, host: &str) -> Result<Box<dyn ObjectStore>, TransferError> {
+    let mut builder = HdfsObjectStoreBuilder::new();
+    // Without a host, Hadoop's settings name the file system.
+    if !host.is_empty() {
+        builder = builder.with_url(format!("hdfs://{host}"));
+    }
+
+    let store = builder.build().map_err(|error| {
+        let why = format!("{error}. Name the NameNode, as in hdfs://HOST:8020/PATH");
+        unusable(url, why)
+    })?;
+    Ok(Box::new(store))
+}
+
+fn open_web(url: &str) -> Result<Box<dyn ObjectStore>, TransferError> {
+    let store = HttpBuilder::new()
+        .with_url(url)
+        .with_retry(retry_config())
+        .with_client_options(client_options())
+        .build()
+        .map_err(|error| unusable(url, error))?;
+    Ok(Box::new(store))
+}
+
+fn retry_config() -> RetryConfig {
+    // Outages are waited out above the library, in the same way for all stores.
+    RetryConfig {
+        max_retries: 1,
+        ..RetryConfig::default()
+    }
+}
+
+fn client_options() -> ClientOptions {
+    ClientOptions::new()
+        .with_allow_http(true)
+        .with_timeout_disabled()
+}
+
+fn unusable(url: &str, why: impl Display) -> TransferError {
+    TransferError::Lasting(format!("{url}: {why}"))
 }
