@@ -25,11 +25,9 @@ const CHUNK_SECONDS: u32 = 5;
 const CPUS: u32 = 4;
 
 fn run_worker(invitation: &Invitation, own: Certificate) {
-    let (clock, boot, node) = (
-        Clock::new(),
-        BootNonce::new(1, 0),
-        own.node().expect("it names a node"),
-    );
+    let clock = Clock::new();
+    let boot = BootNonce::new(1, 0);
+    let node = own.node().expect("it names a node");
     let public_key = own.public;
     let mut endpoint = Endpoint::open(EndpointConfig::new(node, boot, own)).expect("an endpoint");
     let master = MasterAddress {
@@ -37,6 +35,7 @@ fn run_worker(invitation: &Invitation, own: Certificate) {
         key: invitation.masters[0].key,
     };
     let masters = vec![(endpoint.connect_master(&master).expect("a socket"), master)];
+
     let config = CoreConfig {
         name: node.to_string(),
         public_key,
@@ -45,6 +44,7 @@ fn run_worker(invitation: &Invitation, own: Certificate) {
     };
     let mut worker = StandIn::new(config, clock.now());
     let mut actions = Vec::new();
+
     loop {
         endpoint.wait(worker.next_deadline());
         let now = clock.now();
@@ -59,6 +59,7 @@ fn run_worker(invitation: &Invitation, own: Certificate) {
             )
         });
         worker.tick(now, clock.wall(), &mut actions);
+
         while !actions.is_empty() {
             for action in std::mem::take(&mut actions) {
                 match action {
@@ -131,6 +132,18 @@ fn start_workers(invitation: &Invitation) -> Child {
     child
 }
 
+/// Submits an array of chunks that sleep, and waits for it.
+fn run_array(cluster: &BenchCluster, chunks: u32) {
+    let array = format!("1-{chunks}");
+    let seconds = CHUNK_SECONDS.to_string();
+    let status = cluster
+        .zg()
+        .args(["submit", "--wait", "--no-input", "--array", &array])
+        .args(["--", "sleep", &seconds])
+        .status();
+    assert!(status.expect("zg starts").success());
+}
+
 fn main() {
     if let Ok(text) = std::env::var(JOIN_VARIABLE) {
         return run_workers(
@@ -139,6 +152,7 @@ fn main() {
                 .expect("an invitation"),
         );
     }
+
     let cluster = BenchCluster::start(&["--workers", "1", "--no-gateway"]);
     assert!(
         cluster
@@ -148,6 +162,7 @@ fn main() {
             .expect("zg starts")
             .success()
     );
+
     let mut connection = Connection::open(client::Cluster::load(cluster.dir()).expect("it runs"))
         .expect("an endpoint");
     let nodes = connection.nodes().expect("a master answers");
@@ -157,6 +172,7 @@ fn main() {
     let invitation = connection
         .invite(Role::Worker, AccountId::Operators, WORKERS[3], valid)
         .expect("an invitation");
+
     println!(
         "| workers | joining, each | idle master | idle load balancer | memory of both | array | ideal |\n\
          |---|---|---|---|---|---|---|"
@@ -166,48 +182,29 @@ fn main() {
         let more = workers / WORKERS_PER_PROCESS - processes.len() as u32;
         let joining = time(|| processes.extend((0..more).map(|_| start_workers(&invitation))));
         let joining = joining / (more * WORKERS_PER_PROCESS);
+
         std::thread::sleep(IDLE_TIME / 2);
         let before = pids.map(usage);
         std::thread::sleep(IDLE_TIME);
         let after = pids.map(usage);
         let [master, balancer] =
             [0, 1].map(|at| (after[at].0 - before[at].0) / IDLE_TIME.as_secs_f64() * 100.0);
+
         let nodes = connection.nodes().expect("a master answers");
         let up = nodes
             .iter()
             .filter(|node| node.role == Role::Worker && node.state == NodeState::Up)
             .count();
         assert_eq!(up, workers as usize, "workers are lost");
-        let array = time(|| {
-            let (array, seconds) = (
-                format!("1-{}", 2 * workers * CPUS),
-                CHUNK_SECONDS.to_string(),
-            );
-            let submit = [
-                "submit",
-                "--wait",
-                "--no-input",
-                "--array",
-                &array,
-                "--",
-                "sleep",
-                &seconds,
-            ];
-            assert!(
-                cluster
-                    .zg()
-                    .args(submit)
-                    .status()
-                    .expect("zg starts")
-                    .success()
-            );
-        });
+
+        let array = time(|| run_array(&cluster, 2 * workers * CPUS));
         println!(
             "| {workers} | {joining:.0?} | {master:.1} % | {balancer:.1} % | {:.0} MiB | {array:.1?} | {} s |",
             after[0].1 + after[1].1,
             2 * CHUNK_SECONDS
         );
     }
+
     for mut process in processes {
         // This closes its standard input.
         process.wait().expect("it is ours");

@@ -77,6 +77,7 @@ fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
         .args(["--", "/bin/sleep", "2"])
         .status();
     assert!(status.expect("zg submit starts").success());
+
     let from = cluster.dir().join("worker1/slot/0/container");
     let began = Instant::now();
     while !from.join("state/chunk").exists() {
@@ -87,6 +88,7 @@ fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
         );
         thread::sleep(Duration::from_millis(10));
     }
+
     let mut settings: Value = serde_json::from_slice(
         &fs::read(from.join("config.json")).expect("the container has settings"),
     )
@@ -101,6 +103,7 @@ fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
                 .status();
             assert!(copied.expect("cp starts").success());
         }
+
         settings["process"]["args"] = json!(["/bin/true"]);
         settings["root"]["path"] = json!(bundle.join("root"));
         fs::write(bundle.join("config.json"), settings.to_string()).expect("written");

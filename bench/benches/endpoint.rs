@@ -88,10 +88,9 @@ struct RawPair {
 impl RawPair {
     fn new() -> Self {
         let context = zmq::Context::new();
-        let (server, client) = (
-            zmq::CurveKeyPair::new().unwrap(),
-            zmq::CurveKeyPair::new().unwrap(),
-        );
+        let server = zmq::CurveKeyPair::new().unwrap();
+        let client = zmq::CurveKeyPair::new().unwrap();
+
         let router = context.socket(zmq::ROUTER).unwrap();
         router.set_curve_server(true).unwrap();
         router.set_curve_secretkey(&server.secret_key).unwrap();
@@ -99,17 +98,18 @@ impl RawPair {
         router.set_linger(0).unwrap();
         router.bind("tcp://127.0.0.1:*").unwrap();
         let address = router.get_last_endpoint().unwrap().unwrap();
+
         let dealer = context.socket(zmq::DEALER).unwrap();
         dealer.set_curve_serverkey(&server.public_key).unwrap();
         dealer.set_curve_publickey(&client.public_key).unwrap();
         dealer.set_curve_secretkey(&client.secret_key).unwrap();
         dealer.set_linger(0).unwrap();
         dealer.connect(&address).unwrap();
-        let (stop, answered) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(AtomicUsize::new(1)),
-        );
-        let (stopped, every) = (stop.clone(), answered.clone());
+
+        let stop = Arc::new(AtomicBool::new(false));
+        let answered = Arc::new(AtomicUsize::new(1));
+        let stopped = stop.clone();
+        let every = answered.clone();
         let echo = std::thread::spawn(move || {
             let mut count = 0;
             while !stopped.load(Ordering::Relaxed) {
@@ -129,6 +129,7 @@ impl RawPair {
                 count %= every;
             }
         });
+
         Self {
             dealer,
             stop,
@@ -139,7 +140,8 @@ impl RawPair {
 
     fn run(&self, message: &[u8], messages: usize, pattern: Pattern) {
         self.answered.store(pattern.answered, Ordering::Relaxed);
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         while received < messages {
             while sent < messages && sent - received < pattern.window {
                 self.dealer.send(message, 0).unwrap();
@@ -174,7 +176,8 @@ struct OurPair {
 
 impl OurPair {
     fn new(dir: &std::path::Path) -> Self {
-        let (server_node, sender) = (NodeId::random(), NodeId::random());
+        let server_node = NodeId::random();
+        let sender = NodeId::random();
         let server = Certificate::new()
             .with("role", Role::Storage)
             .with("node", server_node);
@@ -182,6 +185,7 @@ impl OurPair {
             .with("role", Role::Client)
             .with("node", sender);
         client.save_public(dir.join("client.key")).unwrap();
+
         let server_key = server.public;
         let mut config = EndpointConfig::new(server_node, BootNonce::new(1, 1), server);
         config.binds = vec![Bind {
@@ -189,8 +193,9 @@ impl OurPair {
             class: PeerClass::Control,
         }];
         config.certificates_dir = Some(dir.to_owned());
-        let mut listener = Endpoint::open(config).unwrap();
+        let listener = Endpoint::open(config).unwrap();
         let address = listener.bound()[0].clone();
+
         let mut endpoint =
             Endpoint::open(EndpointConfig::new(sender, BootNonce::new(1, 2), client)).unwrap();
         let server = endpoint
@@ -201,41 +206,14 @@ impl OurPair {
                 PeerClass::Control,
             )
             .unwrap();
-        let (stop, bell) = (Arc::new(AtomicBool::new(false)), listener.bell());
+
+        let stop = Arc::new(AtomicBool::new(false));
+        let bell = listener.bell();
         let answered = Arc::new(AtomicUsize::new(1));
-        let (stopped, every) = (stop.clone(), answered.clone());
-        let echo = std::thread::spawn(move || {
-            let own = sender_bytes(server_node);
-            let mut count = 0;
-            let mut arrived: Vec<(PeerId, Vec<Frame>)> = Vec::new();
-            while !stopped.load(Ordering::Relaxed) {
-                listener.wait(None);
-                listener.drain(MESSAGES_PER_TURN_MAX, &mut |peer, _, frames| {
-                    arrived.push((peer, frames))
-                });
-                for (peer, mut frames) in arrived.drain(..) {
-                    count += 1;
-                    let every = every.load(Ordering::Relaxed);
-                    // Every message must name its own sender.
-                    if every == 1 {
-                        let mut answer = frames.swap_remove(0);
-                        if let Frame::Message(message) = &mut answer {
-                            message[1..17].copy_from_slice(&own);
-                        }
-                        listener
-                            .send(peer, answer)
-                            .expect("the window limits the queue");
-                    } else if count >= every {
-                        let mut answer = frames[0][..ANSWER_SIZE].to_vec();
-                        answer[1..17].copy_from_slice(&own);
-                        listener
-                            .send(peer, answer)
-                            .expect("the window limits the queue");
-                    }
-                    count %= every;
-                }
-            }
-        });
+        let stopped = stop.clone();
+        let every = answered.clone();
+        let echo = std::thread::spawn(move || Self::echo(listener, server_node, &stopped, &every));
+
         Self {
             endpoint,
             server,
@@ -247,9 +225,50 @@ impl OurPair {
         }
     }
 
+    /// Answers one in `every` messages, until `stopped` is set.
+    fn echo(
+        mut listener: Endpoint,
+        server_node: NodeId,
+        stopped: &AtomicBool,
+        every: &AtomicUsize,
+    ) {
+        let own = sender_bytes(server_node);
+        let mut count = 0;
+        let mut arrived: Vec<(PeerId, Vec<Frame>)> = Vec::new();
+
+        while !stopped.load(Ordering::Relaxed) {
+            listener.wait(None);
+            listener.drain(MESSAGES_PER_TURN_MAX, &mut |peer, _, frames| {
+                arrived.push((peer, frames))
+            });
+            for (peer, mut frames) in arrived.drain(..) {
+                count += 1;
+                let every = every.load(Ordering::Relaxed);
+                // Every message must name its own sender.
+                if every == 1 {
+                    let mut answer = frames.swap_remove(0);
+                    if let Frame::Message(message) = &mut answer {
+                        message[1..17].copy_from_slice(&own);
+                    }
+                    listener
+                        .send(peer, answer)
+                        .expect("the window limits the queue");
+                } else if count >= every {
+                    let mut answer = frames[0][..ANSWER_SIZE].to_vec();
+                    answer[1..17].copy_from_slice(&own);
+                    listener
+                        .send(peer, answer)
+                        .expect("the window limits the queue");
+                }
+                count %= every;
+            }
+        }
+    }
+
     fn run(&mut self, message: &[u8], messages: usize, pattern: Pattern) {
         self.answered.store(pattern.answered, Ordering::Relaxed);
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         while received < messages {
             while sent < messages && sent - received < pattern.window {
                 self.endpoint
@@ -330,6 +349,7 @@ fn main() {
     let raw = RawPair::new();
     let mut ours = OurPair::new(dir.path());
     table(&raw, &mut ours);
+
     let mut criterion = Criterion::default().sample_size(10).configure_from_args();
     for pattern in PATTERNS {
         let mut group = criterion.benchmark_group(pattern(SIZES[0]).name);

@@ -74,15 +74,14 @@ fn run(mut command: Command, arguments: &[&str]) {
 }
 
 fn main() {
-    let (hq, cluster) = (
-        HyperQueue::start(),
-        BenchCluster::start(&["--masters", "3", "--workers", "1"]),
-    );
+    let hq = HyperQueue::start();
+    let cluster = BenchCluster::start(&["--masters", "3", "--workers", "1"]);
     let sides: [(&dyn Fn() -> Command, &[&str]); 2] = [
         (&|| hq.command(), &["--stdout", "none", "--stderr", "none"]),
         (&|| cluster.zg(), &[]),
     ];
     let many = format!("1-{PROGRAMS}");
+
     println!("| | HyperQueue | Ziggurat | ratio |\n|---|---|---|---|");
     for (name, options) in [
         ("run one program", &["--wait"][..]),
@@ -105,6 +104,7 @@ fn main() {
                 );
             }
         }
+
         // The first round is a warm-up.
         let [theirs, ours] =
             rounds.map(|rounds| Rounds::of(rounds[1..].to_vec()).median.as_secs_f64() * 1e3);

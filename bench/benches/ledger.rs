@@ -80,6 +80,7 @@ impl People {
                 &json!({ "account": who, "pubkey": key }),
             ));
         }
+
         let token = json!({ "contract": "zgtoken", "issuer": "operator", "maximum_supply": "100000000000.0000 ZIG" });
         commands.push(self.sign("operator", Kind::CreateToken, &token));
         commands.push(self.sign(
@@ -87,6 +88,7 @@ impl People {
             Kind::ConnectRegistry,
             &json!({ "registry_contract": "clusterreg" }),
         ));
+
         for who in &PEOPLE[2..] {
             let issue =
                 json!({ "contract": "zgtoken", "to": who, "quantity": "1000000000.0000 ZIG" });
@@ -97,6 +99,7 @@ impl People {
                 &json!({ "account": who, "code": "clusterreg" }),
             ));
         }
+
         for who in ["alice", "bob"] {
             commands.push(self.sign(
                 who,
@@ -111,7 +114,9 @@ impl People {
     }
 
     fn command(&mut self) -> Vec<u8> {
-        let (one, other, third) = (self.chance.who(), self.chance.who(), self.chance.who());
+        let one = self.chance.who();
+        let other = self.chance.who();
+        let third = self.chance.who();
         let researcher = ["alice", "bob"][self.chance.below(2) as usize];
         let amount = format!(
             "{}.{:04} ZIG",
@@ -119,6 +124,7 @@ impl People {
             self.chance.below(10_000)
         );
         let time = self.chance.below(1 << 40);
+
         match self.chance.below(12) {
             0..4 => {
                 let transfer = json!({ "contract": "zgtoken", "from": one, "to": other, "quantity": amount });
@@ -156,6 +162,7 @@ fn main() {
         ..Genesis::new(vec![(name("operator"), key("operator"))])
     };
     let (mut ledger, _) = Ledger::new(&genesis, NOW);
+
     // Signing takes as long as verifying, so it runs in another thread.
     let (sender, commands) = sync_channel::<Vec<u8>>(10_000);
     let signer = std::thread::spawn(move || {
@@ -171,12 +178,16 @@ fn main() {
             sender.send(command).expect("the receiver waits for all");
         }
     });
-    let (mut applying, mut verifying) = (Duration::ZERO, Duration::ZERO);
-    let (mut done, mut effective) = (0u64, 0u64);
+
+    let mut applying = Duration::ZERO;
+    let mut verifying = Duration::ZERO;
+    let mut done = 0u64;
+    let mut effective = 0u64;
     for command in commands {
         let begun = Instant::now();
         let applied = ledger.apply(&command, NOW + done);
         applying += begun.elapsed();
+
         if done.is_multiple_of(16) {
             let parsed = SignedCommand::decode(&command).expect("it is a valid command");
             let key = ledger
@@ -187,6 +198,7 @@ fn main() {
             assert!(parsed.is_signed_by(&key));
             verifying += begun.elapsed() * 16;
         }
+
         done += 1;
         effective += u64::from(applied.reply.outcome.is_ok());
         if done.is_multiple_of(BLOCK) {
@@ -196,8 +208,10 @@ fn main() {
             ledger.check_invariants();
         }
     }
+
     signer.join().expect("the signer does not panic");
     ledger.check_invariants();
+
     let rate = |time: Duration| done as f64 / time.as_secs_f64();
     println!("| commands | with an effect | applied | signatures only | ratio |");
     println!("|---|---|---|---|---|");

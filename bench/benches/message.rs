@@ -106,6 +106,7 @@ fn table() {
             pair.speed_ratio()
         );
     }
+
     println!();
     for (name, build) in [
         ("worker_request", build_worker_request as fn() -> Vec<u8>),

@@ -139,6 +139,7 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
             ..program
         }
     };
+
     let groups = (0..count).step_by(shape.alike as usize);
     let results = groups
         .map(|at| Alike {
@@ -146,6 +147,7 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
             result: result(first + at),
         })
         .collect();
+
     let batch = u64::from(first / shape.batch);
     let fixed = WorkerStatus {
         job_uuid: JOB,
@@ -172,15 +174,14 @@ fn memory() {
         let before = ALIVE.load(Ordering::Relaxed);
         state.apply(1, &entry);
         let taken = ALIVE.load(Ordering::Relaxed) - before;
-        let (each, target) = (
-            taken as f64 / f64::from(chunk_count),
-            if chunk_count == MILLION { "< 1" } else { "" },
-        );
+        let each = taken as f64 / f64::from(chunk_count);
+        let target = if chunk_count == MILLION { "< 1" } else { "" };
         println!(
             "| {chunk_count} chunks | {} | {each:.4} ({taken} in total) | {target} |",
             entry.len()
         );
     }
+
     println!(
         "\n| a million ended chunks | bytes in the log per chunk | bytes of memory per chunk | target |"
     );
@@ -198,8 +199,10 @@ fn memory() {
         let taken = ALIVE.load(Ordering::Relaxed) - before;
         let counts = state.jobs[&JOB].counts();
         assert_eq!((counts.finished, counts.waiting), (u64::from(MILLION), 0));
+
         let each = |bytes: f64| bytes / f64::from(MILLION);
-        let (log, memory) = (each(bytes as f64), each(taken as f64));
+        let log = each(bytes as f64);
+        let memory = each(taken as f64);
         let target = if shape.batch > 1 {
             "<= 16 of memory"
         } else {
@@ -317,7 +320,8 @@ fn cluster() {
     let after = taken(&mut connection);
     let rounds = Rounds::of(jobs.iter().map(|(_, spent)| *spent).collect());
     let rate = |duration: Duration| f64::from(MILLION) / duration.as_secs_f64();
-    let (median, fastest) = (rate(rounds.median), rate(rounds.fastest));
+    let median = rate(rounds.median);
+    let fastest = rate(rounds.fastest);
     println!(
         "| chunks/s from submit to end, median of {TURNS} | {median:.0} (fastest {fastest:.0}) | >= 300,000 |"
     );
@@ -343,6 +347,7 @@ fn masters() {
         BenchCluster::start(&["--phase", "1", "--workers", "1"]),
         BenchCluster::start(&["--masters", "3", "--workers", "1"]),
     ];
+
     let array = format!("1-{PROCESSES}");
     let mut rounds = [Vec::new(), Vec::new()];
     for turn in 0..=TURNS {
@@ -361,6 +366,7 @@ fn masters() {
             }
         }
     }
+
     let [one, three] = rounds.map(Rounds::of);
     let rate = |rounds: &Rounds| f64::from(PROCESSES) / rounds.median.as_secs_f64();
     println!("| | chunks/s | ratio | slowest/fastest | target |\n|---|---|---|---|---|");

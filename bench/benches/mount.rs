@@ -62,7 +62,8 @@ impl Way {
             Way::Random(reads) => {
                 let file = open(path);
                 let pages = file.metadata().expect("it has a length").len() / PAGE as u64;
-                let (mut page, mut numbers) = ([0; PAGE], Numbers::new(1));
+                let mut page = [0; PAGE];
+                let mut numbers = Numbers::new(1);
                 for _ in 0..reads {
                     file.read_exact_at(&mut page, numbers.next() % pages * PAGE as u64)
                         .expect("it is read");
@@ -113,15 +114,16 @@ impl Numbers {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) {
-        bytes
-            .chunks_exact_mut(8)
-            .for_each(|word| word.copy_from_slice(&self.next().to_ne_bytes()));
+        for word in bytes.chunks_exact_mut(8) {
+            word.copy_from_slice(&self.next().to_ne_bytes());
+        }
     }
 }
 
 /// Creates the inputs: the file `big`, and the directories `tree` and `plain`.
 fn make_inputs(dir: &Path) {
-    let (mut numbers, mut block) = (Numbers::new(2), vec![0; MIB]);
+    let mut numbers = Numbers::new(2);
+    let mut block = vec![0; MIB];
     let mut big = File::create(dir.join("big")).expect("made");
     for _ in 0..BIG / MIB as u64 {
         numbers.fill(&mut block);
@@ -344,11 +346,13 @@ fn stream(from: &Path, to: &Path) {
             // SAFETY: the file does not change while it is mapped.
             let map = unsafe { Mmap::map(&open(from)) }.expect("it can be mapped");
             let mut stream = TcpStream::connect(address).expect("it connects");
-            map.chunks(MIB)
-                .for_each(|block| stream.write_all(block).expect("the block is sent"));
+            for block in map.chunks(MIB) {
+                stream.write_all(block).expect("the block is sent");
+            }
         });
         let (mut stream, _) = listener.accept().expect("the sender connects");
-        let (mut file, mut buffer) = (File::create(to).expect("made"), vec![0; MIB]);
+        let mut file = File::create(to).expect("made");
+        let mut buffer = vec![0; MIB];
         loop {
             let count = stream.read(&mut buffer).expect("the stream is readable");
             if count == 0 {
@@ -393,6 +397,7 @@ fn warm_table(rows: &[(&str, Way, &Places, &str)]) {
         let mut paths = vec![&places.own, &places.mounted, &places.written];
         paths.extend(&places.bindfs);
         let sides = in_turns(paths.len(), |side| way.read(paths[side]));
+
         let own = match way {
             Way::Sequential | Way::Mapped => gib_per_second(sides[0].median),
             Way::Random(reads) => format!(
@@ -407,6 +412,7 @@ fn warm_table(rows: &[(&str, Way, &Places, &str)]) {
                 )
             }
         };
+
         let others: Vec<String> = sides[1..]
             .iter()
             .map(|side| ratio(sides[0], *side))
@@ -427,11 +433,13 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
             dir.join(format!("plain/f{number}")).display()
         ));
     }
+
     let [mounted, written] =
         [mounting, writing].map(|site| Holding::start(site.cluster(), &inputs));
     let cached = Site::stored(&mounting.cache(), &ids[0]);
     Way::Sequential.read(&mounted.input("big"));
     wait_for("the whole file to be cached", || cached.exists());
+
     let bindfs = Bindfs::start(dir);
     let places = |own: PathBuf, name: &str| Places {
         bindfs: bindfs.as_ref().map(|bindfs| bindfs.path(&own)),
@@ -444,6 +452,7 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
         places(dir.join("tree"), "tree"),
         places(dir.join("plain"), "plain"),
     ];
+
     warm_table(&[
         (
             "1 GiB in order, 1 MiB at a time",
@@ -500,6 +509,7 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
         "\n| cold | {} |\n|---|---|---|---|---|",
         columns.join(" | ")
     );
+
     let rows = [
         (
             "1 GiB in order, in place (target: >= 0.5 from open)",
@@ -532,23 +542,17 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
             false,
         ),
     ];
-    let (streamed, mut variation) = (dir.join("streamed"), Vec::new());
+
+    let mut variation = Vec::new();
     for (what, way, id, length, in_place) in rows {
         mounting.in_place = in_place;
-        let (mut tcp, mut written, mut submitted, mut opened) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for _ in 0..COLD_ROUNDS {
-            if length == BIG {
-                rustix::fs::sync();
-                tcp.push(time(|| stream(&dir.join("big"), &streamed)));
-                fs::remove_file(&streamed).expect("the copy can be deleted");
-            }
-            written.push(read_cold(writing, id, way, length).1);
-            writing.make_cold();
-            let (open, submit) = read_cold(mounting, id, way, length);
-            opened.extend(open);
-            submitted.push(submit);
-        }
+        let ColdTimes {
+            tcp,
+            written,
+            submitted,
+            opened,
+        } = measure_cold(dir, mounting, writing, id, way, length);
+
         let [written, submitted] = [written, submitted].map(Rounds::of);
         let opened = (opened.len() == COLD_ROUNDS).then(|| Rounds::of(opened));
         let base = if tcp.is_empty() {
@@ -556,6 +560,7 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
         } else {
             Rounds::of(tcp.clone())
         };
+
         let cell = |side: Rounds| format!("{} ({})", milliseconds(side.median), ratio(base, side));
         let stream = if tcp.is_empty() {
             "-".to_owned()
@@ -571,6 +576,7 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
             cell(written),
             cell(submitted)
         );
+
         let text = |side: Rounds| {
             format!(
                 "{} (slowest/fastest {:.2})",
@@ -584,10 +590,47 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
             text(opened.unwrap_or(submitted))
         ));
     }
+
     println!(
         "\nFastest rounds of the first column and of the mount:\n{}",
         variation.join("\n")
     );
+}
+
+/// The time of each round, for the columns of one row of the cold table.
+#[derive(Default)]
+struct ColdTimes {
+    tcp: Vec<Duration>,
+    written: Vec<Duration>,
+    submitted: Vec<Duration>,
+    opened: Vec<Duration>,
+}
+
+fn measure_cold(
+    dir: &Path,
+    mounting: &mut Site,
+    writing: &mut Site,
+    id: &str,
+    way: Way,
+    length: u64,
+) -> ColdTimes {
+    let streamed = dir.join("streamed");
+    let mut times = ColdTimes::default();
+    for _ in 0..COLD_ROUNDS {
+        if length == BIG {
+            rustix::fs::sync();
+            times.tcp.push(time(|| stream(&dir.join("big"), &streamed)));
+            fs::remove_file(&streamed).expect("the copy can be deleted");
+        }
+
+        times.written.push(read_cold(writing, id, way, length).1);
+        writing.make_cold();
+
+        let (open, submit) = read_cold(mounting, id, way, length);
+        times.opened.extend(open);
+        times.submitted.push(submit);
+    }
+    times
 }
 
 /// Returns the bytes fetched for ten reads of a large input, or `None` if everything was fetched before the program
@@ -600,11 +643,12 @@ fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
     if taken(&site.cache()) >= BIG {
         return None;
     }
-    let (file, mut block) = (open(&job.input("it")), vec![0; MIB]);
-    BLOCKS.iter().for_each(|at| {
+    let file = open(&job.input("it"));
+    let mut block = vec![0; MIB];
+    for at in BLOCKS.iter() {
         file.read_exact_at(&mut block, at * MIB as u64)
             .expect("it is read")
-    });
+    }
     // Read-ahead, if any, arrives meanwhile.
     thread::sleep(Duration::from_secs(1));
     Some(taken(&site.cache()))
@@ -619,6 +663,7 @@ fn first_byte(dir: &Path) -> Rounds {
         .expect("made");
     let mut site = Site::start(dir.join("h"), true);
     site.stop();
+
     let storage = site.dir.join("storage1");
     let (hash, _) = File::open(&huge)
         .and_then(content::hash_file)
@@ -628,11 +673,13 @@ fn first_byte(dir: &Path) -> Rounds {
     fs::create_dir_all(&place)
         .and_then(|()| fs::rename(&huge, place.join(format!("{id}.dat"))))
         .expect("moved");
+
     let node = fs::read_to_string(storage.join("NODE")).expect("a node's id");
     let store = Store::open(&storage, node.trim().parse().expect("a node's id"))
         .expect("the store is not in use");
     store.check(FileId::of(hash)).expect("the file is intact");
     drop(store);
+
     site.resume();
     assert_eq!(site.put(&Site::stored(&storage, &id)), id);
     let rounds = (0..COLD_ROUNDS).map(|_| {
@@ -652,10 +699,9 @@ fn main() {
     let temporary = tempfile::tempdir().expect("a directory");
     let dir = temporary.path();
     make_inputs(dir);
-    let (mut mounting, mut writing) = (
-        Site::start(dir.join("m"), true),
-        Site::start(dir.join("w"), false),
-    );
+    let mut mounting = Site::start(dir.join("m"), true);
+    let mut writing = Site::start(dir.join("w"), false);
+
     let ids = ["big", "tree"].map(|name| {
         let id = writing.put(&dir.join(name));
         assert_eq!(mounting.put(&dir.join(name)), id);
@@ -668,6 +714,7 @@ fn main() {
             "the worker cannot mount inputs on this machine"
         );
     }
+
     // SAFETY: `sched_getscheduler` takes no pointers and only reads the scheduling policy.
     let is_first = unsafe { libc::sched_getscheduler(0) } == libc::SCHED_FIFO;
     println!(
@@ -678,6 +725,7 @@ fn main() {
             "as usual"
         }
     );
+
     let named: Vec<String> = std::env::args()
         .skip(1)
         .filter(|word| !word.starts_with('-'))

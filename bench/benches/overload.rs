@@ -42,16 +42,17 @@ fn nodes(cluster: &BenchCluster) -> Vec<NodeRecord> {
 
 /// Runs this many clients. Each submits its next job as soon as the previous one has ended.
 fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
-    let (done, busy, is_over) = (
-        AtomicU64::new(0),
-        Arc::new(AtomicU64::new(0)),
-        AtomicBool::new(false),
-    );
+    let done = AtomicU64::new(0);
+    let busy = Arc::new(AtomicU64::new(0));
+    let is_over = AtomicBool::new(false);
     let all_connected = Barrier::new(clients + 1);
+
     std::thread::scope(|scope| {
         for _ in 0..clients {
-            let (done, is_over, all_connected, busy) =
-                (&done, &is_over, &all_connected, busy.clone());
+            let done = &done;
+            let is_over = &is_over;
+            let all_connected = &all_connected;
+            let busy = busy.clone();
             scope.spawn(move || {
                 let mut connection = connect(cluster);
                 connection.on_waiting = Some(Box::new(move |why| {
@@ -59,9 +60,11 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
                 }));
                 connection.status().expect("a master answers");
                 all_connected.wait();
+
                 while !is_over.load(Ordering::Relaxed) {
                     let mut draft = JobDraft::new(Vec::new());
-                    (draft.spec.command.is_noop, draft.program) = (true, vec![b'#'; PROGRAM_SIZE]);
+                    draft.spec.command.is_noop = true;
+                    draft.program = vec![b'#'; PROGRAM_SIZE];
                     connection
                         .submit(&draft)
                         .expect("it is accepted in the end");
@@ -75,10 +78,12 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
                 }
             });
         }
+
         all_connected.wait();
         std::thread::sleep(LENGTH);
         is_over.store(true, Ordering::Relaxed);
     });
+
     let masters = nodes(cluster)
         .into_iter()
         .filter(|node| node.role == Role::Master);
@@ -132,6 +137,7 @@ fn main() {
     let cluster = BenchCluster::start(&["--phase", "3", "--workers", "1"]);
     submit(&cluster, CLIENTS);
     let peak = submit(&cluster, CLIENTS);
+
     let listed = nodes(&cluster);
     let follower = listed
         .iter()
@@ -144,6 +150,7 @@ fn main() {
     let overload = slowed(&[follower.pid, storage.pid], || {
         submit(&cluster, 5 * CLIENTS)
     });
+
     println!(
         "| clients | jobs/s | ratio | target | refused as busy | memory of a master | target |\n|---|---|---|---|---|---|---|"
     );
@@ -154,7 +161,8 @@ fn main() {
         peak.busy,
         memory(&peak)
     );
-    let (many, ratio) = (5 * CLIENTS, overload.rate / peak.rate);
+    let many = 5 * CLIENTS;
+    let ratio = overload.rate / peak.rate;
     let target = format!("< {MEMORY_MAX_MIB} MiB");
     println!(
         "| {many}, two slow nodes | {:.0} | {ratio:.2} | >= 0.7 | {} | {} | {target} |",

@@ -116,7 +116,8 @@ fn main() {
         ideal,
     } in CASES
     {
-        let (workers, cpus) = (workers.to_string(), cpus.to_string());
+        let workers = workers.to_string();
+        let cpus = cpus.to_string();
         let cluster = BenchCluster::start(&[
             "--workers",
             &workers,
@@ -128,10 +129,12 @@ fn main() {
         ]);
         // A worker counts as up shortly before the load balancer has its credit.
         std::thread::sleep(Duration::from_secs(2));
-        before
-            .iter()
-            .for_each(|(options, script)| submit(cluster.zg(), options, script));
+
+        for (options, script) in before.iter() {
+            submit(cluster.zg(), options, script);
+        }
         std::thread::sleep(Duration::from_secs_f64(pause));
+
         let took =
             time(|| submit(cluster.zg(), &format!("--wait {options}"), script)).as_secs_f64();
         println!(

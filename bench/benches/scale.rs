@@ -61,7 +61,9 @@ fn measure(workers: usize) -> ScaleCosts {
     ];
     let mut cluster = VirtualCluster::start(&hardware, SECOND);
     let mut random = Random::new(1);
-    (0..ACCOUNTS as usize).for_each(|number| cluster.add_account(numbered_account(number)));
+    for number in 0..ACCOUNTS as usize {
+        cluster.add_account(numbered_account(number));
+    }
     for _ in 0..JOBS {
         cluster.submit(&a_job(&mut random));
         cluster.run_for(Duration::from_micros(50));
@@ -71,16 +73,15 @@ fn measure(workers: usize) -> ScaleCosts {
 
     (cluster.balancer_times, cluster.master_times) = Default::default();
     cluster.starts.clear();
-    let (steps, mut seconds) = (cluster.balancer.steps(), 0);
+    let steps = cluster.balancer.steps();
+    let mut seconds = 0;
     while cluster.starts.len() < STARTS_MIN || seconds < SECONDS_MIN {
         cluster.run_for(SECOND);
         seconds += 1;
     }
-    let (steady, master, starts) = (
-        cluster.balancer_times,
-        cluster.master_times,
-        cluster.starts.len() as u32,
-    );
+    let steady = cluster.balancer_times;
+    let master = cluster.master_times;
+    let starts = cluster.starts.len() as u32;
     let steps_per_start = (cluster.balancer.steps() - steps) as f64 / f64::from(starts);
 
     cluster.restart_balancer();
@@ -107,6 +108,7 @@ fn measure(workers: usize) -> ScaleCosts {
 fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
     let x = |workers: usize| 70.0 + 180.0 * ((workers as f64).log10() - 2.0);
     let y = |time: Duration| 270.0 - 40.0 * (time.as_secs_f64().log10() + 5.0);
+
     let mut svg = String::new();
     writeln!(
         svg,
@@ -116,6 +118,7 @@ fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
         svg,
         r#"<rect width="560" height="320" fill="white"/><g font-size="13">"#
     )?;
+
     for time in (1..=7).map(|power| Duration::from_micros(10u64.pow(power))) {
         writeln!(svg, r##"<path d="M70 {:.0}H430" stroke="#ddd"/>"##, y(time))?;
         writeln!(
@@ -131,6 +134,7 @@ fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
             x(workers)
         )?;
     }
+
     let lines: [(_, _, CostTime); 4] = [
         ("a start", "#1b7837", |costs| costs.start),
         ("longest turn", "#2166ac", |costs| costs.turn),
@@ -151,6 +155,7 @@ fn plot(costs: &[ScaleCosts]) -> Result<String, std::fmt::Error> {
             r#"<text x="438" y="{label_y:.0}" fill="{color}">{name}</text>"#
         )?;
     }
+
     Ok(svg + "</g></svg>\n")
 }
 

@@ -49,13 +49,11 @@ fn main() -> ExitCode {
 }
 
 fn compare(name: &str, mut jobs: Vec<WorkloadJob>, hardware: &[Hardware]) {
-    let (count, totals) = (
-        jobs.len(),
-        hardware
-            .iter()
-            .map(|machine| machine.kind().total)
-            .collect::<Vec<_>>(),
-    );
+    let count = jobs.len();
+    let totals = hardware
+        .iter()
+        .map(|machine| machine.kind().total)
+        .collect::<Vec<_>>();
     jobs.retain(|job| {
         totals
             .iter()
@@ -64,10 +62,14 @@ fn compare(name: &str, mut jobs: Vec<WorkloadJob>, hardware: &[Hardware]) {
     if jobs.len() < count {
         eprintln!("left out {} jobs that fit on no worker", count - jobs.len());
     }
+
     let (jobs, ours) = run_cores(jobs, hardware);
     let Some(first) = jobs.first() else { return };
     let mut capacity = Resources::default();
-    totals.iter().for_each(|total| capacity.add(total, 1));
+    for total in &totals {
+        capacity.add(total, 1);
+    }
+
     let mut baseline = None;
     for (scheduler, starts) in [
         ("reference", reference::schedule(&jobs, hardware)),
@@ -78,6 +80,7 @@ fn compare(name: &str, mut jobs: Vec<WorkloadJob>, hardware: &[Hardware]) {
             jobs.iter().map(|job| u64::from(job.chunks)).sum::<u64>(),
             "{scheduler}"
         );
+
         let minutes = |start: &ProgramStart| {
             start
                 .at
@@ -88,6 +91,7 @@ fn compare(name: &str, mut jobs: Vec<WorkloadJob>, hardware: &[Hardware]) {
         let mut waits: Vec<f64> = starts.iter().map(minutes).collect();
         waits.sort_by(f64::total_cmp);
         let mean = waits.iter().sum::<f64>() / waits.len() as f64;
+
         let end = starts
             .iter()
             .map(|start| start.at + jobs[start.job].run_time())
@@ -108,6 +112,7 @@ fn compare(name: &str, mut jobs: Vec<WorkloadJob>, hardware: &[Hardware]) {
         };
         let cpus = used(|job| job.cpus_milli.into(), capacity.cpus_milli);
         let gpus = used(|job| job.gpus_milli, capacity.gpus_milli);
+
         let [median, high, longest] =
             [50, 95, 100].map(|per_cent| waits[(waits.len() - 1) * per_cent / 100]);
         let ratio = mean / *baseline.get_or_insert(mean);
@@ -124,10 +129,13 @@ fn run_cores(
     hardware: &[Hardware],
 ) -> (Vec<WorkloadJob>, Vec<ProgramStart>) {
     let mut cluster = VirtualCluster::start(hardware, HEARTBEAT_INTERVAL);
-    jobs.iter().for_each(|job| cluster.add_account(job.account));
+    for job in &jobs {
+        cluster.add_account(job.account);
+    }
     let begin = cluster.now;
     // The position among the accepted jobs of each submitted one.
-    let (mut accepted, mut positions) = (Vec::new(), Vec::new());
+    let mut accepted = Vec::new();
+    let mut positions = Vec::new();
     for job in jobs {
         cluster.run_for((begin + job.arrival).since(cluster.now));
         cluster.submit(&job);
@@ -156,6 +164,7 @@ fn generate(seed: u64, accounts: u64) -> (String, Vec<WorkloadJob>, Vec<Hardware
         };
         16
     ];
+
     let mut random = Random::new(seed);
     let fraction = |random: &mut Random| random.between(1, 1 << 30) as f64 / f64::from(1 << 30);
     let mut jobs = Vec::new();
@@ -173,6 +182,7 @@ fn generate(seed: u64, accounts: u64) -> (String, Vec<WorkloadJob>, Vec<Hardware
             time_limit: Some(duration * 2),
         });
     }
+
     let work = jobs
         .iter()
         .map(|job| f64::from(job.chunks * job.cpus_milli / 1_000) * job.duration.as_secs_f64());
@@ -182,6 +192,7 @@ fn generate(seed: u64, accounts: u64) -> (String, Vec<WorkloadJob>, Vec<Hardware
         arrival -= mean_gap * fraction(&mut random).ln();
         job.arrival = Duration::from_secs_f64(arrival);
     }
+
     (
         format!(
             "seed {seed}, {accounts} account{}",

@@ -36,7 +36,8 @@ struct Storage {
 impl Storage {
     /// Starts a storage node with this bulk socket, and connects to it.
     fn start(dir: &Path, address: &str, encryption: &str) -> Self {
-        let (server, client) = (NodeId::random(), NodeId::random());
+        let server = NodeId::random();
+        let client = NodeId::random();
         let own = Certificate::new()
             .with("role", Role::Storage)
             .with("node", server);
@@ -46,6 +47,7 @@ impl Storage {
             .with("node", client);
         std::fs::create_dir(dir.join("keys")).expect("made");
         its.save_public(dir.join("keys/client.key")).expect("saved");
+
         let receipt_key = content::new_receipt_key().expect("random bytes");
         content::save_receipt_key(&dir.join("receipt.key"), &receipt_key).expect("saved");
         let bulk = address.replace("DIR", dir.to_str().expect("the path is UTF-8"));
@@ -54,6 +56,7 @@ impl Storage {
              bind = 'tcp://127.0.0.1:0'\nbulk_bind = '{bulk}'\nbulk_encryption = '{encryption}'\nreceipt_key = 'receipt.key'\n"
         );
         std::fs::write(dir.join("s.toml"), settings).expect("written");
+
         let mut command = Command::new(binaries().join("zg-storage"));
         let mut process = command
             .arg(dir.join("s.toml"))
@@ -64,6 +67,7 @@ impl Storage {
         BufReader::new(process.stdout.take().expect("piped"))
             .read_line(&mut line)
             .expect("the node reports its addresses");
+
         let bulk = line
             .trim()
             .rsplit(' ')

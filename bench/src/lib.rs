@@ -57,7 +57,8 @@ impl Rounds {
     /// `rounds` must not be empty.
     pub fn of(mut rounds: Vec<Duration>) -> Self {
         rounds.sort();
-        let (fastest, slowest) = (rounds[0], rounds[rounds.len() - 1]);
+        let fastest = rounds[0];
+        let slowest = rounds[rounds.len() - 1];
         let spread = slowest.as_secs_f64() / fastest.as_secs_f64();
         Self {
             median: rounds[rounds.len() / 2],

@@ -68,6 +68,7 @@ pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart
         starts: Vec::new(),
         now: Instant(0),
     };
+
     let mut arrivals = jobs
         .iter()
         .map(|job| Instant(0) + job.arrival)
@@ -82,6 +83,7 @@ pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart
             return reference.starts;
         };
         reference.now = now;
+
         while let Some((job, _)) = arrivals.next_if(|(_, at)| *at <= now) {
             reference.queue.push_back((job, jobs[job].chunks));
         }
@@ -95,6 +97,7 @@ pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart
             worker.runs.remove(&(limit_at, number));
             worker.room = worker.room_at(Instant(0));
         }
+
         reference.dispatch();
     }
 }
@@ -117,6 +120,7 @@ impl Reference<'_> {
                 {
                     too_large.insert(self.shapes[job].clone());
                 }
+
                 let allowed =
                     with_room.filter(|worker| !self.delays(job, *worker, shadow.as_ref()));
                 let free = |worker: &usize| &self.workers[*worker].room.free;
@@ -128,6 +132,7 @@ impl Reference<'_> {
                 self.start(job, worker);
                 count -= 1;
             }
+
             if count > 0 {
                 shadow = shadow.or_else(|| self.reserve(job));
                 self.queue.push_back((job, count));
@@ -177,11 +182,9 @@ impl Reference<'_> {
     }
 
     fn start(&mut self, job: usize, position: usize) {
-        let (need, limit_at, number) = (
-            self.need(job, position),
-            self.limit_at(job),
-            self.starts.len(),
-        );
+        let need = self.need(job, position);
+        let limit_at = self.limit_at(job);
+        let number = self.starts.len();
         let worker = &mut self.workers[position];
         let devices = worker.room.choose_devices(&need);
         worker.room.take_on(&need, &devices);

@@ -134,6 +134,7 @@ impl VirtualCluster {
         config.timings.grace_ms = heartbeat_interval * 5;
         config.timings.load_balancer_silence_ms = heartbeat_interval * 3 / 5;
         config.timings.tick_ms = (heartbeat_interval * 3 / 100).min(Duration::from_secs(1));
+
         let mut cluster = Self {
             now,
             balancer: a_balancer(1, heartbeat_interval, now),
@@ -153,9 +154,11 @@ impl VirtualCluster {
             submitted: 0,
             requests: 0,
         };
+
         cluster.set_wake(MASTER, Some(now));
         cluster.set_wake(BALANCER, Some(now));
         cluster.run_until(|cluster| cluster.balancer.epoch().is_some());
+
         for machine in hardware {
             // Spread the heartbeats over the interval.
             cluster.run_for(heartbeat_interval / hardware.len() as u32);
@@ -280,6 +283,7 @@ impl VirtualCluster {
             .map(|letter| letter.to);
         let process =
             arrived.unwrap_or_else(|| self.wakes.first().expect("every core has a timer").1);
+
         let mut letters = Vec::new();
         while letters.len() < EVENTS_PER_TURN_MAX
             && let Some(letter) = self
@@ -288,6 +292,7 @@ impl VirtualCluster {
         {
             letters.push(letter);
         }
+
         match process {
             MASTER => self.master_turn(&letters),
             BALANCER => self.balancer_turn(&letters),
@@ -311,7 +316,9 @@ impl VirtualCluster {
 
     fn master_turn(&mut self, letters: &[VirtualMessage]) {
         use master::core::{Action, Event};
-        let (now, wall, mut actions) = (self.now, self.wall(), Vec::new());
+        let now = self.now;
+        let wall = self.wall();
+        let mut actions = Vec::new();
         let messages = crate::time(|| {
             for VirtualMessage {
                 from, key, frame, ..
@@ -337,6 +344,7 @@ impl VirtualCluster {
         });
         let tick = crate::time(|| self.master.step(Event::Tick, now, wall, &mut actions));
         self.master_times.add(messages, tick);
+
         while !actions.is_empty() {
             for action in std::mem::take(&mut actions) {
                 let written = match action {
@@ -355,12 +363,14 @@ impl VirtualCluster {
                 self.master_times.add(applying, tick);
             }
         }
+
         self.set_wake(MASTER, self.master.next_deadline());
     }
 
     fn balancer_turn(&mut self, letters: &[VirtualMessage]) {
         use loadbalancer::core::{Action, Event};
-        let (now, mut actions) = (self.now, Vec::new());
+        let now = self.now;
+        let mut actions = Vec::new();
         let messages = crate::time(|| {
             for VirtualMessage { from, frame, .. } in letters {
                 self.balancer
@@ -383,11 +393,13 @@ impl VirtualCluster {
         events: impl IntoIterator<Item = worker::core::Event<'a>>,
     ) {
         use worker::core::Action;
-        let (now, wall, mut actions) = (self.now, self.wall(), Vec::new());
+        let now = self.now;
+        let wall = self.wall();
+        let mut actions = Vec::new();
         let worker = &mut self.workers[(process.0 - FIRST_WORKER) as usize];
-        events
-            .into_iter()
-            .for_each(|event| worker.step(event, now, &mut actions));
+        for event in events {
+            worker.step(event, now, &mut actions);
+        }
         worker.tick(now, wall, &mut actions);
         let deadline = worker.next_deadline();
         self.set_wake(process, deadline);

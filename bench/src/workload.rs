@@ -78,6 +78,7 @@ pub fn read_jobs(path: &Path) -> Result<Vec<WorkloadJob>, String> {
                     accounts.push(account.to_owned());
                     accounts.len() - 1
                 });
+
             let above_zero =
                 |text| number(text).map(|number| Some(number).filter(|number| *number > 0.0));
             Ok(WorkloadJob {
@@ -92,6 +93,7 @@ pub fn read_jobs(path: &Path) -> Result<Vec<WorkloadJob>, String> {
             })
         },
     )?;
+
     jobs.sort_by_key(|job| job.arrival);
     Ok(jobs)
 }
