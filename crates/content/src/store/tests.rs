@@ -302,7 +302,11 @@ fn flip(path: &std::path::Path, at: u64) {
 }
 
 fn forget_hash(path: &std::path::Path) {
+    // Only root may change the attributes of a read-only file.
+    let before = fs::metadata(path).expect("found").permissions();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("permitted");
     let _ = rustix::fs::removexattr(path, "user.zg.blake3");
+    fs::set_permissions(path, before).expect("permitted");
 }
 
 #[test]
