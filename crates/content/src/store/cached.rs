@@ -151,7 +151,13 @@ impl Cached {
         let path = cached.path(location);
         match fs::metadata(&path) {
             Ok(_) if is_named => cached.blocks.set_all(BlockState::Unverified),
-            Ok(_) => extents(&File::open(&path)?, |extent| cached.mark_unverified(extent))?,
+            Ok(metadata) => {
+                // A crash between sealing and renaming leaves a partial file read-only.
+                if metadata.permissions().readonly() {
+                    fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+                }
+                extents(&File::open(&path)?, |extent| cached.mark_unverified(extent))?;
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
