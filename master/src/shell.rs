@@ -67,21 +67,10 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
     let secret_key = certificate
         .secret
         .ok_or("the certificate of this master has no secret key")?;
-    let mut binds = vec![Bind {
-        address: config.bind.clone(),
-        class: PeerClass::Control,
-    }];
-    binds.extend(config.raft_bind.clone().map(|address| Bind {
-        address,
-        class: PeerClass::Raft,
-    }));
-    let mut endpoint = Endpoint::open(EndpointConfig {
-        binds,
-        certificates_dir: config.certificates_dir.clone(),
-        answers_revoked: true,
-        ..EndpointConfig::new(dir.identity.node, dir.identity.boot, certificate)
-    })?;
+
+    let mut endpoint = open_endpoint(config, &dir, certificate)?;
     let stop = signal::Stop::install(&endpoint.bell());
+
     let announcer = Announcer::new(
         config.address.as_deref(),
         config.masters.iter().map(|other| &*other.endpoint),
@@ -92,46 +81,25 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         .get(1)
         .map(|bound| announcer.endpoint(config.raft_endpoint.as_deref(), bound));
     let raft_endpoint = raft_endpoint.unwrap_or_default();
-    let mut masters = BTreeMap::new();
-    for other in &config.masters {
-        let peer = endpoint.connect(
-            &other.endpoint,
-            Some(other.key),
-            Role::Master,
-            PeerClass::Raft,
-        )?;
-        endpoint.admit(other.key, Role::Master, other.node);
-        masters.insert(
-            other.node,
-            MemberConnection {
-                peer,
-                endpoint: other.endpoint.clone(),
-                key: other.key,
-            },
-        );
-    }
+    let masters = connect_masters(config, &mut endpoint)?;
+
     let node = dir.identity.node;
-    let damaged = |what: &dyn Display| {
-        format!(
-            "{what}. This master may have lost acknowledged requests and cannot start. If other masters are running, \
-             replace it: zg node remove-master {node}, then zg invite master. If it was the only master, use \
-             zg restore with a backup; requests acknowledged since then are lost"
-        )
-    };
     let (disk, recovered) = DiskThreads::open(&config.dir, config.free_bytes_min, &endpoint.bell())
         .map_err(|error| {
             if matches!(error, LoadError::Damaged(_)) {
-                damaged(&error)
+                damaged(node, &error)
             } else {
                 error.to_string()
             }
         })?;
+
     let about = About {
         role: Role::Master,
         name: config.name.clone(),
         dir: config.dir.clone(),
     };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
+
     // Mark the directory as initialized only after its log exists.
     dir.mark_initialized()?;
     let (entries, snapshot_bytes) = (
@@ -176,6 +144,7 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
             ..Limits::default()
         },
     };
+
     let segments = SegmentStore::start(
         dir.identity.node,
         dir.identity.boot,
@@ -190,17 +159,19 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
     let backups = backups
         .transpose()
         .map_err(|error| format!("cannot start a thread: {error}"))?;
+
     let clock = Clock::new();
     let now = clock.now();
     let core = Core::new(core_config, recovered, now).map_err(|source| match source {
         RecoverError::Snapshot(_) | RecoverError::Log(_) => {
-            damaged(&format!("{}: {source}", config.dir.display()))
+            damaged(node, &format!("{}: {source}", config.dir.display()))
         }
         RecoverError::NoMember { .. } | RecoverError::OtherBuild(_) => {
             format!("{}: {source}", config.dir.display())
         }
     })?;
-    let mut shell = Shell {
+
+    let shell = Shell {
         dir: config.dir.clone(),
         checks: BuildChecks::new(&config.dir, &endpoint.bell()),
         endpoint,
@@ -216,30 +187,66 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         ending: None,
         actions: Vec::new(),
     };
-    let mut is_announced = false;
-    while !stop.requested() {
-        shell.turn();
-        if let Some(backups) = &backups {
-            shell.serve_backups(backups);
-        }
-        exporter.publish(|to| {
-            metrics::write(&shell.core, shell.now, &shell.disk.log_writes, to);
-            shell.endpoint.traffic().write_metrics(to);
-        });
-        if let Some(ending) = shell.ending.take() {
-            return Err(shell.end(ending));
-        }
-        if !is_announced && (shell.core.is_ready() || shell.core.follows()) {
-            println!("ready: {control}");
-            is_announced = true;
-        }
+    shell.run_until_stopped(&stop, &exporter, backups.as_ref(), &control)
+}
+
+/// Binds the socket for nodes and clients, and the one for other masters if it is configured.
+fn open_endpoint(
+    config: &Config,
+    dir: &DataDir,
+    certificate: Certificate,
+) -> Result<Endpoint, Box<dyn Error>> {
+    let mut binds = vec![Bind {
+        address: config.bind.clone(),
+        class: PeerClass::Control,
+    }];
+    binds.extend(config.raft_bind.clone().map(|address| Bind {
+        address,
+        class: PeerClass::Raft,
+    }));
+
+    let endpoint = Endpoint::open(EndpointConfig {
+        binds,
+        certificates_dir: config.certificates_dir.clone(),
+        answers_revoked: true,
+        ..EndpointConfig::new(dir.identity.node, dir.identity.boot, certificate)
+    })?;
+    Ok(endpoint)
+}
+
+/// Connects to the other masters that the settings name.
+fn connect_masters(
+    config: &Config,
+    endpoint: &mut Endpoint,
+) -> Result<BTreeMap<NodeId, MemberConnection>, Box<dyn Error>> {
+    let mut masters = BTreeMap::new();
+    for other in &config.masters {
+        let peer = endpoint.connect(
+            &other.endpoint,
+            Some(other.key),
+            Role::Master,
+            PeerClass::Raft,
+        )?;
+        endpoint.admit(other.key, Role::Master, other.node);
+        masters.insert(
+            other.node,
+            MemberConnection {
+                peer,
+                endpoint: other.endpoint.clone(),
+                key: other.key,
+            },
+        );
     }
-    tracing::info!("stopping");
-    shell.hand_over();
-    let Shell { endpoint, disk, .. } = shell;
-    endpoint.close(LINGER);
-    disk.close();
-    Ok(())
+    Ok(masters)
+}
+
+/// The error message for a damaged log or snapshot.
+fn damaged(node: NodeId, what: &dyn Display) -> String {
+    format!(
+        "{what}. This master may have lost acknowledged requests and cannot start. If other masters are running, \
+             replace it: zg node remove-master {node}, then zg invite master. If it was the only master, use \
+             zg restore with a backup; requests acknowledged since then are lost"
+    )
 }
 
 /// A connection to another master.
@@ -280,9 +287,44 @@ struct Shell {
 }
 
 impl Shell {
+    /// Runs turns until a signal arrives or the core ends. `control` is the address to print.
+    fn run_until_stopped(
+        mut self,
+        stop: &signal::Stop,
+        exporter: &Exporter,
+        backups: Option<&DailyBackups>,
+        control: &str,
+    ) -> Result<(), Box<dyn Error>> {
+        let mut is_announced = false;
+        while !stop.requested() {
+            self.turn();
+            if let Some(backups) = backups {
+                self.serve_backups(backups);
+            }
+            exporter.publish(|to| {
+                metrics::write(&self.core, self.now, &self.disk.log_writes, to);
+                self.endpoint.traffic().write_metrics(to);
+            });
+            if let Some(ending) = self.ending.take() {
+                return Err(self.end(ending));
+            }
+            if !is_announced && (self.core.is_ready() || self.core.follows()) {
+                println!("ready: {control}");
+                is_announced = true;
+            }
+        }
+
+        tracing::info!("stopping");
+        self.hand_over();
+        self.endpoint.close(LINGER);
+        self.disk.close();
+        Ok(())
+    }
+
     fn turn(&mut self) {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
+
         let mut messages = Vec::new();
         self.endpoint
             .drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
@@ -291,6 +333,7 @@ impl Shell {
         for (from, identity, frames) in messages {
             self.on_frames(from, &identity, &frames);
         }
+
         while let Some(event) = self.disk.next_event() {
             match event {
                 DiskEvent::Persisted(ticket) => self.step(Event::Persisted { ticket }),
@@ -311,6 +354,7 @@ impl Shell {
                 refusal: refusal.as_deref(),
             });
         }
+
         self.step(Event::Tick);
         while let Some(peer) = self.gone.pop() {
             self.step(Event::PeerGone { peer });
@@ -416,6 +460,7 @@ impl Shell {
         let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else {
             return;
         };
+
         let mut frames = vec![Frame::from(frame)];
         if !payload.is_empty() {
             frames.push(payload.into());
@@ -471,6 +516,7 @@ impl Shell {
             );
             std::process::abort();
         }
+
         for action in actions.drain(..) {
             self.perform(action);
         }

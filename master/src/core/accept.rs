@@ -25,7 +25,6 @@ use super::entry::{
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::raft::raft_id;
-use super::state::access::MessageSender;
 use super::state::{Caller, Membership, RequestOutcome, access};
 use super::{Core, task};
 
@@ -51,12 +50,11 @@ impl Core {
     ) {
         let Received {
             from,
-            role,
-            key: sender,
             message,
             frame,
+            ..
         } = received;
-        let MessageSender { by, scope, .. } = received.sender(&self.state, turn.wall);
+        let sender = received.sender(&self.state, turn.wall);
         let (kind, request) = (message.kind(), message.request());
         let key = RequestKey::Numbered {
             from,
@@ -66,27 +64,69 @@ impl Core {
         let common = PendingReply::none(key, kind, frame.len());
         let mut reply = PendingReply {
             to: Some(from),
-            owner: by.into(),
+            owner: sender.by.into(),
             request,
             ..common
         };
+
         let parsed = match LogRequest::decode(frame) {
             Ok(parsed) => parsed,
             Err(error) => return self.refuse(&reply, error.into(), turn),
         };
+
         // The request that enters the log instead of the one that was received.
         let mut replacement = None;
-        let check = match &parsed {
-            _ if let Err(refused) = access::check(&self.state, by, scope, &parsed) => {
+        let check = match access::check(&self.state, sender.by, sender.scope, &parsed) {
+            Ok(()) => self.check_request(
+                &parsed,
+                received,
+                sender.by,
+                &mut reply,
+                &mut replacement,
+                turn,
+            ),
+            Err(refused) => {
                 // The request is checked again once leadership is confirmed. Record the refusal only then.
                 if let (RequestOutcome::Refused(why), Caller::Account(account), true) =
-                    (&refused, by, is_current)
+                    (&refused, sender.by, is_current)
                 {
                     self.refused
                         .push(turn.wall, account, format!("refused: {why}"));
                 }
                 Ok(Some(refused))
             }
+        };
+
+        match check {
+            // Another master may lead by now and have newer state, so confirm leadership before answering. Proposals
+            // need no such confirmation, because a replaced leader cannot commit them.
+            Ok(Some(_)) | Err(_) if !is_current => self.answer_when_confirmed(received, turn),
+            Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
+            Err(error) => {
+                if let LogRequest::Lost(Lost { worker_uuid, .. }, _) = &parsed {
+                    let line = format!(
+                        "did not declare worker {worker_uuid} lost: {}",
+                        error.detail
+                    );
+                    turn.log(LogLevel::Info, line);
+                }
+                self.refuse(&reply, error, turn)
+            }
+            Ok(None) => self.enter(parsed, received, reply, replacement, turn),
+        }
+    }
+
+    /// Checks a request that its sender may make, and fills in how it is answered.
+    fn check_request(
+        &mut self,
+        request: &LogRequest<'_>,
+        received: Received<'_>,
+        by: Caller,
+        reply: &mut PendingReply,
+        replacement: &mut Option<Vec<u8>>,
+        turn: &Turn<'_>,
+    ) -> Check {
+        match request {
             LogRequest::Submit(submit) => {
                 reply.job = submit.job;
                 self.check_submit(submit, by.account(), turn)
@@ -107,20 +147,7 @@ impl Core {
                     boot: results.boot,
                     batch: results.batch,
                 };
-                self.presence
-                    .on_contact(&self.state, results.worker, results.boot, turn.now);
-                self.outputs.on_contact(results.worker, from);
-                if let ToMaster::WorkerStatus(status, _) = message {
-                    self.presence.on_inputs(&self.state, &status);
-                }
-                // A peer without a role uses a local socket, and is trusted.
-                match role.is_some() && results.has_ended() && !self.is_sealed(results) {
-                    true => refuse(
-                        ErrorCode::NotAllowed,
-                        "these chunks were not assigned to this worker",
-                    ),
-                    false => self.check_results(results),
-                }
+                self.on_results(results, received, turn)
             }
             LogRequest::Register(record) => {
                 reply.reply = ReplyKind::NodeWelcome {
@@ -162,15 +189,13 @@ impl Core {
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
             },
             LogRequest::ChangeJob(change) => self.check_job_change(*change, turn),
-            LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => self
-                .encrypt_secret(by.account(), secret)
-                .and_then(|encrypted| {
-                    replacement = Some(encrypted);
-                    PROPOSE
-                }),
+            LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => {
+                *replacement = Some(self.encrypt_secret(by.account(), secret)?);
+                PROPOSE
+            }
             LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
             LogRequest::Command(command)
-                if self.state.authorized_key(command, sender).is_some() =>
+                if self.state.authorized_key(command, received.key).is_some() =>
             {
                 PROPOSE
             }
@@ -191,47 +216,76 @@ impl Core {
             | LogRequest::RunTask(..) => {
                 refuse(ErrorCode::NotAllowed, "only the leader makes this request")
             }
-        };
-        match check {
-            // Another master may lead by now and have newer state, so confirm leadership before answering. Proposals
-            // need no such confirmation, because a replaced leader cannot commit them.
-            Ok(Some(_)) | Err(_) if !is_current => self.answer_when_confirmed(received, turn),
-            Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
-            Err(error) => {
-                if let LogRequest::Lost(Lost { worker_uuid, .. }, _) = &parsed {
-                    let line = format!(
-                        "did not declare worker {worker_uuid} lost: {}",
-                        error.detail
-                    );
-                    turn.log(LogLevel::Info, line);
-                }
-                self.refuse(&reply, error, turn)
-            }
-            Ok(None) => {
-                if let LogRequest::ChangeMaster(change) = parsed {
-                    return self.backlog.push_change(reply, change, frame.to_vec());
-                }
-                let extended = if let LogRequest::Cancel(cancel) = &parsed {
-                    self.stamp_cancel(cancel)
-                } else if let LogRequest::Command(command) = &parsed {
-                    self.state
-                        .ledger
-                        .as_ref()
-                        .and_then(|ledger| task::with_job(ledger, command, turn.node))
-                } else {
-                    replacement
-                };
-                let mut frame = extended.unwrap_or_else(|| frame.to_vec());
-                if sender != ClientKey::default() {
-                    frame = from_account(sender, &frame);
-                }
-                if let LogRequest::SwitchBuild(build) = parsed {
-                    return self.begin_switch(build, reply, frame);
-                }
-                reply.size = frame.len();
-                self.queue(reply, frame, turn);
-            }
         }
+    }
+
+    /// Records the contact with a worker, and checks its results.
+    fn on_results(
+        &mut self,
+        results: &ResultBatch,
+        received: Received<'_>,
+        turn: &Turn<'_>,
+    ) -> Check {
+        let Received {
+            from,
+            role,
+            message,
+            ..
+        } = received;
+        self.presence
+            .on_contact(&self.state, results.worker, results.boot, turn.now);
+        self.outputs.on_contact(results.worker, from);
+        if let ToMaster::WorkerStatus(status, _) = message {
+            self.presence.on_inputs(&self.state, &status);
+        }
+
+        // A peer without a role uses a local socket, and is trusted.
+        match role.is_some() && results.has_ended() && !self.is_sealed(results) {
+            true => refuse(
+                ErrorCode::NotAllowed,
+                "these chunks were not assigned to this worker",
+            ),
+            false => self.check_results(results),
+        }
+    }
+
+    /// Adds the leader's part and the sender's key to a checked request, and queues it for the log.
+    fn enter(
+        &mut self,
+        parsed: LogRequest<'_>,
+        received: Received<'_>,
+        mut reply: PendingReply,
+        replacement: Option<Vec<u8>>,
+        turn: &mut Turn<'_>,
+    ) {
+        let Received {
+            key: sender, frame, ..
+        } = received;
+        if let LogRequest::ChangeMaster(change) = parsed {
+            return self.backlog.push_change(reply, change, frame.to_vec());
+        }
+
+        let extended = if let LogRequest::Cancel(cancel) = &parsed {
+            self.stamp_cancel(cancel)
+        } else if let LogRequest::Command(command) = &parsed {
+            self.state
+                .ledger
+                .as_ref()
+                .and_then(|ledger| task::with_job(ledger, command, turn.node))
+        } else {
+            replacement
+        };
+
+        let mut frame = extended.unwrap_or_else(|| frame.to_vec());
+        if sender != ClientKey::default() {
+            frame = from_account(sender, &frame);
+        }
+
+        if let LogRequest::SwitchBuild(build) = parsed {
+            return self.begin_switch(build, reply, frame);
+        }
+        reply.size = frame.len();
+        self.queue(reply, frame, turn);
     }
 
     /// Adds the list of running chunks to a cancel request. Only the leader knows which chunks run, and all masters
@@ -254,6 +308,7 @@ impl Core {
             }
             return;
         }
+
         let is_new = matches!(
             reply.kind,
             Kind::SubmitJob | Kind::SubmitGraph | Kind::RecordFile
@@ -270,6 +325,7 @@ impl Core {
             };
             return self.refuse(&reply, error, turn);
         }
+
         let limits = &self.config.limits;
         if !self
             .backlog
@@ -278,6 +334,7 @@ impl Core {
             let error = ErrorReply::new(ErrorCode::Busy, "too many requests are in progress");
             return self.refuse(&reply, error, turn);
         }
+
         self.backlog.push(reply, frame);
     }
 
@@ -310,6 +367,7 @@ impl Core {
                 format!("the job takes {size} bytes, the limit is {max}"),
             );
         }
+
         for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             let is_held = self.state.may_read(*id, owner);
             let is_known = self
@@ -330,10 +388,12 @@ impl Core {
                 return refuse(ErrorCode::FileUnknown, detail);
             }
         }
+
         let payer = match self.state.payer(&submit.spec) {
             Ok(payer) => payer,
             Err(refused) => return Ok(Some(refused)),
         };
+
         let time_limit = self
             .state
             .time_limit_for(submit, owner)
@@ -345,6 +405,7 @@ impl Core {
             pools: &self.state.quotas.pools,
         };
         self.check_gpu_and_cpu_limits(demand)?;
+
         let may_wait = || {
             submit.spec.start.waits_for_workers
                 || self
@@ -410,6 +471,7 @@ impl Core {
             .iter()
             .flat_map(|name| self.state.workers_named(name))
             .filter(|(_, node)| is_up(node));
+
         let is_settled =
             |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
         let samples = self.state.worker_kinds().flat_map(|(kind, workers)| {
@@ -419,6 +481,7 @@ impl Core {
                 .take(count)
                 .map(move |node| (kind, node))
         });
+
         let allocators = self
             .state
             .directory
@@ -427,6 +490,7 @@ impl Core {
         let planned: Vec<_> = allocators
             .map(|allocator| (allocator, allocator.kind()))
             .collect();
+
         let connected = named
             .chain(samples)
             .map(|(kind, node)| node.facts(kind, turn.wall));
@@ -535,6 +599,7 @@ impl Core {
             ref runs,
             ..
         } = *results;
+
         let key = content::seal_key(&self.config.receipt_key);
         let mut assigned = ChunkSet::new();
         for claimed in seals {
@@ -550,6 +615,7 @@ impl Core {
                 assigned.insert(range);
             }
         }
+
         runs.iter()
             .all(|run| assigned.count_in(run.range()) == u64::from(run.range().count))
     }
@@ -567,6 +633,7 @@ impl Core {
         if let Err(refused) = self.state.check_reused(job, results) {
             return Ok(Some(refused));
         }
+
         let ResultBatch {
             attempt,
             state,
@@ -581,6 +648,7 @@ impl Core {
         {
             return UNCHANGED;
         }
+
         // The worker keeps the results and sends them again.
         if self.is_full_of_records() {
             return refuse(
@@ -603,6 +671,7 @@ impl Core {
         if !matches!(change.step, NodeStep::Forget { .. }) {
             return PROPOSE;
         }
+
         // A running node would register again at once.
         let grace = self.config.timings.grace_ms;
         if self.presence.is_alive(change.node, now, grace) {
@@ -673,16 +742,19 @@ impl Core {
             return refuse(ErrorCode::NotAllowed, "only the leader promotes masters");
         }
         self.state.check_change(*node, step)?;
+
         let is_member = self.state.members.contains_key(node);
         if is_member == matches!(step, MasterStep::Add(_)) {
             return UNCHANGED;
         }
+
         if self.backlog.contains(RequestKey::MasterChange) || self.raft.is_changing() {
             return Err(ErrorReply::change_in_progress());
         }
         if self.is_disk_full {
             return Err(ErrorReply::disk_full());
         }
+
         if is_member {
             return self.check_removal(*node);
         }
@@ -705,6 +777,7 @@ impl Core {
                 "this master must transfer leadership first: try again",
             );
         }
+
         let is_remaining = |(member, membership): &(&NodeId, &Membership)| {
             **membership == Membership::Voter && **member != node
         };
@@ -715,6 +788,7 @@ impl Core {
             .filter(is_remaining)
             .map(|(member, _)| *member)
             .collect();
+
         let is_up =
             |voter: &&NodeId| **voter == self.config.node || self.raft.is_active(raft_id(**voter));
         let up = remaining.iter().filter(is_up).count();
@@ -732,6 +806,7 @@ impl Core {
         if let Err(outcome) = self.state.epoch.check_sender(lost) {
             return Ok(Some(outcome));
         }
+
         let worker = lost.worker_uuid;
         let registered = self
             .state
@@ -742,6 +817,7 @@ impl Core {
         if registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped {
             return PROPOSE;
         }
+
         let grace = self.config.timings.grace_ms;
         let leading_since = self.leading_since.expect("only a leader checks requests");
         // The worker must be silent towards this master too. Otherwise a load balancer that is cut off from the workers

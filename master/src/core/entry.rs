@@ -8,7 +8,9 @@
 mod request;
 
 use raft::eraftpb::{Entry, EntryType};
-use wire::change::{AccessChange, JobStep, MasterStep, NamedUser, NewMaster, PinStep};
+use wire::change::{
+    AccessChange, JobStep, MasterStep, NamedUser, NewInvitation, NewMaster, PinStep,
+};
 use wire::graph::GraphBody;
 use wire::job::JobBody;
 use wire::quota::QuotaChange;
@@ -110,6 +112,7 @@ pub fn payload<'a>(entry: &'a Entry, own: &BuildName) -> Result<&'a [u8], EntryE
         EntryType::EntryNormal => &entry.data,
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => &entry.context,
     };
+
     let index = entry.index;
     match log::split_build(data) {
         Some((build, _)) if build != *own => Err(EntryError::OtherBuild {
@@ -296,14 +299,7 @@ impl<'a> LogRequest<'a> {
                 }))
             }
             ToMaster::RecordFile(fixed, body) => {
-                let mut from = Reader::new(body);
-                let file = decode_file(&mut from)?;
-                let parts = files_of(from.rest())?;
-                Ok(Self::RecordFile(RecordedFile {
-                    file,
-                    parts,
-                    by: fixed.header.sender(),
-                }))
+                RecordedFile::parse(fixed.header.sender(), body).map(Self::RecordFile)
             }
             ToMaster::DropFiles(fixed, body) => {
                 let files = files_of(body)?;
@@ -315,16 +311,7 @@ impl<'a> LogRequest<'a> {
                 }
                 Ok(Self::DropFiles(fixed, files))
             }
-            ToMaster::PinFile(fixed, body) => {
-                let step = PinStep::from_record(body)?;
-                if let PinStep::Pin {
-                    name: Some(name), ..
-                } = &step
-                {
-                    check_length("a file name", name)?;
-                }
-                Ok(Self::Pin(fixed.file_uuid, step))
-            }
+            ToMaster::PinFile(fixed, body) => Ok(Self::Pin(fixed.file_uuid, pin_step_of(body)?)),
             ToMaster::ForgetJob(fixed, _) => Ok(Self::Forget(fixed.job_uuid)),
             ToMaster::ChangeNode(fixed, body) => Ok(Self::ChangeNode(NodeChange {
                 node: fixed.subject,
@@ -340,34 +327,10 @@ impl<'a> LogRequest<'a> {
                 sharing: Record::from_record(body)?,
             })),
             ToMaster::ChangeJob(fixed, body) => {
-                let step = JobStep::from_record(body)?;
-                if matches!(
-                    step,
-                    JobStep::SetRunningMax(Some(0))
-                        | JobStep::SetTimeLimit(Some(0))
-                        | JobStep::SetMemory(0)
-                ) {
-                    return Err(RequestError::Rule(
-                        "a limit of a job must be above 0".into(),
-                    ));
-                }
-                Ok(Self::ChangeJob(JobChange {
-                    job: fixed.job_uuid,
-                    step,
-                }))
+                JobChange::parse(fixed.job_uuid, body).map(Self::ChangeJob)
             }
             ToMaster::AdoptResults(fixed, body) => {
-                let earlier = wire::segment::Segment::decode(body)?;
-                let (count, max) = (earlier.records.len(), wire::limit::RESULTS_MAX);
-                if count > max {
-                    return Err(RequestError::Rule(format!(
-                        "{count} results to adopt, the limit is {max}"
-                    )));
-                }
-                Ok(Self::Adopt(Adoption {
-                    job: fixed.job_uuid,
-                    earlier,
-                }))
+                Adoption::parse(fixed.job_uuid, body).map(Self::Adopt)
             }
             ToMaster::WorkerStatus(fixed, body) => {
                 ResultBatch::parse(&fixed, body).map(Self::Results)
@@ -436,6 +399,7 @@ impl Cancel {
                 "{count} running ranges, the limit is {CANCEL_RUNNING_MAX}"
             )));
         }
+
         let mut end = 0;
         for RunningRange { range, .. } in &self.running {
             if range.count == 0 || u64::from(range.first) < end || !range.is_within(u32::MAX) {
@@ -463,21 +427,7 @@ const USER_ID_MIN: u32 = 1_000;
 fn check_access_change(change: &AccessChange) -> Result<(), String> {
     let key = match change {
         AccessChange::Invite(invited) => {
-            if let Some(name) = &invited.allocation {
-                wire::resources::check_word("the name of an allocation", name)?;
-                if invited.role != Role::Worker {
-                    return Err(format!(
-                        "an allocation runs a worker, not a {}",
-                        invited.role
-                    ));
-                }
-            }
-            if !(1..=USES_MAX).contains(&invited.uses) {
-                return Err(format!(
-                    "an invitation must allow 1 to {USES_MAX} uses, not {}",
-                    invited.uses
-                ));
-            }
+            check_invitation(invited)?;
             invited.key
         }
         AccessChange::AddToken(token) => {
@@ -526,11 +476,32 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
         | AccessChange::SetBudget { .. }
         | AccessChange::ChangeProject { .. } => return Ok(()),
     };
+
     if key == ClientKey::default() {
         Err("the key is missing".into())
     } else {
         Ok(())
     }
+}
+
+fn check_invitation(invited: &NewInvitation) -> Result<(), String> {
+    if let Some(name) = &invited.allocation {
+        wire::resources::check_word("the name of an allocation", name)?;
+        if invited.role != Role::Worker {
+            return Err(format!(
+                "an allocation runs a worker, not a {}",
+                invited.role
+            ));
+        }
+    }
+
+    if !(1..=USES_MAX).contains(&invited.uses) {
+        return Err(format!(
+            "an invitation must allow 1 to {USES_MAX} uses, not {}",
+            invited.uses
+        ));
+    }
+    Ok(())
 }
 
 fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
@@ -563,6 +534,7 @@ impl MasterChange {
         if node.is_nil() {
             return Err(RequestError::Rule("the uuid of the master is zero".into()));
         }
+
         let step = MasterStep::from_record(body)?;
         if let MasterStep::Add(NewMaster {
             name,
@@ -584,6 +556,56 @@ impl MasterChange {
     }
 }
 
+impl<'a> RecordedFile<'a> {
+    fn parse(by: NodeId, body: &'a [u8]) -> Result<Self, RequestError> {
+        let mut from = Reader::new(body);
+        let file = decode_file(&mut from)?;
+        let parts = files_of(from.rest())?;
+        Ok(Self { file, parts, by })
+    }
+}
+
+fn pin_step_of(body: &[u8]) -> Result<PinStep, RequestError> {
+    let step = PinStep::from_record(body)?;
+    if let PinStep::Pin {
+        name: Some(name), ..
+    } = &step
+    {
+        check_length("a file name", name)?;
+    }
+    Ok(step)
+}
+
+impl JobChange {
+    fn parse(job: JobId, body: &[u8]) -> Result<Self, RequestError> {
+        let step = JobStep::from_record(body)?;
+        if matches!(
+            step,
+            JobStep::SetRunningMax(Some(0))
+                | JobStep::SetTimeLimit(Some(0))
+                | JobStep::SetMemory(0)
+        ) {
+            return Err(RequestError::Rule(
+                "a limit of a job must be above 0".into(),
+            ));
+        }
+        Ok(Self { job, step })
+    }
+}
+
+impl Adoption {
+    fn parse(job: JobId, body: &[u8]) -> Result<Self, RequestError> {
+        let earlier = wire::segment::Segment::decode(body)?;
+        let (count, max) = (earlier.records.len(), wire::limit::RESULTS_MAX);
+        if count > max {
+            return Err(RequestError::Rule(format!(
+                "{count} results to adopt, the limit is {max}"
+            )));
+        }
+        Ok(Self { job, earlier })
+    }
+}
+
 impl<'a> Submit<'a> {
     fn parse(fixed: &SubmitJob, body: &'a [u8], frame: &'a [u8]) -> Result<Self, RequestError> {
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
@@ -591,6 +613,7 @@ impl<'a> Submit<'a> {
         let chunk_count = fixed.chunk_count;
         spec.check(&body, chunk_count)
             .map_err(|error| RequestError::Rule(error.to_string()))?;
+
         let job = fixed.job_uuid;
         if job.is_nil() {
             return Err(RequestError::Rule("the uuid of the job is zero".into()));
@@ -632,6 +655,7 @@ impl<'a> SubmittedGraph<'a> {
                 "the name of the graph is too long".into(),
             ));
         }
+
         for (position, frame) in (1..).zip(&body.jobs) {
             submit_of(frame).map_err(|error| {
                 RequestError::Rule(format!("job {position} of the graph: {error}"))
@@ -691,18 +715,21 @@ impl ResultBatch {
         let state = StatusState::from_number(fixed.state).filter(is_result);
         let state = state
             .ok_or_else(|| RequestError::Rule(format!("state {} is not a result", fixed.state)))?;
+
         if fixed.num_runs as usize > wire::limit::RESULT_RUNS_MAX {
             let (runs, max) = (fixed.num_runs, wire::limit::RESULT_RUNS_MAX);
             return Err(RequestError::Rule(format!(
                 "{runs} runs in a batch, the limit is {max}"
             )));
         }
+
         let ResultBody { seals, files, runs } = decode_batch(fixed, body)?;
         let seals = seals.to_vec();
         let (references, files): (Vec<StoredFile>, _) =
             files.into_iter().partition(StoredFile::is_reference);
         let references = references.iter().map(|file| file.file).collect();
         files.iter().try_for_each(check_name)?;
+
         let WorkerStatus {
             job_uuid: job,
             boot,
@@ -767,6 +794,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
             fixed.sandbox
         )));
     };
+
     let NodeNames {
         name,
         endpoint,
@@ -791,6 +819,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
+
     Ok(NodeRecord {
         boot: fixed.boot,
         pid: fixed.pid,
@@ -834,6 +863,7 @@ pub(super) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         subject: record.node,
         ..NodeHello::DEFAULT
     };
+
     let names = NodeNames {
         name: record.name.clone(),
         endpoint: record.endpoint.clone(),

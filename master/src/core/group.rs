@@ -47,9 +47,11 @@ impl Core {
         let Ok(message) = ToMember::decode(frame) else {
             return;
         };
+
         // A leader that joined recently may be missing from this master's state until its snapshot has been fetched.
         let is_member = from != turn.node
             && (self.snapshots.is_fetching_from(from) || self.state.members.contains_key(&from));
+
         match message {
             ToMember::RaftMessage(fixed, body) => self.on_raft(peer, from, &fixed, body, turn),
             ToMember::Error(error, detail) => self.on_excluded(from, &error, detail, turn),
@@ -106,6 +108,7 @@ impl Core {
             log_stranger(from, turn);
             return false;
         }
+
         // Exclude a removed master only once its removal is durable here. Until then, a crash could undo the removal,
         // and this master would need the removed master's vote again.
         let removed_at = self
@@ -118,6 +121,7 @@ impl Core {
             self.exclude(peer, from, boot, &detail, turn);
             return false;
         }
+
         let is_copy = boot != known && boot.start_counter() == known.start_counter();
         if boot < known || is_copy {
             let detail = format!(
@@ -129,6 +133,7 @@ impl Core {
             self.exclude(peer, from, boot, &detail, turn);
             return false;
         }
+
         if from == turn.node {
             // The other masters accept the process with the newer boot.
             if boot > known {
@@ -138,6 +143,7 @@ impl Core {
             }
             return false;
         }
+
         self.peers.boots.insert(from, boot);
         self.peers.extend([from]);
         true
@@ -189,17 +195,20 @@ impl Core {
         if !self.accepts_sender(peer, from, fixed, turn) {
             return;
         }
+
         if let Some(record) = self.state.nodes.get(&from) {
             let boot = record.boot;
             self.presence.on_contact(&self.state, from, boot, turn.now);
         }
         self.clocks.read(from, WallTime(fixed.wall), turn.now);
+
         let Ok(step) = frame::decode(fixed, body, turn.node) else {
             return;
         };
         if step.from != raft_id(from) {
             return;
         }
+
         if step.msg_type == MessageType::MsgSnapshot {
             return self
                 .snapshots
@@ -215,6 +224,7 @@ impl Core {
         if self.is_joining() && step.msg_type == MessageType::MsgAppend {
             return self.request_first_snapshot(from, &step, turn);
         }
+
         let is_from_leader = matches!(
             step.msg_type,
             MessageType::MsgAppend | MessageType::MsgHeartbeat
@@ -359,6 +369,7 @@ impl Core {
             .find(|node| before.get(node) != after.get(node))
             .copied();
         let Some(node) = changed else { return };
+
         let (kind, change) = match after.get(&node) {
             Some(Membership::Learner) => (
                 ConfChangeType::AddLearnerNode,
@@ -370,6 +381,7 @@ impl Core {
             None => (ConfChangeType::RemoveNode, "was removed from the group"),
         };
         turn.log(LogLevel::Info, format!("master {node} {change}"));
+
         self.peers.extend([node]);
         self.raft.apply_change(raft_id(node), kind);
         self.snapshots.has_new_members = true;
@@ -403,6 +415,7 @@ impl Core {
         let wanted: BTreeMap<_, _> = reachable
             .map(|it| (it.node, (it.bulk_endpoint.clone(), it.public_key)))
             .collect();
+
         for (node, address) in &wanted {
             if self.peers.connected.insert(*node, address.clone()).as_ref() != Some(address) {
                 let (endpoint, key) = address.clone();
@@ -413,6 +426,7 @@ impl Core {
                 });
             }
         }
+
         let removed = self
             .peers
             .connected
@@ -429,11 +443,13 @@ impl Core {
         self.guests = Default::default();
         self.mailbox = Default::default();
         self.due_reports = Default::default();
+
         let (term, index) = (self.raft.term(), self.state.index);
         turn.log(
             LogLevel::Info,
             format!("no longer leading: term {term}, index {index}"),
         );
+
         let not_leader = ErrorReply::new(ErrorCode::NotLeader, self.leader_address());
         for reply in self.backlog.take_all() {
             self.refuse(&reply, not_leader.clone(), turn);

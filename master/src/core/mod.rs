@@ -171,9 +171,11 @@ impl Core {
         if let Some(other) = recovered.successor().filter(|build| *build != config.build) {
             return Err(RecoverError::OtherBuild(other));
         }
+
         let snapshot = recovered.snapshot.clone();
         let (mut state, log) = recovered.restore(&config.members)?;
         state.set_copies(config.copies);
+
         let is_new = state.index == 0 && log.last() == 0;
         let no_vote_until = if is_new {
             now
@@ -184,11 +186,13 @@ impl Core {
             config.members.iter().chain(state.members.keys()).copied(),
             no_vote_until,
         );
+
         let mut timers = TimerTable::default();
         if state.is_lone(config.node) {
             timers.set(Timer::Campaign, now);
         }
         timers.set(Timer::Tick, now + config.timings.tick_ms);
+
         let (index, term) = (state.index, log.term_of(state.index).unwrap_or(0));
         let mut core = Self {
             index_at_start: log.last(),
@@ -232,6 +236,7 @@ impl Core {
             state,
             config,
         };
+
         if let Some(bytes) = snapshot.filter(|_| !core.is_lone()) {
             core.snapshots
                 .offer(index, term, core.state.conf_state(), bytes, &mut core.raft);
@@ -249,7 +254,8 @@ impl Core {
     ) {
         let node = self.config.node;
         self.clocks.read(node, wall, now);
-        let (own_wall, wall) = (wall, self.clocks.agreed(&self.state, wall, now));
+        let own_wall = wall;
+        let wall = self.clocks.agreed(&self.state, own_wall, now);
         let turn = &mut Turn {
             now,
             wall,
@@ -258,12 +264,45 @@ impl Core {
             last_ticket: self.last_ticket,
             actions,
         };
+
         if let Event::SnapshotSaved { ticket } = event {
             self.depart_after(ticket, turn);
         }
         if self.departure.is_some() {
             return;
         }
+
+        self.on_event(event, turn);
+
+        self.advance(turn);
+        if self.is_ready() {
+            self.reads
+                .start_round(&mut self.raft, self.config.timings.tick_ms, now);
+        }
+        self.advance(turn);
+
+        if self.admitted != self.state.directory.version {
+            self.admitted = self.state.directory.version;
+            turn.actions.push(Action::Admit {
+                keys: self.state.directory.admitted(Role::Master),
+            });
+        }
+
+        self.last_ticket = turn.last_ticket;
+        for (timer, deadline) in [
+            (Timer::Flush, self.flush_deadline(now)),
+            (Timer::Watch, self.watchers.next_deadline()),
+        ] {
+            match deadline {
+                Some(deadline) => self.timers.set(timer, deadline),
+                None => self.timers.stop(timer),
+            }
+        }
+    }
+
+    fn on_event(&mut self, event: Event<'_>, turn: &mut Turn<'_>) {
+        let now = turn.now;
+
         match event {
             Event::Received {
                 from,
@@ -271,7 +310,7 @@ impl Core {
                 key,
                 frame,
             } => {
-                self.on_received(from, (role, key), frame, turn);
+                self.on_received(from, role, key, frame, turn);
                 if self
                     .backlog
                     .is_full_entry(self.config.limits.entry_bytes_max)
@@ -314,28 +353,6 @@ impl Core {
                 self.outputs.on_peer_gone(peer);
             }
             Event::Tick => self.on_tick(turn),
-        }
-        self.advance(turn);
-        if self.is_ready() {
-            self.reads
-                .start_round(&mut self.raft, self.config.timings.tick_ms, now);
-        }
-        self.advance(turn);
-        if self.admitted != self.state.directory.version {
-            self.admitted = self.state.directory.version;
-            turn.actions.push(Action::Admit {
-                keys: self.state.directory.admitted(Role::Master),
-            });
-        }
-        self.last_ticket = turn.last_ticket;
-        for (timer, deadline) in [
-            (Timer::Flush, self.flush_deadline(now)),
-            (Timer::Watch, self.watchers.next_deadline()),
-        ] {
-            match deadline {
-                Some(deadline) => self.timers.set(timer, deadline),
-                None => self.timers.stop(timer),
-            }
         }
     }
 
@@ -403,6 +420,7 @@ impl Core {
         self.backlog.check_invariants();
         self.watchers.check_invariants();
         self.reads.check_invariants();
+
         assert!(
             self.state.index <= self.raft.commit_index(),
             "only committed entries are applied"
@@ -431,11 +449,13 @@ impl Core {
                     if !self.is_vote_suspended(turn.now) {
                         self.raft.tick();
                     }
+
                     self.tick_group(turn);
                     self.step_down_if_sick(turn.now);
                     self.log_troubles(turn);
                     self.hashes
                         .resend(&self.state, self.config.timings.tick_ms, turn);
+
                     self.consider_epoch(turn.now);
                     self.consider_archive(turn);
                     self.consider_retention(turn.now, turn.wall);
@@ -445,6 +465,7 @@ impl Core {
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);
                     self.consider_guests(turn.now);
+
                     self.expire_output_reads(turn);
                     self.expire_backup(turn.now);
                     self.presence
@@ -473,11 +494,13 @@ impl Core {
             {
                 self.resign(turn);
             }
+
             let output = self.raft.take_ready(turn);
             self.send_steps(output.steps, turn);
             for (number, index) in output.reads {
                 self.reads.on_confirmed(number, index);
             }
+
             if let Some(index) = output.snapshot {
                 self.state = self.snapshots.restore(index);
                 self.state.set_copies(self.config.copies);
@@ -488,6 +511,7 @@ impl Core {
                     format!("installed a snapshot from the leader at index {index}"),
                 );
             }
+
             if output.committed.is_empty() {
                 break;
             }
@@ -501,16 +525,19 @@ impl Core {
         if self.departure.is_some() {
             return;
         }
+
         self.consider_switch(turn);
         if self.raft.is_current() && !self.is_ready() {
             self.lead(turn);
         }
+
         self.answer_reads(turn);
         let source = WatchSource {
             state: &self.state,
             term: self.raft.term(),
         };
         self.watchers.answer_topics(&topics, source, turn);
+
         self.report_records(turn);
         self.snapshots
             .save_if_due(&self.state, &self.raft, &self.config, turn);
@@ -522,6 +549,7 @@ impl Core {
         (self.leading_since, self.leading_term) = (Some(turn.now), term);
         self.archiver = Archiver::new(&self.state, self.config.limits.segment_chunks);
         self.retention = RetentionClock::new(&self.state, turn.now);
+
         turn.log(
             LogLevel::Info,
             format!("leading in term {term} from index {index}"),
@@ -535,6 +563,7 @@ impl Core {
             Ok(data) => (data, entry.index),
             Err(error) => return self.on_entry_error(error, turn),
         };
+
         let members =
             (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
         let (nodes_version, keys_version) = (self.state.nodes_version, self.state.keys_version);
@@ -542,9 +571,11 @@ impl Core {
         if let Some(before) = members {
             self.on_members_changed(&before, turn);
         }
+
         self.raft.on_applied(index);
         self.hashes.on_applied(&self.state, turn);
         self.snapshots.log_bytes += data.len();
+
         for event in &applied.events {
             turn.log_event(event);
             if let LogEvent::NodeRegistered {
@@ -560,6 +591,7 @@ impl Core {
             }
         }
         self.watchers.push(index, &applied.events, topics);
+
         if self.is_ready() && self.state.nodes_version != nodes_version {
             self.announce_nodes(turn);
         } else if self.is_ready() && self.state.keys_version != keys_version {
@@ -572,6 +604,7 @@ impl Core {
                 self.config.limits.segment_chunks,
             );
         }
+
         for (position, reply) in self.backlog.take_applied(index).into_iter().enumerate() {
             if let ReplyKind::NodeWelcome { node, boot } = reply.reply {
                 // The node was unknown when its first `node_hello` arrived.
@@ -586,6 +619,7 @@ impl Core {
                 .expect("this leader's entry has an outcome per request");
             self.answer(&reply, outcome, index, turn);
         }
+
         if let Some(build) = applied.switch {
             self.on_switched(build, entry.term, turn);
         }
@@ -594,7 +628,8 @@ impl Core {
     fn on_received(
         &mut self,
         from: PeerId,
-        (role, key): (Option<Role>, ClientKey),
+        role: Option<Role>,
+        key: ClientKey,
         frame: &[u8],
         turn: &mut Turn<'_>,
     ) {
@@ -607,6 +642,7 @@ impl Core {
                     .extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
+
         let received = Received {
             from,
             role,
@@ -618,28 +654,41 @@ impl Core {
             return;
         }
         if !self.is_ready() {
-            if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
-                // Ignore a decoding error: the message is redirected below in any case.
-                let _ = self
-                    .presence
-                    .on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
-            } else if let ToMaster::WorkerStatus(fixed @ WorkerStatus { num_runs: 0, .. }, body) =
-                message
-                && access::admit(
-                    &self.state,
-                    received.sender(&self.state, turn.wall),
-                    &message,
-                )
-                .is_ok()
-            {
-                self.note_heartbeat(&fixed, body, turn);
-            }
+            self.note_before_leading(received, turn);
             return self.redirect(received, turn);
         }
+
         let Some(by) = self.admit(received, turn) else {
             return;
         };
-        match message {
+        self.dispatch(received, by, turn);
+    }
+
+    /// Records a heartbeat that arrives while this master does not lead.
+    fn note_before_leading(&mut self, received: Received<'_>, turn: &mut Turn<'_>) {
+        let message = received.message;
+        if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
+            // Ignore a decoding error: the message is redirected in any case.
+            let _ = self
+                .presence
+                .on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
+        } else if let ToMaster::WorkerStatus(fixed @ WorkerStatus { num_runs: 0, .. }, body) =
+            message
+            && access::admit(
+                &self.state,
+                received.sender(&self.state, turn.wall),
+                &message,
+            )
+            .is_ok()
+        {
+            self.note_heartbeat(&fixed, body, turn);
+        }
+    }
+
+    /// Passes an admitted message to its handler.
+    fn dispatch(&mut self, received: Received<'_>, by: Caller, turn: &mut Turn<'_>) {
+        let from = received.from;
+        match received.message {
             ToMaster::SubmitJob(..)
             | ToMaster::SubmitGraph(..)
             | ToMaster::CancelJob(..)
@@ -670,7 +719,7 @@ impl Core {
             ToMaster::Watch(fixed, _) if watch::is_ahead(&fixed, &self.state) => {
                 self.answer_when_confirmed(received, turn);
             }
-            ToMaster::Watch(fixed, _) => self.on_watch((from, by), &fixed, turn),
+            ToMaster::Watch(fixed, _) => self.on_watch(from, by, &fixed, turn),
             ToMaster::ReadOutput(fixed, body) => {
                 self.relay(from, by, ChunkRequest::Read(fixed), body, turn)
             }
@@ -754,12 +803,13 @@ impl Core {
     /// Returns the sender of a message, or refuses the message if the sender may not send it.
     fn admit(&self, received: Received<'_>, turn: &mut Turn<'_>) -> Option<Caller> {
         let sender = received.sender(&self.state, turn.wall);
-        let refuse =
-            |why| turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
-        access::admit(&self.state, sender, &received.message)
-            .map_err(refuse)
-            .ok()
-            .map(|()| sender.by)
+        match access::admit(&self.state, sender, &received.message) {
+            Ok(()) => Some(sender.by),
+            Err(why) => {
+                turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
+                None
+            }
+        }
     }
 
     /// Forwards a request to the worker that runs its chunk.
@@ -785,7 +835,7 @@ impl Core {
         }
     }
 
-    fn on_watch(&mut self, (from, by): (PeerId, Caller), fixed: &wire::Watch, turn: &mut Turn<'_>) {
+    fn on_watch(&mut self, from: PeerId, by: Caller, fixed: &wire::Watch, turn: &mut Turn<'_>) {
         let source = WatchSource {
             state: &self.state,
             term: self.raft.term(),
@@ -821,7 +871,7 @@ impl Core {
             if let ToMaster::Query(fixed, body) = received.message {
                 self.on_query(read.from, by, &fixed, body, turn);
             } else if let ToMaster::Watch(fixed, _) = received.message {
-                self.on_watch((read.from, by), &fixed, turn);
+                self.on_watch(read.from, by, &fixed, turn);
             } else {
                 self.on_request(received, true, turn);
             }

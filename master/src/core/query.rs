@@ -73,6 +73,7 @@ impl Core {
         let question = AnyQuestion::from_record(body).map_err(|error| {
             ErrorReply::new(error.code(), format!("cannot read the query: {error}"))
         })?;
+
         if fixed.index > self.state.index {
             let detail = format!(
                 "this master is at index {}, not yet at {}",
@@ -84,6 +85,7 @@ impl Core {
             let detail = "this master has just become leader and is waiting for status reports";
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
+
         let asker = Asker {
             by,
             node: fixed.header.sender(),
@@ -98,6 +100,7 @@ impl Core {
             );
             return Err(ErrorReply::new(ErrorCode::TooLarge, detail));
         }
+
         if let AnyQuestion::ListSegments(list) = question
             && list.wants_all
         {
@@ -331,6 +334,7 @@ impl Core {
             .ledger
             .as_ref()
             .ok_or_else(ErrorReply::no_ledger)?;
+
         let mut view = match ledger.view_with(&self.mailbox, path) {
             Ok(view) => view,
             Err(Rejection { code, message }) => {
@@ -340,6 +344,7 @@ impl Core {
                 });
             }
         };
+
         if by != Caller::Operator {
             let job = |uuid: &str| self.state.jobs.get(&uuid.parse().ok()?);
             view.hide_runs(|uuid| job(uuid).is_some_and(|job| owns(by, job)));

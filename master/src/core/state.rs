@@ -251,9 +251,11 @@ impl State {
     pub fn apply<'a>(&mut self, index: u64, entry: &'a [u8]) -> AppliedEntry<'a> {
         self.index = index;
         let mut applied = AppliedEntry::default();
+
         self.applying = Some(AccountId::Operators);
         self.apply_requests(entry, &mut applied);
         self.applying = None;
+
         self.journal.tail.extend(&applied.journal);
         self.chain = applied.chained(self.chain, entry);
         applied
@@ -264,6 +266,7 @@ impl State {
         let Ok((stamp, frames)) = log::decode_entry(entry) else {
             return;
         };
+
         if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
         }
@@ -272,42 +275,51 @@ impl State {
         }
         self.stamp = self.stamp.max(stamp);
         self.follow_calendar(applied);
+
         for frame in frames {
             let first_event = applied.events.len();
-            let (key, frame) = split_account(frame);
-            let key = key.unwrap_or_default();
-            let by = self.caller(key);
-            self.applying = Some(self.directory.acting_account(by));
-            let outcome = match LogRequest::decode(frame) {
-                Ok(request) => match access::check(self, by, self.directory.scope(key), &request) {
-                    Ok(()) => {
-                        let account = self.directory.acting_account(by);
-                        let event = describe(self, account, &request);
-                        let event = event.filter(|text| {
-                            !self.admin_events.is_routine(account, text, self.stamp)
-                        });
-                        let outcome = self.apply_request(request, (by, key), applied);
-                        if let (Some(event), RequestOutcome::Changed { changed: 1.. }) =
-                            (event, &outcome)
-                        {
-                            self.admin_events.push(self.stamp, account, event);
-                        }
-                        outcome
-                    }
-                    Err(refused) => refused,
-                },
-                Err(error) => RequestOutcome::Refused(error),
-            };
+            let outcome = self.apply_frame(frame, applied);
             self.settle_work(&applied.events[first_event..], &mut applied.journal);
             self.cover_jobs(&mut applied.events);
             applied.outcomes.push(outcome);
         }
     }
 
+    /// Decodes one request of an entry, and applies it if its sender may make it.
+    fn apply_frame<'a>(
+        &mut self,
+        frame: &'a [u8],
+        applied: &mut AppliedEntry<'a>,
+    ) -> RequestOutcome {
+        let (key, frame) = split_account(frame);
+        let key = key.unwrap_or_default();
+        let by = self.caller(key);
+        let account = self.directory.acting_account(by);
+        self.applying = Some(account);
+
+        let request = match LogRequest::decode(frame) {
+            Ok(request) => request,
+            Err(error) => return RequestOutcome::Refused(error),
+        };
+        if let Err(refused) = access::check(self, by, self.directory.scope(key), &request) {
+            return refused;
+        }
+
+        // The description comes first, because the request may remove the node or job that it names.
+        let event = describe(self, account, &request)
+            .filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
+        let outcome = self.apply_request(request, by, key, applied);
+        if let (Some(event), RequestOutcome::Changed { changed: 1.. }) = (event, &outcome) {
+            self.admin_events.push(self.stamp, account, event);
+        }
+        outcome
+    }
+
     fn apply_request<'a>(
         &mut self,
         request: LogRequest<'a>,
-        (by, key): (Caller, ClientKey),
+        by: Caller,
+        key: ClientKey,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         match request {
@@ -320,17 +332,9 @@ impl State {
                 changed: self.register(*record, applied),
             },
             LogRequest::Lost(lost, items) => self.lost(&lost, items, applied).into(),
-            LogRequest::Survived(items) => {
-                let mut forgive = |item: &ChunkItem| {
-                    self.change(item.job(), |job| {
-                        job.forgive(item.range().first, item.attempt)
-                    })
-                    .unwrap_or(false)
-                };
-                RequestOutcome::Changed {
-                    changed: items.iter().map(|item| u64::from(forgive(item))).sum(),
-                }
-            }
+            LogRequest::Survived(items) => RequestOutcome::Changed {
+                changed: self.forgive(items),
+            },
             LogRequest::GrantEpoch(grant) => self.grant_epoch(grant, applied).into(),
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),
             LogRequest::ArchiveDefinition(archived) => self.archive_definition(&archived).into(),
@@ -340,12 +344,9 @@ impl State {
             LogRequest::ArchiveJournal(file) => self.archive_journal(&file).into(),
             LogRequest::ChangeMaster(change) => self.change_master(change, applied).into(),
             LogRequest::SwitchBuild(build) => {
-                applied.journal.extend(
-                    self.ledger
-                        .as_mut()
-                        .map(|ledger| ledger.change_rules().record)
-                        .unwrap_or_default(),
-                );
+                if let Some(ledger) = &mut self.ledger {
+                    applied.journal.extend(ledger.change_rules().record);
+                }
                 applied.switch = Some(build);
                 RequestOutcome::Changed { changed: 1 }
             }
@@ -383,13 +384,11 @@ impl State {
             LogRequest::TickLedger { alive, running } => {
                 let outcome = self.tick_ledger(&alive, &mut applied.journal);
                 self.serve_agreements(applied);
-                self.serve_reservations(
-                    Some(&services::Liveness {
-                        nodes: &alive,
-                        jobs: &running,
-                    }),
-                    applied,
-                );
+                let liveness = services::Liveness {
+                    nodes: &alive,
+                    jobs: &running,
+                };
+                self.serve_reservations(Some(&liveness), applied);
                 outcome
             }
         }
@@ -435,11 +434,13 @@ impl State {
         let (released, changes) = self
             .change(job, |job| job.settle(parent, number, ended, stamp))
             .ok()?;
+
         applied.events.extend(
             event_ranges(released)
                 .into_iter()
                 .map(|ranges| LogEvent::ChunksReleased { job, ranges }),
         );
+
         if self.jobs[&job]
             .dependencies
             .jobs()
@@ -473,6 +474,7 @@ impl State {
             job.control = before;
             return Ok(false);
         }
+
         if let Some(at) = before.begin_at {
             self.begins.remove(&(at, id));
         }
@@ -481,6 +483,7 @@ impl State {
             job: id,
             control: job.dispatch_control(),
         });
+
         for copy in job.copies.clone() {
             self.change_job(
                 JobChange {
@@ -536,6 +539,7 @@ impl State {
                 "no account {account}: see zg user list"
             )));
         }
+
         let job = self
             .jobs
             .get_mut(&id)
@@ -547,11 +551,13 @@ impl State {
                 "a job can be shared with {SHARES_MAX} accounts, or with all"
             )));
         }
+
         let has_changed = if is_shared {
             job.shared_with.insert(with)
         } else {
             job.shared_with.remove(&with)
         };
+
         let files = job.references();
         if job.shared_with.is_empty() {
             self.hide_files(id, files)
@@ -581,6 +587,7 @@ impl State {
         };
         job.check_runs(runs)?;
         self.check_reused(job, results)?;
+
         let stamp = self.stamp;
         let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
         let memory_max = if state == StatusState::Failed {
@@ -594,16 +601,22 @@ impl State {
                 .expect("found above")
                 .keep_digests(runs);
         }
-        let mut changes = self.change(id, |job| match is_success {
-            true => job.succeed(worker, attempt, runs, stamp),
-            false if !results.changes_chunks() => JobChanges::default(),
-            false => job.fail(worker, attempt, runs, memory_max, stamp),
+
+        let mut changes = self.change(id, |job| {
+            if is_success {
+                job.succeed(worker, attempt, runs, stamp)
+            } else if results.changes_chunks() {
+                job.fail(worker, attempt, runs, memory_max, stamp)
+            } else {
+                JobChanges::default()
+            }
         })?;
         changes.holder = (state == StatusState::Failed).then_some(ChunkHolder {
             worker,
             boot,
             attempt_max: attempt,
         });
+
         // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
         // can replace existing remains.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
@@ -615,40 +628,48 @@ impl State {
         let (remains, unused) = job
             .map(|job| job.keep_remains(worker, attempt, is_success, runs))
             .unwrap_or_default();
+
         self.meter_results(results, changes.changed, applied);
         if changes.changed > 0 {
             self.count_attempts(id, results);
         }
+
+        self.keep_result_files(results, changes.changed > 0, remains > 0);
+        self.release_files(id, &unused);
+        self.note_remains(id);
+
+        Ok(self.finish_changes(id, changes, applied) + remains)
+    }
+
+    /// Records the files of a batch, and keeps those that hold accepted results or remains.
+    fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
+        let id = results.job;
         for file in &results.files {
             // If two files have the same uuid but different content, the first one stays.
-            let is_stored = self.files.store(file, &[], self.stamp).is_ok();
-            let job = self.jobs.get_mut(&id).expect("found above");
-            if is_stored {
-                self.files.hold(file.file, job.owner);
+            if self.files.store(file, &[], self.stamp).is_err() {
+                continue;
             }
-            // Keep the file for the job's lifetime only if it holds an accepted result, not just retried failures.
-            if is_stored
-                && changes.changed > 0
-                && job.results.has_file(file.file)
-                && job.files.insert(file.file)
-            {
-                self.files.need(file.file);
-                self.show_files(id, [file.file]);
+            let job = &self.jobs[&id];
+            self.files.hold(file.file, job.owner);
+
+            // Keep the file for the job's lifetime only if it holds an accepted result, not just
+            // retried failures.
+            if has_changed && job.results.has_file(file.file) {
+                self.keep_for(id, file.file);
             }
-            let job = self.jobs.get_mut(&id).expect("found above");
-            if is_stored && remains > 0 && job.remains.files.insert(file.file) {
+
+            let job = self.jobs.get_mut(&id).expect("the caller has found it");
+            if has_remains && job.remains.files.insert(file.file) {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
             }
         }
-        for file in results.references.iter().filter(|_| changes.changed > 0) {
-            if self.jobs[&id].results.has_file(*file) {
+
+        for file in &results.references {
+            if has_changed && self.jobs[&id].results.has_file(*file) {
                 self.keep_for(id, *file);
             }
         }
-        self.release_files(id, &unused);
-        self.note_remains(id);
-        Ok(self.finish_changes(id, changes, applied) + remains)
     }
 
     /// Adds attempts of a job to the totals.
@@ -667,6 +688,7 @@ impl State {
                     .add(started_at.0.saturating_sub(submitted_at), count);
             }
         }
+
         let bytes = results
             .files
             .iter()
@@ -697,6 +719,7 @@ impl State {
             attempt_max: u32::MAX,
         };
         let is_crash = !lost.was_stopped;
+
         let mut changed = 0;
         for item in items {
             let stamp = self.stamp;
@@ -712,6 +735,18 @@ impl State {
         Ok(changed)
     }
 
+    /// Stops counting the crashes that these runs have survived. Returns their number.
+    fn forgive(&mut self, items: &[ChunkItem]) -> u64 {
+        let mut count = 0;
+        for item in items {
+            let forgiven = self.change(item.job(), |job| {
+                job.forgive(item.range().first, item.attempt)
+            });
+            count += u64::from(forgiven.unwrap_or(false));
+        }
+        count
+    }
+
     fn grant_epoch(&mut self, grant: EpochGrant, applied: &mut AppliedEntry<'_>) -> Changed {
         let EpochGrant {
             load_balancer,
@@ -723,6 +758,7 @@ impl State {
                 current: self.epoch.number,
             });
         }
+
         self.epoch = Epoch {
             number: epoch,
             load_balancer,
@@ -750,6 +786,7 @@ impl State {
         if job.segments.with(range.first) == Some((range, file.file)) {
             return Ok(0);
         }
+
         let bytes = job
             .segment(range)
             .map_err(RequestOutcome::refused)?
@@ -758,6 +795,7 @@ impl State {
             let detail = format!("file {} is not {range:?} of job {}", file.file, job.number);
             return Err(RequestOutcome::refused(detail));
         }
+
         self.files.store(file, &[], self.stamp)?;
         self.files.set_class(file.file, FileClass::Segment);
         self.files.hold(file.file, self.jobs[&id].owner);
@@ -794,20 +832,12 @@ impl State {
             if !self.jobs[&job].copies.is_empty() {
                 compared.insert(job);
             }
+
             let dependents = self.dependents.get(&job).cloned().unwrap_or_default();
             let ended = (!dependents.is_empty())
                 .then(|| EndedChunks::in_change(&self.jobs[&job], &changes));
-            let count = |ranges: &Vec<ChunkRange>| {
-                ranges
-                    .iter()
-                    .map(|range| u64::from(range.count))
-                    .sum::<u64>()
-            };
-            let [finished, failed, canceled, aborted] = changes.ended().each_ref().map(count);
-            self.totals.finished += finished;
-            self.totals.failed += failed;
-            self.totals.canceled += canceled;
-            self.totals.aborted += aborted;
+            self.count_ended(&changes);
+
             changes.events(job, &mut applied.events);
             self.end_job(job);
             for (dependent, ended) in dependents.into_iter().zip(ended.iter().cycle()) {
@@ -817,6 +847,7 @@ impl State {
                 );
             }
         }
+
         for job in compared {
             let known = self.jobs.get_mut(&job).expect("found above");
             if !known.is_live() {
@@ -827,12 +858,27 @@ impl State {
         changed
     }
 
+    /// Adds ended chunks to the totals.
+    fn count_ended(&mut self, changes: &JobChanges) {
+        let [finished, failed, canceled, aborted] = changes.ended().each_ref().map(|ranges| {
+            ranges
+                .iter()
+                .map(|range| u64::from(range.count))
+                .sum::<u64>()
+        });
+        self.totals.finished += finished;
+        self.totals.failed += failed;
+        self.totals.canceled += canceled;
+        self.totals.aborted += aborted;
+    }
+
     /// If the job has ended, releases the resources that only live jobs need.
     fn end_job(&mut self, job: JobId) {
         let known = &self.jobs[&job];
         if known.is_live() || !self.jobs_live.remove(&job) {
             return;
         }
+
         self.jobs_ended.insert((known.ended_at(), job));
         self.tallies.end(known);
         self.meter.close(known);
@@ -852,6 +898,7 @@ impl State {
         for parent in known.dependencies.jobs().collect::<Vec<JobId>>() {
             self.forget_dependent(parent, job);
         }
+
         self.release_files(job, &inputs);
         self.note_remains(job);
         let ended = self.jobs.get_mut(&job).expect("the job exists");
@@ -880,6 +927,7 @@ impl State {
         let Some(definition) = job.definition().filter(|_| !job.is_live()) else {
             return Ok(0);
         };
+
         if (content::hash_bytes(definition), definition.len() as u64) != (file.hash, file.length) {
             let detail = format!(
                 "file {} is not the definition of job {}",
@@ -887,9 +935,11 @@ impl State {
             );
             return Err(RequestOutcome::refused(detail));
         }
+
         self.files.store(file, &[], self.stamp)?;
         self.files.set_class(file.file, FileClass::Segment);
         self.files.hold(file.file, self.jobs[&id].owner);
+
         self.drop_definition(id);
         self.jobs
             .get_mut(&id)
@@ -966,6 +1016,31 @@ impl State {
 
     /// Panics if the state is inconsistent.
     pub fn check_invariants(&self) {
+        self.check_job_lists();
+        self.check_indexes();
+
+        let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());
+        assert!(
+            segments.all(|(_, file)| self.files.get(file).is_some()),
+            "the file of every segment exists"
+        );
+        let needs = self.jobs.values().flat_map(AcceptedJob::references);
+        self.files
+            .check_invariants(needs.chain(self.files_of_ledger()));
+
+        if let Some(ledger) = &self.ledger {
+            ledger.check_invariants();
+        }
+        self.usage.check_invariants();
+        assert!(
+            self.removed
+                .keys()
+                .all(|node| !self.members.contains_key(node)),
+            "removed masters are not members"
+        );
+    }
+
+    fn check_job_lists(&self) {
         for (id, job) in &self.jobs {
             assert!(job.is_consistent(), "{job:?}");
             assert_eq!(
@@ -979,44 +1054,20 @@ impl State {
                 "job {id} is live exactly while it has open chunks"
             );
         }
+
         let numbered = self.jobs.len() + self.graphs.len();
         assert_eq!(
             numbered,
             self.jobs_by_number.len(),
             "every job and every graph has its own number"
         );
-        assert_eq!(self.graph_numbers, self.find_graph_numbers());
         assert!(
             self.graphs
                 .values()
                 .all(|graph| self.jobs_of(graph).next().is_some()),
             "graphs have jobs"
         );
-        assert_eq!(
-            (&self.dependents, &self.begins),
-            (&self.find_dependents(), &self.find_begins())
-        );
-        assert_eq!(
-            (&self.shared_files, &self.paid),
-            (&self.find_shared_files(), &self.find_paid())
-        );
-        assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
-        assert_eq!(
-            (&self.with_remains, &self.redundant),
-            (&self.find_remains(), &self.find_redundant())
-        );
-        assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
-        assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));
-        let record_bytes: u64 = self.jobs.values().map(AcceptedJob::record_bytes).sum();
-        assert_eq!(
-            self.record_bytes, record_bytes,
-            "record_bytes is the sum over all jobs"
-        );
-        let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());
-        assert!(
-            segments.all(|(_, file)| self.files.get(file).is_some()),
-            "the file of every segment exists"
-        );
+
         let ended = self
             .jobs
             .values()
@@ -1031,18 +1082,24 @@ impl State {
             self.jobs.keys().all(|job| !self.forgotten.names(*job)),
             "deleted jobs are not in the state"
         );
-        let needs = self.jobs.values().flat_map(AcceptedJob::references);
-        self.files
-            .check_invariants(needs.chain(self.files_of_ledger()));
-        self.ledger
-            .iter()
-            .for_each(::ledger::Ledger::check_invariants);
-        self.usage.check_invariants();
-        assert!(
-            self.removed
-                .keys()
-                .all(|node| !self.members.contains_key(node)),
-            "removed masters are not members"
+    }
+
+    fn check_indexes(&self) {
+        assert_eq!(self.graph_numbers, self.find_graph_numbers());
+        assert_eq!(self.dependents, self.find_dependents());
+        assert_eq!(self.begins, self.find_begins());
+        assert_eq!(self.shared_files, self.find_shared_files());
+        assert_eq!(self.paid, self.find_paid());
+        assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
+        assert_eq!(self.with_remains, self.find_remains());
+        assert_eq!(self.redundant, self.find_redundant());
+        assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
+        assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));
+
+        let record_bytes: u64 = self.jobs.values().map(AcceptedJob::record_bytes).sum();
+        assert_eq!(
+            self.record_bytes, record_bytes,
+            "record_bytes is the sum over all jobs"
         );
     }
 }

@@ -64,6 +64,7 @@ impl Core {
             })
             .map(|(node, _)| record(node).map_or(node.to_string(), |record| record.name.clone()))
             .collect();
+
         if lacking.is_empty() {
             return Ok(());
         }
@@ -99,6 +100,7 @@ impl Core {
         if let Err(error) = self.check_voters_have(build) {
             return self.abandon_switch(error, turn);
         }
+
         let entry = log::encode_entry(turn.wall, [&request[..]]);
         let mut after = self.state.clone();
         let applied = after.apply(after.index + 1, &entry);
@@ -107,6 +109,7 @@ impl Core {
             self.switch = None;
             return;
         }
+
         let snapshot = encode_snapshot(self.raft.term(), &after, &self.config.build, build);
         let (ticket, build, reply) = (turn.next_ticket(), build.clone(), *reply);
         turn.log(
@@ -118,6 +121,7 @@ impl Core {
             build: build.clone(),
             snapshot,
         });
+
         self.switch = Some(PendingSwitch {
             build,
             reply,
@@ -140,11 +144,13 @@ impl Core {
         if *ticket != done {
             return;
         }
+
         if let Some(why) = refusal {
             let detail = format!("build {build} cannot take over, so nothing has changed: {why}");
             turn.log(LogLevel::Warn, detail.clone());
             return self.abandon_switch(ErrorReply::new(ErrorCode::InvalidRequest, detail), turn);
         }
+
         assert_eq!(
             self.raft.proposed_index(),
             self.state.index,
@@ -182,6 +188,7 @@ impl Core {
         if self.is_ready() {
             self.resign(turn);
         }
+
         turn.log(
             LogLevel::Info,
             format!("switching to build {build} at index {index}"),
@@ -200,6 +207,7 @@ impl Core {
             term,
             bytes,
         });
+
         self.departure = Some(Departure::Saving { ticket, build });
     }
 

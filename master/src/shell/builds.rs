@@ -68,6 +68,7 @@ pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn E
         let path = program_path(dir, own);
         tracing::warn!(path = %path.display(), %error, "cannot keep a copy of this program, which an upgrade needs");
     }
+
     let Some(needed) = programs::build_of(dir) else {
         programs::set_first_build(dir, own).map_err(|source| LoadError::Io {
             path: dir.clone(),
@@ -75,10 +76,12 @@ pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn E
         })?;
         return Ok(Duty::Run(ProgramReport::of(dir, installed)));
     };
+
     // A damaged header could name any build. The damage is reported when the log is opened.
     if needed == *own || snapshot::load(dir, 0).is_err() {
         return Ok(Duty::Run(ProgramReport::of(dir, installed)));
     }
+
     let error = match KeptProgram::open(dir, &needed) {
         Ok(program) => {
             tracing::info!("the log belongs to build {needed}: starting its program");

@@ -18,6 +18,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         "Raft term. It increases with each election.",
         status.term,
     );
+
     to.gauge(
         "master_log_last_index",
         "Index of the last log entry.",
@@ -43,6 +44,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         "Duration of log writes, including fsync.",
         log_writes.read(),
     );
+
     to.gauge(
         "master_members",
         "Masters in the group.",
@@ -53,12 +55,14 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         "The epoch of the primary load balancer.",
         status.epoch,
     );
+
     let jobs = [
         ("live", status.jobs_live),
         ("ended", status.jobs_total - status.jobs_live),
     ];
     let jobs = jobs.map(|(state, jobs)| (labels(&[("state", &state)]), jobs));
     to.gauges("master_jobs", "Jobs that are not deleted.", jobs);
+
     if is_leader {
         let chunks = [
             ("waiting", status.chunks_waiting),
@@ -69,6 +73,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         let help = "Workers on which several jobs fail that succeed elsewhere.";
         to.gauge("master_workers_suspect", help, status.workers_suspect);
     }
+
     to.totals(&status.totals);
     to.gauge(
         "master_record_bytes",

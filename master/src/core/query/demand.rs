@@ -62,27 +62,10 @@ impl Core {
                 format!("no allocator '{name}' is recorded"),
             ));
         };
-        let is_own = |node: &&NodeRecord| {
-            node.offer
-                .allocation
-                .as_ref()
-                .is_some_and(|name| allocator.plan.owns(name))
-                && self.state.directory.account_of(node.public_key) == Some(account)
-        };
-        let own: Vec<&NodeRecord> = self
-            .state
-            .worker_kinds()
-            .flat_map(|(_, workers)| workers)
-            .filter(is_own)
-            .collect();
-        let is_idle = |node: &&NodeRecord| {
-            node.state == NodeState::Up
-                && self
-                    .presence
-                    .is_alive(node.node, asker.now, self.config.timings.grace_ms)
-                && self.presence.running_on(node.node).next().is_none()
-        };
-        let mut idle: Vec<&NodeRecord> = own.iter().copied().filter(is_idle).collect();
+
+        let own = self.workers_of(allocator);
+        let mut idle = own.clone();
+        idle.retain(|node| self.is_idle(node, asker));
 
         let (kind, mut held) = (allocator.kind(), self.held_by_accounts());
         let (mut needed, mut too_long) = (0_u64, None);
@@ -92,6 +75,7 @@ impl Core {
             if chunks == 0 {
                 continue;
             }
+
             let shape = job.shape();
             let demand = self.demand_of(job, &shape);
             let misfits: Vec<Misfit> = demand.misfits(allocator.facts(&kind)).collect();
@@ -101,10 +85,12 @@ impl Core {
             if !misfits.is_empty() {
                 continue;
             }
+
             let need = shape.need_on(&kind, job.owner).resources;
             let mut chunks = chunks.min(self.count_within_quotas(job.owner, &need, &held));
             held.entry(job.owner).or_default().add(&need, chunks);
             let per_worker = kind.total.count_of(&need).max(1);
+
             // An idle worker is about to get these chunks, unless its end is too near.
             while chunks >= per_worker
                 && let Some(at) = idle
@@ -121,6 +107,7 @@ impl Core {
                 needed = needed.saturating_add(chunks.saturating_mul(WORKER) / per_worker);
             }
         }
+
         let registered = own
             .iter()
             .filter_map(|node| Some((node.offer.allocation.clone()?, node.name.clone())));
@@ -129,6 +116,26 @@ impl Core {
             registered: registered.collect(),
             too_long,
         })
+    }
+
+    /// The registered workers that an allocator has started.
+    fn workers_of(&self, allocator: &AllocatorRecord) -> Vec<&NodeRecord> {
+        let workers = self.state.worker_kinds().flat_map(|(_, workers)| workers);
+        workers
+            .filter(|node| {
+                let allocation = node.offer.allocation.as_ref();
+                allocation.is_some_and(|name| allocator.plan.owns(name))
+                    && self.state.directory.account_of(node.public_key) == Some(allocator.account)
+            })
+            .collect()
+    }
+
+    fn is_idle(&self, node: &NodeRecord, asker: Asker) -> bool {
+        node.state == NodeState::Up
+            && self
+                .presence
+                .is_alive(node.node, asker.now, self.config.timings.grace_ms)
+            && self.presence.running_on(node.node).next().is_none()
     }
 
     fn demand_of<'a>(&'a self, job: &AcceptedJob, shape: &'a JobShape) -> JobDemand<'a> {
@@ -150,14 +157,17 @@ impl Core {
         {
             return 0;
         }
+
         let counts = self.counts(job);
         let ready = counts.waiting.saturating_sub(job.blocked_count());
         if ready == 0 {
             return 0;
         }
+
         let rounds = self
             .chunk_time_us(job, asker)
             .map_or(1, |time_us| (WORK_MIN_US / time_us.max(1)).max(1));
+
         // A worker that is near its end must not cost a queued allocation its place.
         let ends_soon = |worker| {
             let end = self
@@ -173,6 +183,7 @@ impl Core {
             .values()
             .filter(|run| ends_soon(run.worker))
             .count();
+
         let left = ready.saturating_sub(
             counts
                 .running
@@ -216,6 +227,7 @@ impl Core {
         let within = |limit: Option<u64>, held: u64, each: u64| {
             limit?.saturating_sub(held).checked_div(each)
         };
+
         let of_account = [
             within(
                 self.state.quotas.limit(account, LimitKind::Cpus),
@@ -228,6 +240,7 @@ impl Core {
                 need.gpus_milli,
             ),
         ];
+
         let of_pools = need.named.iter().map(|(name, each)| {
             let all = held
                 .values()
@@ -236,6 +249,7 @@ impl Core {
                 .fold(0, u64::saturating_add);
             within(self.state.quotas.pools.get(name).copied(), all, *each)
         });
+
         of_account
             .into_iter()
             .chain(of_pools)

@@ -27,6 +27,13 @@ pub struct MessageSender {
     pub scope: Scope,
 }
 
+impl MessageSender {
+    /// True if the sender has one of these roles, or uses a local socket.
+    fn has_role(&self, roles: &[Role]) -> bool {
+        self.role.is_none_or(|role| roles.contains(&role))
+    }
+}
+
 /// Refuses a message that its sender may not send. Those that change the log must also pass `check`.
 pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
     let MessageSender { by, role, .. } = sender;
@@ -34,14 +41,8 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     if let Some(why) = refusal(by).filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
         return Err(why.into());
     }
-    let require = |is_allowed: bool, why: &str| {
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(why.to_owned())
-        }
-    };
-    let has_role = |roles: &[Role]| role.is_none_or(|role| roles.contains(&role));
+
+    let is_worker = matches!(by, Caller::Worker(_));
     let node = message.header().sender();
     match message {
         // A malformed query is refused when it is answered.
@@ -52,18 +53,11 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             by == Caller::Operator,
             "only load balancers may watch all jobs",
         ),
-        ToMaster::Watch(..) => require(
-            !matches!(by, Caller::Worker(_)),
-            "a worker may not watch jobs",
-        ),
-        ToMaster::ReadOutput(..) => require(
-            !matches!(by, Caller::Worker(_)),
-            "a worker may not read the output of others",
-        ),
-        ToMaster::ExplainJob(..) => require(
-            !matches!(by, Caller::Worker(_)),
-            "a worker may not ask why jobs wait",
-        ),
+        ToMaster::Watch(..) => require(!is_worker, "a worker may not watch jobs"),
+        ToMaster::ReadOutput(..) => {
+            require(!is_worker, "a worker may not read the output of others")
+        }
+        ToMaster::ExplainJob(..) => require(!is_worker, "a worker may not ask why jobs wait"),
         ToMaster::RequeueChunk(requeue, _) => {
             admit_to_chunk(state, sender, requeue.job_uuid, "requeue")
         }
@@ -73,9 +67,10 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::SessionRequest(session, _) => {
             admit_to_chunk(state, sender, session.job_uuid, "run commands beside")
         }
-        ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
-            require(has_role(&[Role::Worker]), "only workers may send results")
-        }
+        ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => require(
+            sender.has_role(&[Role::Worker]),
+            "only workers may send results",
+        ),
         ToMaster::WorkerStatus(..)
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
@@ -88,7 +83,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ),
         ToMaster::NodeHello(hello, _) => {
             let (subject, claimed) = (hello.subject, Role::from_number(hello.role));
-            match claimed.filter(|claimed| subject != node || !has_role(&[*claimed])) {
+            match claimed.filter(|claimed| subject != node || !sender.has_role(&[*claimed])) {
                 Some(claimed) if !subject.is_nil() => {
                     Err(format!("the sender may not register {claimed} {subject}"))
                 }
@@ -99,12 +94,13 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             require(change.subject == node, "a master may only add itself")
         }
         ToMaster::ChangeMaster(..) => require(
-            has_role(&[Role::Gateway, Role::Client]),
+            sender.has_role(&[Role::Gateway, Role::Client]),
             "this role may not change the masters",
         ),
-        ToMaster::SwitchBuild(..) => {
-            require(has_role(&[Role::Client]), "this role may not switch builds")
-        }
+        ToMaster::SwitchBuild(..) => require(
+            sender.has_role(&[Role::Client]),
+            "this role may not switch builds",
+        ),
         ToMaster::ChangeNode(change, body) if role == Some(Role::Worker) => {
             let is_leave = matches!(NodeStep::from_record(body), Ok(NodeStep::Leave { .. }));
             require(
@@ -113,11 +109,11 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             )
         }
         ToMaster::ChangeNode(..) => require(
-            has_role(&[Role::Gateway, Role::Client]),
+            sender.has_role(&[Role::Gateway, Role::Client]),
             "this role may not change nodes",
         ),
         ToMaster::DropFiles(..) => require(
-            has_role(&[Role::Storage]),
+            sender.has_role(&[Role::Storage]),
             "only storage nodes may drop files",
         ),
         ToMaster::SubmitJob(..)
@@ -137,6 +133,14 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     }
 }
 
+fn require(is_allowed: bool, why: &str) -> Result<(), String> {
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(why.to_owned())
+    }
+}
+
 /// Refuses a request that acts on a running chunk, unless the sender may change the job.
 fn admit_to_chunk(
     state: &State,
@@ -151,6 +155,7 @@ fn admit_to_chunk(
     if scope < Scope::Write {
         return Err("this access token allows only reading".into());
     }
+
     // A job that the sender may not see is reported as nonexistent later.
     match state
         .jobs
@@ -217,6 +222,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
             "masters and storage nodes",
         ),
     };
+
     if is_allowed {
         Ok(())
     } else {
@@ -243,6 +249,7 @@ pub fn check(
             "only an operator's login or admin token may register other names in the ledger",
         ));
     }
+
     check_rights(state, by, request)?;
     state.check_limits(by, request)
 }
@@ -264,19 +271,28 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
              tokens for longer, and ask an operator for the next one"
         )));
     }
-    let account = match by {
-        Caller::Operator => return Ok(()),
-        Caller::Account(account) => account,
-        Caller::Worker(account) => return check_worker(state, account, request),
+
+    match by {
+        Caller::Operator => Ok(()),
+        Caller::Account(account) => check_account(state, account, request),
+        Caller::Worker(account) => check_worker(state, account, request),
         Caller::Invited(_)
             if matches!(request, LogRequest::ChangeAccess(AccessChange::Join { .. })) =>
         {
-            return Ok(());
+            Ok(())
         }
         Caller::Invited(_) | Caller::Revoked => {
-            return Err(RequestOutcome::not_allowed(refusal(by).unwrap_or_default()));
+            Err(RequestOutcome::not_allowed(refusal(by).unwrap_or_default()))
         }
-    };
+    }
+}
+
+/// Refuses a request that an ordinary account may not make.
+fn check_account(
+    state: &State,
+    account: AccountId,
+    request: &LogRequest<'_>,
+) -> Result<(), RequestOutcome> {
     if let LogRequest::Cancel(Cancel { job, .. })
     | LogRequest::ChangeJob(JobChange { job, .. })
     | LogRequest::Forget(job) = request
@@ -289,6 +305,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
             "to stop a reserved container, delete its reservation: zg ledger reservation sign-delete",
         ));
     }
+
     match request {
         LogRequest::Submit(submit) => check_submit(state, account, submit),
         LogRequest::SubmitGraph(graph) => {
@@ -332,67 +349,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         )),
         // The ledger checks the signature.
         LogRequest::Command(_) | LogRequest::StoreSecret(_) => Ok(()),
-        LogRequest::ChangeAccess(AccessChange::AddToken(token)) if token.scope == Scope::Admin => {
-            let detail = "only operators can have tokens with the scope 'admin': use 'write'";
-            Err(RequestOutcome::not_allowed(detail))
-        }
-        LogRequest::ChangeAccess(AccessChange::SetAllocator(plan)) if plan.serves_all => {
-            Err(needs_operator(account, "start workers for all accounts"))
-        }
-        LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => {
-            Err(needs_operator(account, "set limits or pools"))
-        }
-        LogRequest::ChangeAccess(AccessChange::ResumeDeletion) => {
-            Err(needs_operator(account, "resume deletion"))
-        }
-        LogRequest::ChangeAccess(AccessChange::SetBudget { .. }) => {
-            Err(needs_operator(account, "set budgets"))
-        }
-        LogRequest::ChangeAccess(AccessChange::ChangeProject { name, step }) => {
-            let owner = state.projects.get(*name).map(|project| project.owner);
-            match (*step, owner.filter(|owner| *owner != account)) {
-                (ProjectStep::Create(owner), _) if owner != account => {
-                    Err(needs_operator(account, "create projects for others"))
-                }
-                (ProjectStep::RemoveMember(member), _) if member == account => Ok(()),
-                (ProjectStep::Create(_), _) | (_, None) => Ok(()),
-                (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!(
-                    "only {owner} may change project {name}"
-                ))),
-            }
-        }
-        LogRequest::ChangeAccess(change) => {
-            let is_own = match change {
-                // An account may invite its own other machines, and workers that run only its jobs.
-                AccessChange::Invite(invited) => {
-                    invited.account == account
-                        && matches!(invited.role, Role::Client | Role::Worker)
-                }
-                AccessChange::Revoke { key, .. } => {
-                    state.directory.account_of(*key) == Some(account)
-                }
-                AccessChange::AddToken(token) => token.account == account,
-                AccessChange::SetAllocator(_)
-                | AccessChange::RemoveAllocator { .. }
-                | AccessChange::SetSecret(_)
-                | AccessChange::RemoveSecret { .. } => true,
-                // Programs send their tokens to this address.
-                AccessChange::AddGateway { .. } => account == gateway_account(),
-                AccessChange::Join { .. }
-                | AccessChange::Remove { .. }
-                | AccessChange::SetUnixUser { .. }
-                | AccessChange::SetQuotas { .. }
-                | AccessChange::SetBudget { .. }
-                | AccessChange::ResumeDeletion
-                | AccessChange::NoteBackup
-                | AccessChange::ChangeProject { .. } => false,
-            };
-            if is_own {
-                Ok(())
-            } else {
-                Err(needs_operator(account, "change the access of others"))
-            }
-        }
+        LogRequest::ChangeAccess(change) => check_access_change(state, account, change),
         LogRequest::ChangeNode(_) => Err(needs_operator(account, "change nodes")),
         LogRequest::ChangeMaster(_) => Err(needs_operator(account, "change masters")),
         LogRequest::SwitchBuild(_) => Err(needs_operator(account, "upgrade the cluster")),
@@ -417,6 +374,72 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
     }
 }
 
+/// An ordinary account may change only its own keys, allocators, secrets and projects.
+fn check_access_change(
+    state: &State,
+    account: AccountId,
+    change: &AccessChange,
+) -> Result<(), RequestOutcome> {
+    let is_own = match change {
+        AccessChange::AddToken(token) if token.scope == Scope::Admin => {
+            let detail = "only operators can have tokens with the scope 'admin': use 'write'";
+            return Err(RequestOutcome::not_allowed(detail));
+        }
+        AccessChange::SetAllocator(plan) if plan.serves_all => {
+            return Err(needs_operator(account, "start workers for all accounts"));
+        }
+        AccessChange::SetQuotas { .. } => {
+            return Err(needs_operator(account, "set limits or pools"));
+        }
+        AccessChange::ResumeDeletion => return Err(needs_operator(account, "resume deletion")),
+        AccessChange::SetBudget { .. } => return Err(needs_operator(account, "set budgets")),
+        AccessChange::ChangeProject { name, step } => {
+            return check_project_step(state, account, *name, *step);
+        }
+        // An account may invite its own other machines, and workers that run only its jobs.
+        AccessChange::Invite(invited) => {
+            invited.account == account && matches!(invited.role, Role::Client | Role::Worker)
+        }
+        AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
+        AccessChange::AddToken(token) => token.account == account,
+        AccessChange::SetAllocator(_)
+        | AccessChange::RemoveAllocator { .. }
+        | AccessChange::SetSecret(_)
+        | AccessChange::RemoveSecret { .. } => true,
+        // Programs send their tokens to this address.
+        AccessChange::AddGateway { .. } => account == gateway_account(),
+        AccessChange::Join { .. }
+        | AccessChange::Remove { .. }
+        | AccessChange::SetUnixUser { .. }
+        | AccessChange::NoteBackup => false,
+    };
+
+    if is_own {
+        Ok(())
+    } else {
+        Err(needs_operator(account, "change the access of others"))
+    }
+}
+
+fn check_project_step(
+    state: &State,
+    account: AccountId,
+    name: AccountId,
+    step: ProjectStep,
+) -> Result<(), RequestOutcome> {
+    let owner = state.projects.get(name).map(|project| project.owner);
+    match (step, owner.filter(|owner| *owner != account)) {
+        (ProjectStep::Create(owner), _) if owner != account => {
+            Err(needs_operator(account, "create projects for others"))
+        }
+        (ProjectStep::RemoveMember(member), _) if member == account => Ok(()),
+        (ProjectStep::Create(_), _) | (_, None) => Ok(()),
+        (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!(
+            "only {owner} may change project {name}"
+        ))),
+    }
+}
+
 /// Refuses a request that is outside the scope of an access token.
 fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let is_own = matches!(
@@ -433,6 +456,7 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
             | LogRequest::Pin(..)
             | LogRequest::Command(_)
     );
+
     let needed = if is_own { Scope::Write } else { Scope::Admin };
     let detail = || format!("this access token allows '{scope}', but the request needs '{needed}'");
     if scope < needed {
@@ -462,6 +486,7 @@ fn check_worker(
             .unwrap_or_default()
             == account
     };
+
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job) || state.jobs[&results.job].has_dismissed(results.worker))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave { .. }));
@@ -541,6 +566,7 @@ fn check_submit(
     submit: &Submit<'_>,
 ) -> Result<(), RequestOutcome> {
     check_id(state, account, submit.job)?;
+
     let spec = &submit.spec;
     let has_unix_user = state.directory.owner(account).user_name.is_some();
     let for_operators = [
@@ -564,6 +590,7 @@ fn check_submit(
             "account {account} may not use {option}: {remedy}"
         )));
     }
+
     if let Some(JobPayment {
         researcher: other, ..
     }) = spec.payment
@@ -575,6 +602,7 @@ fn check_submit(
         );
         return Err(RequestOutcome::not_allowed(detail));
     }
+
     // Input files are not checked here but where missing files are detected, so that forbidden and missing files give
     // the same error.
     let may_use = |job: &JobId| {

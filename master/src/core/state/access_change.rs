@@ -2,12 +2,12 @@
 
 use ::ledger::Name;
 use wire::change::{AccessChange, NewInvitation, NewToken};
-use wire::{ClientKey, JobId};
+use wire::{AccountId, ClientKey, JobId};
 
 use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
 
 impl State {
-    /// Changes who may use the cluster. The jobs of a removed account are canceled.
+    /// Changes who may use the cluster.
     pub(super) fn change_access(
         &mut self,
         change: AccessChange,
@@ -26,120 +26,136 @@ impl State {
         {
             self.projects.check_free(account)?;
         }
+
         let maker = Some(sender).filter(|key| *key != ClientKey::default());
-        let changed = match (change, self.caller(sender)) {
-            (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
-            (
-                AccessChange::SetBudget {
-                    holder,
-                    unit,
-                    budget,
-                },
-                _,
-            ) => {
-                return self.set_budget(holder, unit, budget, applied);
-            }
-            (AccessChange::ChangeProject { name, step }, _) => {
+        let by = self.caller(sender);
+        let changed = match change {
+            AccessChange::SetQuotas { changes } => return self.set_quotas(changes, applied),
+            AccessChange::SetBudget {
+                holder,
+                unit,
+                budget,
+            } => return self.set_budget(holder, unit, budget, applied),
+            AccessChange::ChangeProject { name, step } => {
                 return self.change_project(name, step, applied);
             }
-            (AccessChange::ResumeDeletion, _) => {
+            AccessChange::ResumeDeletion => {
                 return Ok(std::mem::take(&mut self.recovery.is_deletion_paused).into());
             }
-            (AccessChange::NoteBackup, _) => {
+            AccessChange::NoteBackup => {
                 self.recovery.backed_up_at = Some(stamp);
                 return Ok(1);
             }
-            (AccessChange::SetAllocator(plan), by) => {
+            AccessChange::SetAllocator(plan) => {
                 return self.directory.allocators.set(by.account(), plan, stamp);
             }
-            (AccessChange::RemoveAllocator { name }, by) => {
+            AccessChange::RemoveAllocator { name } => {
                 return Ok(self.directory.allocators.remove(by.account(), &name));
             }
-            (AccessChange::SetSecret(_), _) => {
+            AccessChange::SetSecret(_) => {
                 return Err(RequestOutcome::refused("the secret is not encrypted"));
             }
-            (AccessChange::RemoveSecret { name }, by) => {
+            AccessChange::RemoveSecret { name } => {
                 return Ok(self.secrets.remove(by.account(), &name));
             }
-            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
-            (
-                AccessChange::Join {
-                    key,
-                    node,
-                    is_guest,
-                },
-                Caller::Invited(invitation),
-            ) => self
-                .directory
-                .join(invitation, key, node, is_guest, stamp)?,
-            (AccessChange::Join { .. }, _) => {
-                return Err(RequestOutcome::refused("this key is not an invitation"));
+            AccessChange::Invite(invited) => self.directory.invite(&invited, maker, stamp)?,
+            AccessChange::Join {
+                key,
+                node,
+                is_guest,
+            } => {
+                let Caller::Invited(invitation) = by else {
+                    return Err(RequestOutcome::refused("this key is not an invitation"));
+                };
+                self.directory
+                    .join(invitation, key, node, is_guest, stamp)?
             }
-            (AccessChange::SetUnixUser { account, user }, _) => {
+            AccessChange::SetUnixUser { account, user } => {
                 self.directory.set_unix_user(account, user)?
             }
-            (AccessChange::Revoke { key, with_joined }, _) => {
-                let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
-                if let Some(master) = masters.find(|master| master.public_key == key) {
-                    let detail = format!(
-                        "this is the key of {}: use zg node remove-master",
-                        master.name
-                    );
-                    return Err(RequestOutcome::not_allowed(detail));
-                }
-                let revoked = self.directory.revoke(key, with_joined)?;
-                self.end_logins(&mut applied.journal);
-                revoked
+            AccessChange::Revoke { key, with_joined } => {
+                self.revoke_key(key, with_joined, applied)?
             }
-            (AccessChange::AddGateway { url }, _) => self.directory.add_gateway(url),
-            (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
-            (
-                AccessChange::Remove {
-                    heir: Some(heir), ..
-                },
-                _,
-            ) if !self.directory.has(heir) => {
-                return Err(RequestOutcome::refused(format!(
-                    "no account {heir}: see zg user list"
-                )));
-            }
-            (AccessChange::Remove { account, heir }, _) if heir == Some(account) => {
-                return Err(RequestOutcome::refused(format!(
-                    "{account} cannot be its own heir: name another account"
-                )));
-            }
-            (AccessChange::Remove { account, heir }, _) => {
-                let removed = self.directory.remove(account)?;
-                self.secrets.remove_account(account);
-                self.projects.remove_account(account, heir);
-                self.usage.remove_budgets(account);
-                self.close_account(account, heir, &mut applied.journal);
-                if let Some(heir) = heir {
-                    self.files.give(account, heir);
-                }
-                // The funds of the account have ended, so nothing would pay for their jobs.
-                let is_ended = |job: &&AcceptedJob| {
-                    job.owner == account
-                        || job
-                            .payer
-                            .is_some_and(|it| Name::of(it) == Name::of(account))
-                };
-                let ended: Vec<JobId> = self
-                    .jobs_live
-                    .iter()
-                    .map(|job| &self.jobs[job])
-                    .filter(is_ended)
-                    .map(|job| job.job)
-                    .collect();
-                for job in ended {
-                    self.cancel_whole(job, applied);
-                }
-                self.follow_ledger(applied);
-                removed
+            AccessChange::AddGateway { url } => self.directory.add_gateway(url),
+            AccessChange::AddToken(token) => self.directory.add_token(token, maker, stamp)?,
+            AccessChange::Remove { account, heir } => {
+                self.remove_account(account, heir, applied)?
             }
         };
+
         // Keys are distributed with the node list, so a new version makes storage nodes fetch them.
         self.keys_version += changed;
         Ok(changed)
+    }
+
+    fn revoke_key(
+        &mut self,
+        key: ClientKey,
+        with_joined: bool,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
+        let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
+        if let Some(master) = masters.find(|master| master.public_key == key) {
+            let detail = format!(
+                "this is the key of {}: use zg node remove-master",
+                master.name
+            );
+            return Err(RequestOutcome::not_allowed(detail));
+        }
+
+        let revoked = self.directory.revoke(key, with_joined)?;
+        self.end_logins(&mut applied.journal);
+        Ok(revoked)
+    }
+
+    /// Removes an account, and cancels the jobs that it owns or pays for.
+    fn remove_account(
+        &mut self,
+        account: AccountId,
+        heir: Option<AccountId>,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
+        if let Some(heir) = heir
+            && !self.directory.has(heir)
+        {
+            return Err(RequestOutcome::refused(format!(
+                "no account {heir}: see zg user list"
+            )));
+        }
+        if heir == Some(account) {
+            return Err(RequestOutcome::refused(format!(
+                "{account} cannot be its own heir: name another account"
+            )));
+        }
+
+        let removed = self.directory.remove(account)?;
+        self.secrets.remove_account(account);
+        self.projects.remove_account(account, heir);
+        self.usage.remove_budgets(account);
+        self.close_account(account, heir, &mut applied.journal);
+        if let Some(heir) = heir {
+            self.files.give(account, heir);
+        }
+
+        // The funds of the account have ended, so nothing would pay for their jobs.
+        let is_ended = |job: &&AcceptedJob| {
+            job.owner == account
+                || job
+                    .payer
+                    .is_some_and(|it| Name::of(it) == Name::of(account))
+        };
+        let ended: Vec<JobId> = self
+            .jobs_live
+            .iter()
+            .map(|job| &self.jobs[job])
+            .filter(is_ended)
+            .map(|job| job.job)
+            .collect();
+        for job in ended {
+            self.cancel_whole(job, applied);
+        }
+
+        self.follow_ledger(applied);
+        Ok(removed)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use wire::quota::{LimitSetting, QuotaChange};
 use wire::record::EventRecord;
-use wire::{AccountId, JobId, WallTime};
+use wire::{AccountId, JobId, NodeId, WallTime};
 
 use wire::change::{AccessChange, MasterStep, NamedUser, NodeStep};
 use wire::usage::{HOUR_US, ProjectStep};
@@ -106,21 +106,11 @@ fn quota_text(change: &QuotaChange) -> String {
 
 /// Describes a request of an operator or account, if it is an administrative one.
 pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> Option<String> {
-    let node = |id| {
-        state
-            .nodes
-            .get(id)
-            .map_or_else(|| id.to_string(), |known| known.name.clone())
-    };
-    let of_other = |job: &JobId| {
-        let known = state.jobs.get(job).filter(|known| known.owner != account)?;
-        Some(format!("job {} of {}", known.number, known.owner))
-    };
     match request {
         LogRequest::ChangeMaster(change) => match &change.step {
             MasterStep::Add(record) => Some(format!("add master {}", record.name)),
             MasterStep::Promote => None,
-            MasterStep::Remove => Some(format!("remove master {}", node(&change.node))),
+            MasterStep::Remove => Some(format!("remove master {}", node_name(state, change.node))),
         },
         LogRequest::SwitchBuild(build) => Some(format!("switch the masters to build {build}")),
         LogRequest::ChangeNode(change) => {
@@ -131,102 +121,14 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
                 NodeStep::Forget { .. } => "remove",
                 NodeStep::Leave { .. } => return None,
             };
-            Some(format!("{verb} node {}", node(&change.node)))
+            Some(format!("{verb} node {}", node_name(state, change.node)))
         }
-        LogRequest::ChangeAccess(change) => Some(match change {
-            AccessChange::SetAllocator(_)
-            | AccessChange::RemoveAllocator { .. }
-            | AccessChange::SetSecret(_) => {
-                return None;
-            }
-            AccessChange::SetBudget {
-                holder,
-                unit,
-                budget: Some(budget),
-            } => {
-                format!(
-                    "set the budget of {holder} to {} {unit} per {}",
-                    budget.limit_us as f64 / HOUR_US as f64,
-                    budget.period
-                )
-            }
-            AccessChange::SetBudget {
-                holder,
-                unit,
-                budget: None,
-            } => {
-                format!("remove the budget of {holder} in {unit}")
-            }
-            AccessChange::ChangeProject { name, step } => match step {
-                ProjectStep::Create(owner) => format!("create project {name} for {owner}"),
-                ProjectStep::AddMember(member) => format!("add {member} to project {name}"),
-                ProjectStep::RemoveMember(member) => format!("remove {member} from project {name}"),
-                ProjectStep::Remove => format!("remove project {name}"),
-            },
-            AccessChange::ResumeDeletion => "resume deletion".into(),
-            AccessChange::NoteBackup => "write a backup".into(),
-            AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
-            AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
-            AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
-            AccessChange::Revoke {
-                key,
-                with_joined: false,
-            } if state.directory.is_for_allocation(*key) => GUESTS_UNINVITED.into(),
-            AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
-                format!("invite {}", invited.account)
-            }
-            AccessChange::Invite(invited) => {
-                format!("invite {} nodes with role {}", invited.uses, invited.role)
-            }
-            AccessChange::Join { node, .. } => format!("register a key for {node}"),
-            AccessChange::Remove {
-                account,
-                heir: None,
-            } => format!("remove account {account}"),
-            AccessChange::Remove {
-                account,
-                heir: Some(heir),
-            } => {
-                format!("remove account {account}, and give its files to {heir}")
-            }
-            AccessChange::Revoke { key, with_joined } => {
-                let others = if *with_joined {
-                    ", and those that joined through it"
-                } else {
-                    ""
-                };
-                format!("revoke key {}{others}", wire::z85(&key.0))
-            }
-            AccessChange::AddToken(token) => {
-                format!(
-                    "create an access token ({}) for {}",
-                    token.scope, token.account
-                )
-            }
-            AccessChange::SetQuotas { changes } => changes
-                .iter()
-                .map(quota_text)
-                .collect::<Vec<_>>()
-                .join(", "),
-            AccessChange::AddGateway { url } => format!("add the gateway {url}"),
-            AccessChange::SetUnixUser {
-                account,
-                user: None,
-            } => {
-                format!("remove the Unix user of {account}")
-            }
-            AccessChange::SetUnixUser {
-                account,
-                user: Some(NamedUser { id, name }),
-            } => {
-                format!("set the Unix user of {account} to {name} ({id})")
-            }
-        }),
+        LogRequest::ChangeAccess(change) => access_text(state, change),
         LogRequest::StoreSecret(secret) => Some(format!("set the secret {}", secret.name)),
-        LogRequest::Cancel(cancel) => of_other(&cancel.job).map(|job| format!("cancel {job}")),
-        LogRequest::ChangeJob(change) => of_other(&change.job).map(|job| format!("change {job}")),
-        LogRequest::Adopt(adoption) => of_other(&adoption.job).map(|job| format!("change {job}")),
-        LogRequest::Forget(job) => of_other(job).map(|job| format!("forget {job}")),
+        LogRequest::Cancel(cancel) => foreign_job_text(state, account, "cancel", cancel.job),
+        LogRequest::ChangeJob(change) => foreign_job_text(state, account, "change", change.job),
+        LogRequest::Adopt(adoption) => foreign_job_text(state, account, "change", adoption.job),
+        LogRequest::Forget(job) => foreign_job_text(state, account, "forget", *job),
         LogRequest::Submit(_)
         | LogRequest::SubmitGraph(_)
         | LogRequest::Share(_)
@@ -251,6 +153,114 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         | LogRequest::FoundLedger(_)
         | LogRequest::TickLedger { .. } => None,
     }
+}
+
+fn node_name(state: &State, node: NodeId) -> String {
+    state
+        .nodes
+        .get(&node)
+        .map_or_else(|| node.to_string(), |known| known.name.clone())
+}
+
+/// Describes an act on a job, if the job belongs to another account.
+fn foreign_job_text(state: &State, account: AccountId, verb: &str, job: JobId) -> Option<String> {
+    let known = state
+        .jobs
+        .get(&job)
+        .filter(|known| known.owner != account)?;
+    Some(format!("{verb} job {} of {}", known.number, known.owner))
+}
+
+fn access_text(state: &State, change: &AccessChange) -> Option<String> {
+    Some(match change {
+        AccessChange::SetAllocator(_)
+        | AccessChange::RemoveAllocator { .. }
+        | AccessChange::SetSecret(_) => {
+            return None;
+        }
+        AccessChange::SetBudget {
+            holder,
+            unit,
+            budget: Some(budget),
+        } => {
+            format!(
+                "set the budget of {holder} to {} {unit} per {}",
+                budget.limit_us as f64 / HOUR_US as f64,
+                budget.period
+            )
+        }
+        AccessChange::SetBudget {
+            holder,
+            unit,
+            budget: None,
+        } => {
+            format!("remove the budget of {holder} in {unit}")
+        }
+        AccessChange::ChangeProject { name, step } => match step {
+            ProjectStep::Create(owner) => format!("create project {name} for {owner}"),
+            ProjectStep::AddMember(member) => format!("add {member} to project {name}"),
+            ProjectStep::RemoveMember(member) => format!("remove {member} from project {name}"),
+            ProjectStep::Remove => format!("remove project {name}"),
+        },
+        AccessChange::ResumeDeletion => "resume deletion".into(),
+        AccessChange::NoteBackup => "write a backup".into(),
+        AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
+        AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
+        AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
+        AccessChange::Revoke {
+            key,
+            with_joined: false,
+        } if state.directory.is_for_allocation(*key) => GUESTS_UNINVITED.into(),
+        AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
+            format!("invite {}", invited.account)
+        }
+        AccessChange::Invite(invited) => {
+            format!("invite {} nodes with role {}", invited.uses, invited.role)
+        }
+        AccessChange::Join { node, .. } => format!("register a key for {node}"),
+        AccessChange::Remove {
+            account,
+            heir: None,
+        } => format!("remove account {account}"),
+        AccessChange::Remove {
+            account,
+            heir: Some(heir),
+        } => {
+            format!("remove account {account}, and give its files to {heir}")
+        }
+        AccessChange::Revoke { key, with_joined } => {
+            let others = if *with_joined {
+                ", and those that joined through it"
+            } else {
+                ""
+            };
+            format!("revoke key {}{others}", wire::z85(&key.0))
+        }
+        AccessChange::AddToken(token) => {
+            format!(
+                "create an access token ({}) for {}",
+                token.scope, token.account
+            )
+        }
+        AccessChange::SetQuotas { changes } => changes
+            .iter()
+            .map(quota_text)
+            .collect::<Vec<_>>()
+            .join(", "),
+        AccessChange::AddGateway { url } => format!("add the gateway {url}"),
+        AccessChange::SetUnixUser {
+            account,
+            user: None,
+        } => {
+            format!("remove the Unix user of {account}")
+        }
+        AccessChange::SetUnixUser {
+            account,
+            user: Some(NamedUser { id, name }),
+        } => {
+            format!("set the Unix user of {account} to {name} ({id})")
+        }
+    })
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ impl AcceptedJob {
         if self.segments.gaps(range) != [range] {
             return Err(format!("{range:?} of job {number} is already archived"));
         }
+
         let accepted = self.results.read(range);
         let mut accepted = accepted.iter().peekable();
         let record =
@@ -74,6 +75,7 @@ impl AcceptedJob {
                 load: None,
             };
         }
+
         let attempt = self.tries.of(chunk).attempt;
         let (node, started_at, finished_at) = match self.canceled.of(chunk) {
             Some(CanceledRun {

@@ -58,6 +58,36 @@ enum Verdict {
     Canceled(u32),
 }
 
+/// The outcome of comparing some chunks across the copies of a job.
+#[derive(Default)]
+struct Tally {
+    /// The chunks that have a majority.
+    verdicts: Vec<Verdict>,
+    /// The copies that were outvoted.
+    differing: BTreeSet<JobId>,
+    /// The chunks that have ended in all copies without a majority, with their votes.
+    disputed: Vec<(u32, Vec<Vote>)>,
+}
+
+impl Tally {
+    fn of(copies: &[&AcceptedJob], chunks: &ChunkSet, requested: usize) -> Self {
+        let mut tally = Self::default();
+        for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(copies, range)) {
+            let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
+            if let Some(right) = ledger::majority(&outputs, requested) {
+                let outvoted = votes.iter().filter(|vote| vote.output != *right);
+                tally.differing.extend(outvoted.map(|vote| vote.copy));
+                if let Some(vote) = votes.iter().find(|vote| vote.output == *right) {
+                    tally.verdicts.push(Verdict::Accepted(vote.accepted));
+                }
+            } else if copies.iter().all(|copy| !copy.open.contains(chunk)) {
+                tally.disputed.push((chunk, votes));
+            }
+        }
+        tally
+    }
+}
+
 /// The owner of workers. Owners may not see each other's copies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum NodeOwner {
@@ -180,6 +210,7 @@ impl AcceptedJob {
             };
             self.end(ChunkRange::one(chunk), state, &mut changes);
         }
+
         self.finish(stamp, &mut changes);
         changes
     }
@@ -226,6 +257,7 @@ impl State {
             );
             return Err(RequestOutcome::refused(detail));
         }
+
         let protocol = self
             .payer(spec)?
             .zip(spec.payment.map(|payment| Name::of(payment.researcher)));
@@ -273,6 +305,7 @@ impl State {
         let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else {
             return;
         };
+
         known.requested_copies = count;
         for _ in 0..count {
             self.add_copy(job, None, JobPlacement::default(), None, applied);
@@ -294,6 +327,7 @@ impl State {
         placed.sort_by_key(|(copy, _)| copy.number);
         let requested = placed.len().min(job.requested_copies as usize);
         let before = |copy: &AcceptedJob| copy.placement.clone().unwrap_or_default();
+
         let mut copy_of = BTreeMap::new();
         for (position, (copy, nodes)) in placed.iter_mut().enumerate() {
             let JobPlacement {
@@ -316,12 +350,14 @@ impl State {
                     .filter(|node| !was_admitted.contains_key(node) || admitted.contains_key(node)),
             );
         }
+
         for (owner, nodes) in self.worker_owners(job.owner, &admitted) {
             let smallest = (0..requested).min_by_key(|position| placed[*position].1.len());
             if let Some(position) = copy_of.get(&owner).copied().or(smallest) {
                 placed[position].1.extend(nodes);
             }
         }
+
         let live = placed.into_iter().filter(|(copy, _)| copy.is_live());
         for (copy, nodes) in live
             .map(|(copy, nodes)| (copy.job, nodes))
@@ -339,6 +375,7 @@ impl State {
             .served_agreements()
             .map(|(address, job, agreement)| (JobId(job), (address, agreement.clone())));
         let served: BTreeMap<_, _> = served.collect();
+
         let is_over = |job: &&JobId| {
             let known = &self.jobs[job];
             known.settings.redundancy.is_none()
@@ -349,6 +386,7 @@ impl State {
         for job in over {
             self.end_copies(job, applied);
         }
+
         for (job, (address, agreement)) in served {
             let Some(known) = self.jobs.get_mut(&job).filter(|known| known.is_live()) else {
                 let stamp = self.stamp.0;
@@ -359,6 +397,7 @@ impl State {
                 applied.journal.extend(ended.unwrap_or_default());
                 continue;
             };
+
             if known.copies.is_empty() {
                 known.requested_copies = agreement.redundancy;
                 for worker in agreement.serving() {
@@ -370,6 +409,7 @@ impl State {
                 }
                 self.report_control(job, applied);
             }
+
             for worker in agreement.workers.iter().filter(|worker| worker.has_left) {
                 if let Some(copy) = self.copy_for(job, worker.account) {
                     self.cancel_whole(copy, applied);
@@ -396,17 +436,20 @@ impl State {
         {
             copy = JobId(ledger::copy_id(copy.0, holder));
         }
+
         let original = &self.jobs[&job];
         let (owner, control, open) = (original.owner, original.control, original.open.clone());
         let frame = original.frame_of_copy(copy, seller);
         let submit = submit_of(&frame).expect("the original was valid");
         self.add_job(&submit, owner);
+
         let known = self.jobs.get_mut(&copy).expect("it was just added");
         (known.placement, known.is_hidden) = (Some(placement), true);
         known.control = JobControl {
             is_held: false,
             ..control
         };
+
         let owner = self.owner_of(&self.jobs[&copy]);
         let number = self.number_for_programs(&self.jobs[&copy]);
         let accepted = Cow::Owned(frame.clone());
@@ -418,6 +461,7 @@ impl State {
         });
         self.report_placement(copy, applied);
         self.report_control(copy, applied);
+
         let run = only.unwrap_or(&open);
         let stamp = self.stamp;
         let skipped = complement(ChunkRange::new(0, submit.chunk_count), run.ranges());
@@ -431,6 +475,7 @@ impl State {
         skipped
             .into_iter()
             .for_each(|changes| changes.events(copy, &mut applied.events));
+
         self.jobs
             .get_mut(&job)
             .expect("found above")
@@ -502,6 +547,7 @@ impl State {
                 .into_iter()
                 .collect();
         }
+
         let (copies, stamp) = (self.jobs[&job].copies.clone(), self.stamp);
 
         let mut others = Vec::new();
@@ -543,26 +589,14 @@ impl State {
             copies.iter().for_each(|copy| waiting.subtract(&copy.open));
             chunks.union_with(&waiting);
         }
-        let (mut verdicts, mut differing, mut disputed) = (Vec::new(), BTreeSet::new(), Vec::new());
-        for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(&copies, range)) {
-            let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
-            if let Some(right) = ledger::majority(&outputs, requested) {
-                differing.extend(
-                    votes
-                        .iter()
-                        .filter(|vote| vote.output != *right)
-                        .map(|vote| vote.copy),
-                );
-                verdicts.extend(
-                    votes
-                        .iter()
-                        .find(|vote| vote.output == *right)
-                        .map(|vote| Verdict::Accepted(vote.accepted)),
-                );
-            } else if copies.iter().all(|copy| !copy.open.contains(chunk)) {
-                disputed.push((chunk, votes));
-            }
-        }
+
+        let Tally {
+            mut verdicts,
+            mut differing,
+            disputed,
+        } = Tally::of(&copies, &chunks, requested);
+
+        // A disputed chunk runs once more, on the worker of a further owner, or else it fails.
         let mut further: Option<(BTreeSet<NodeId>, ChunkSet)> = None;
         let admitted = self.admitted_hosts(job);
         let may_add =
@@ -572,18 +606,13 @@ impl State {
         } else {
             BTreeMap::new()
         };
+
         for (chunk, votes) in disputed {
-            let voters: BTreeSet<NodeOwner> = votes
-                .iter()
-                .map(|vote| self.node_owner(vote.accepted.worker))
-                .collect();
-            let others = owners.iter().filter(|(owner, _)| !voters.contains(owner));
-            let nodes: BTreeSet<NodeId> = others
-                .flat_map(|(_, nodes)| nodes.iter().copied())
-                .collect();
+            let nodes = self.nodes_without_vote(&owners, &votes);
             let was_added = copies
                 .iter()
                 .any(|copy| job.has_added(copy) && copy.has_tried(chunk));
+
             if nodes.is_empty() || was_added || votes.is_empty() {
                 differing.extend(votes.iter().map(|vote| vote.copy));
                 verdicts.push(match votes.first() {
@@ -601,25 +630,37 @@ impl State {
                 }
             }
         }
+
         let changes = (!verdicts.is_empty()).then(|| self.decide(original, &verdicts, differing));
         if let Some((nodes, chunks)) = further.filter(|_| self.jobs[&original].is_live()) {
             let admitted = admitted
                 .into_iter()
                 .filter(|(node, _)| nodes.contains(node))
                 .collect();
-            self.add_copy(
-                original,
-                None,
-                JobPlacement {
-                    nodes,
-                    admitted,
-                    ..JobPlacement::default()
-                },
-                Some(&chunks),
-                applied,
-            );
+            let placement = JobPlacement {
+                nodes,
+                admitted,
+                ..JobPlacement::default()
+            };
+            self.add_copy(original, None, placement, Some(&chunks), applied);
         }
         changes
+    }
+
+    /// The nodes of those owners who have cast none of these votes.
+    fn nodes_without_vote(
+        &self,
+        owners: &BTreeMap<NodeOwner, BTreeSet<NodeId>>,
+        votes: &[Vote],
+    ) -> BTreeSet<NodeId> {
+        let voters: BTreeSet<NodeOwner> = votes
+            .iter()
+            .map(|vote| self.node_owner(vote.accepted.worker))
+            .collect();
+        let others = owners.iter().filter(|(owner, _)| !voters.contains(owner));
+        others
+            .flat_map(|(_, nodes)| nodes.iter().copied())
+            .collect()
     }
 
     /// Ends chunks of a job. The `differing` copies are kept for inspection.
@@ -633,6 +674,7 @@ impl State {
         let changes = self
             .change(original, |job| job.conclude(verdicts, stamp))
             .expect("the job exists");
+
         let file_of = |verdict: &Verdict| match verdict {
             Verdict::Accepted(accepted) => accepted.result.bundle.map(|bundle| bundle.file),
             Verdict::Disputed(_) | Verdict::Lost(_) | Verdict::Canceled(_) => None,
@@ -644,15 +686,14 @@ impl State {
         {
             self.keep_for(original, file);
         }
+
         let AcceptedJob { number, copies, .. } = &self.jobs[&original];
         let number = *number;
         for id in copies.clone() {
             let copy = self.jobs.get_mut(&id).expect("the copy exists");
-            changes
-                .ended()
-                .iter()
-                .flatten()
-                .for_each(|range| drop(copy.digests.remove(*range)));
+            for range in changes.ended().iter().flatten() {
+                copy.digests.remove(*range);
+            }
             if differing.contains(&id) && !std::mem::replace(&mut copy.has_differed, true) {
                 let detail = format!(
                     "outputs of job {} differ from those of other copies of job {number}",

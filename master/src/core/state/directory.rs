@@ -243,6 +243,7 @@ impl AccountDirectory {
                 KeyUse::Revoked => (NodeId::NIL, 0, 0),
                 KeyUse::Invitation { .. } => return None,
             };
+
             let is_needed = to != Role::LoadBalancer || !of_person;
             let node = if !listed.account.is_operators() && of_person {
                 NodeId::NIL
@@ -256,6 +257,7 @@ impl AccountDirectory {
                 role,
             })
         };
+
         self.keys.iter().filter_map(listed).collect()
     }
 
@@ -333,6 +335,7 @@ impl AccountDirectory {
             seconds,
             ref allocation,
         } = *invited;
+
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
             let is_invitation = matches!(known.usage, KeyUse::Invitation { .. });
@@ -342,9 +345,11 @@ impl AccountDirectory {
                 refuse("this key is in use")
             };
         }
+
         let is_guest = allocation.is_some();
         self.make_room(account, is_guest, stamp)?;
         self.open(account, stamp)?;
+
         let usage = KeyUse::Invitation {
             ends_at: after(stamp, seconds),
             uses_left: uses,
@@ -375,6 +380,7 @@ impl AccountDirectory {
             seconds,
             note,
         } = token;
+
         if let Some(known) = self.keys.get(&key) {
             let is_repeated =
                 known.account == account && matches!(known.usage, KeyUse::Token { .. });
@@ -384,8 +390,10 @@ impl AccountDirectory {
                 refuse("this key is in use")
             };
         }
+
         self.make_room(account, false, stamp)?;
         self.open(account, stamp)?;
+
         let ends_at = seconds.map(|seconds| after(stamp, seconds));
         let usage = KeyUse::Token {
             scope,
@@ -413,6 +421,7 @@ impl AccountDirectory {
         if self.removed.contains(&account) {
             return refuse("this name belonged to a removed account: choose another name");
         }
+
         if !account.is_operators() && !self.has(account) {
             let id = Name::of(account);
             if let Some(other) = self
@@ -425,6 +434,7 @@ impl AccountDirectory {
                     "'{account}' has the same id in the ledger as '{other}': choose another name"
                 ));
             }
+
             let number = self.next_number();
             if number > ACCOUNTS_MAX {
                 return refuse(format!(
@@ -450,6 +460,7 @@ impl AccountDirectory {
             KeyUse::Invitation { ends_at, .. } => ends_at <= stamp,
             KeyUse::Holder { .. } | KeyUse::Revoked => false,
         });
+
         if self.keys.len() >= KEYS_MAX {
             // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
             let is_seed =
@@ -461,6 +472,7 @@ impl AccountDirectory {
                 "the cluster has {KEYS_MAX} keys, which is the limit: revoke some"
             ));
         }
+
         let is_counted = |key: &&ListedKey| {
             key.account == account && key.is_usable() && key.is_guest == is_guest
         };
@@ -495,6 +507,7 @@ impl AccountDirectory {
         let KeyUse::Invitation { ends_at, uses_left } = known.usage else {
             return refuse("this key is not an invitation");
         };
+
         if let Some(other) = self.keys.get(&key) {
             let is_repeated = other.invitation == Some(invitation)
                 && matches!(other.usage, KeyUse::Holder { .. });
@@ -504,6 +517,7 @@ impl AccountDirectory {
                 refuse("this key is in use")
             };
         }
+
         if ends_at <= stamp {
             return refuse("this invitation has expired: ask for another one");
         }
@@ -519,12 +533,14 @@ impl AccountDirectory {
         if known.is_guest && !is_guest {
             return refuse("this invitation is for a guest worker: add --guest");
         }
+
         let account = if known.role == Role::Gateway {
             self.open_for_gateways(stamp)
         } else {
             known.account
         };
         self.make_room(account, is_guest, stamp)?;
+
         let holder = ListedKey::new(
             account,
             known.role,
@@ -540,6 +556,7 @@ impl AccountDirectory {
                 ..holder
             },
         );
+
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
@@ -580,6 +597,7 @@ impl AccountDirectory {
         else {
             return false;
         };
+
         self.drop_keys(|id, key| {
             is_own(key) || Some(*id) == invitation && key.is_guest && !key.is_usable()
         });
@@ -635,17 +653,20 @@ impl AccountDirectory {
         if !self.keys.contains_key(&key) {
             return refuse("unknown key: see zg key list and zg token list");
         }
+
         let mut made = BTreeMap::<Option<ClientKey>, Vec<ClientKey>>::new();
         let follows =
             |listed: &ListedKey| !listed.has_holder() || with_joined && listed.role != Role::Master;
         for (id, listed) in self.keys.iter().filter(|(_, listed)| follows(listed)) {
             made.entry(listed.made_by).or_default().push(*id);
         }
+
         let (mut revoked, mut open) = (BTreeSet::new(), vec![key]);
         while let Some(next) = open.pop() {
             revoked.insert(next);
             open.extend(made.remove(&Some(next)).unwrap_or_default());
         }
+
         let operators = || self.operator_keys();
         if operators().next().is_some() && operators().all(|id| revoked.contains(id)) {
             return refuse(match operators().eq([&key]) {
@@ -653,6 +674,7 @@ impl AccountDirectory {
                 false => "all operators joined through this key: revoke the keys one by one",
             });
         }
+
         let count = revoked
             .iter()
             .filter(|id| self.keys[id].usage != KeyUse::Revoked)
@@ -748,6 +770,7 @@ impl AccountDirectory {
             None if account.is_operators() => None,
             None => return None,
         };
+
         let keys = self.keys.iter().filter(|(_, key)| key.account == account);
         let keys = keys
             .filter_map(|(key, known)| known.record(*key, self.origins(known)))
@@ -837,6 +860,7 @@ impl ListedKey {
             note: self.allocation.clone().unwrap_or_default(),
             origins,
         };
+
         match &self.usage {
             KeyUse::Holder { .. } => Some(common),
             KeyUse::Invitation {

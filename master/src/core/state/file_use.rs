@@ -56,6 +56,7 @@ impl State {
         {
             return Ok(self.files.add_copies(file));
         }
+
         let is_new = self.files.store(file, parts, self.stamp)?;
         Ok(self.files.hold(file.file, account) || is_new)
     }

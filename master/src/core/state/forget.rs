@@ -135,6 +135,7 @@ impl State {
             );
             return Err(RequestOutcome::refused(detail));
         }
+
         let job = self.jobs.remove(&id).expect("the job exists");
         self.jobs_by_number.remove(&job.number);
         self.hide_files(id, job.references());
@@ -146,6 +147,7 @@ impl State {
         job.references()
             .iter()
             .for_each(|file| self.files.release(*file, self.stamp));
+
         // No client submits a copy, so its uuid need not be remembered.
         if job.settings.copy.is_none() {
             self.forgotten.insert(id, job.owner);
@@ -192,6 +194,7 @@ impl State {
             .iter()
             .take_while(|(ended_at, _)| *ended_at <= expiry.jobs_before);
         let old = old.filter(|(_, job)| !used.contains(job) && !self.jobs[job].is_hidden);
+
         let mut files = 0;
         let is_little = |job: &JobId| {
             let is_little = files < RELEASED_AT_ONCE_MAX;
@@ -203,6 +206,7 @@ impl State {
             .map(|(_, job)| *job)
             .take_while(is_little)
             .collect();
+
         for job in &old {
             self.forget(*job)?;
         }

@@ -244,11 +244,13 @@ impl JobChanges {
                 });
             }
         }
+
         // The new settings must precede the chunks that are retried with them.
         events.extend(
             self.control
                 .map(|control| LogEvent::JobChanged { job, control }),
         );
+
         let mut waiting = self.waiting;
         waiting.sort_by_key(|(next, range)| (*next, range.first));
         for same in waiting.chunk_by(|a, b| a.0 == b.0) {
@@ -262,6 +264,7 @@ impl JobChanges {
                 });
             }
         }
+
         for (state, ended) in TERMINAL.into_iter().zip(self.ended) {
             for ranges in event_ranges(ended) {
                 events.push(LogEvent::ChunksEnded { job, state, ranges });
@@ -414,6 +417,7 @@ impl AcceptedJob {
         let Some(covered) = self.covered else {
             return self.control;
         };
+
         let running_max = Some(
             self.control
                 .running_max
@@ -558,6 +562,7 @@ impl AcceptedJob {
                 self.end(range, ChunkState::Finished, &mut changes);
             }
         }
+
         self.finish(stamp, &mut changes);
         changes
     }
@@ -590,6 +595,7 @@ impl AcceptedJob {
                 self.fail_piece(worker, piece, tries, run, &mut changes);
             }
         }
+
         self.finish(stamp, &mut changes);
         changes
     }
@@ -613,6 +619,7 @@ impl AcceptedJob {
         if !run.within(piece).any(|(_, result)| needs_more(&result)) {
             return;
         }
+
         let doublings = (tries.failures() + 1).min(32);
         let needed = Some(memory.saturating_mul(1 << doublings).min(memory_max));
         if needed > self.control.memory {
@@ -633,6 +640,7 @@ impl AcceptedJob {
             .within(piece)
             .map(|(part, result)| (part, self.settings.next_tries(&result, tries)));
         let parts: Vec<(ChunkRange, Option<Tries>)> = parts.collect();
+
         for same in parts.chunk_by(|a, b| a.1 == b.1) {
             let range = ChunkRange::new(
                 same[0].0.first,
@@ -643,10 +651,12 @@ impl AcceptedJob {
                     run.within(range)
                         .any(|(_, result)| result.cause == Cause::Interrupted)
                 };
-                let wait_ms = match again.failures() > tries.failures() {
-                    true => self.settings.wait_ms(again),
-                    false if is_interrupted() => INTERRUPTED_WAIT_MS,
-                    false => 0,
+                let wait_ms = if again.failures() > tries.failures() {
+                    self.settings.wait_ms(again)
+                } else if is_interrupted() {
+                    INTERRUPTED_WAIT_MS
+                } else {
+                    0
                 };
                 self.wait_again(range, again, wait_ms, changes);
             } else {
@@ -703,6 +713,7 @@ impl AcceptedJob {
                 );
             }
         }
+
         self.finish(stamp, &mut changes);
         changes
     }
@@ -767,6 +778,7 @@ impl AcceptedJob {
                 self.start_at(started_at);
             }
         }
+
         for range in self.open_in(range) {
             self.end(range, ChunkState::Canceled, &mut changes);
         }
@@ -793,6 +805,7 @@ impl AcceptedJob {
             self.end(range, ChunkState::Aborted, &mut changes);
             self.unmet = Some(number);
         }
+
         self.finish(stamp, &mut changes);
         (
             released
@@ -873,6 +886,7 @@ impl AcceptedJob {
                 self.end(range, ChunkState::Aborted, changes);
             }
         }
+
         if changes.changed > 0 && self.open.is_empty() {
             self.finished_at = Some(stamp);
             changes.job_ended = Some((self.counts().job_state(), stamp));
@@ -887,6 +901,7 @@ impl AcceptedJob {
             self.open.subtract(set);
             *count = set.len();
         }
+
         self.results.restore()?;
         self.remains.restore()?;
         let are_ranges_valid = self.tries.is_valid()
@@ -907,11 +922,13 @@ impl AcceptedJob {
         let mut union = self.open.clone();
         self.ended.iter().for_each(|set| union.union_with(set));
         let counts_hold = self.ended.iter().map(ChunkSet::len).eq(self.ended_counts);
+
         let [_, _, canceled, _] = &self.ended;
         let are_canceled = self
             .canceled
             .ranges()
             .all(|range| canceled.count_in(range) == u64::from(range.count));
+
         let in_segments: u64 = self
             .segments
             .iter()
@@ -929,6 +946,7 @@ impl AcceptedJob {
         });
         let with_result =
             (self.ended_counts[0] + self.ended_counts[1]).checked_sub(self.lost.len());
+
         total == u64::from(self.settings.chunk_count)
             && union.len() == total
             && counts_hold

@@ -39,6 +39,7 @@ impl StoredJournal {
                 file: Some((*file, start)),
             };
         }
+
         let rest = self
             .tail
             .get(position.saturating_sub(start) as usize..)
@@ -64,9 +65,11 @@ impl State {
                 file.file
             )));
         }
+
         self.files.store(file, &[], self.stamp)?;
         self.files.set_class(file.file, FileClass::Segment);
         self.files.need(file.file);
+
         let start = self.journal.start_of(self.journal.files.len());
         self.journal
             .files

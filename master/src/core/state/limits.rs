@@ -152,6 +152,7 @@ impl State {
         else {
             return Ok(());
         };
+
         let remedy = match kind == LimitKind::Jobs {
             true => "wait for jobs to end, cancel some",
             false => "delete jobs or files (zg job forget, zg file rm)",
@@ -190,6 +191,7 @@ impl State {
             }
             quotas.apply(change);
         }
+
         if quotas.pools.len() > wire::limit::POOLS_MAX {
             let max = wire::limit::POOLS_MAX;
             return Err(RequestOutcome::refused(format!(
@@ -199,6 +201,7 @@ impl State {
         if quotas == self.quotas {
             return Ok(0);
         }
+
         self.quotas = quotas.clone();
         applied.events.push(LogEvent::QuotasChanged { quotas });
         Ok(1)

@@ -89,6 +89,7 @@ impl State {
                 .iter()
                 .filter(|(_, standing)| **standing == Membership::Voter)
         };
+
         match step {
             MasterStep::Add(_) => {
                 if let Some(index) = self.removed.get(&node) {
@@ -99,6 +100,7 @@ impl State {
                 if self.members.contains_key(&node) {
                     return Ok(());
                 }
+
                 if self
                     .nodes
                     .get(&node)

@@ -161,12 +161,14 @@ impl JobMeter {
                 }
                 sums.add(unmarked, (wall_us, result.cpu_us), memory);
             }
+
             self.recent
                 .entry((worker, attempt))
                 .or_default()
                 .insert(range);
             self.recent_count += 1;
         }
+
         if self.recent_count >= RECENT_MAX {
             self.recent_count = 0;
             for ((_, attempt), chunks) in std::mem::take(&mut self.recent) {
@@ -309,6 +311,7 @@ impl State {
         else {
             return;
         };
+
         let mut sums = RunSums::default();
         for run in results
             .runs
@@ -328,6 +331,7 @@ impl State {
         } else {
             0
         };
+
         self.charge(results.job, results.worker, sums, applied);
     }
 
@@ -348,6 +352,7 @@ impl State {
             }
             self.charge(same[0].job, same[0].worker, sums, applied);
         }
+
         if let Some(ledger) = self.ledger.as_mut().filter(|_| !report.suspects.is_empty()) {
             let nodes: Vec<_> = report.suspects.iter().map(|node| node.0).collect();
             applied
@@ -362,6 +367,7 @@ impl State {
         if sums.wall_us == 0 && sums.cpu_us == 0 && sums.finished == 0 {
             return;
         }
+
         let (job, node) = (self.jobs.get(&id), self.nodes.get(&worker));
         let meter = self
             .meter
@@ -377,6 +383,7 @@ impl State {
         let billed_cpus_milli = kind
             .as_ref()
             .map_or(held.cpus_milli, |kind| shape.billed_cpus_on(kind));
+
         let JobMeter {
             original,
             number,
@@ -396,14 +403,11 @@ impl State {
             finished: sums.finished,
             cost_nanos: 0,
         };
+
         if let Some((payer, researcher)) =
             protocol.map(|(payer, researcher)| (Name(payer), Name(researcher)))
         {
-            let live = self
-                .paid
-                .get(&(payer, researcher))
-                .and_then(|jobs| self.jobs.get(&jobs.first()?.1));
-            let since = live.map_or(submitted_at, |oldest| oldest.submitted_at.min(submitted_at));
+            let since = self.busy_since((payer, researcher), submitted_at);
             // A worker that the masters no longer know may have been anybody's.
             let is_of_cluster = node_owner.is_none() && self.nodes.contains_key(&worker);
             let work = MeteredWork {
@@ -414,32 +418,44 @@ impl State {
                 since_us: since.0.saturating_sub(STOPPING_US),
                 time: scaled(sums.wall_us, billed_cpus_milli, 1_000),
             };
-            self.pay_for(
-                &work,
-                node_owner.is_some_and(|other| other != owner),
-                &mut used,
-                applied,
-            );
+            let is_foreign = node_owner.is_some_and(|other| other != owner);
+            self.pay_for(&work, is_foreign, &mut used, applied);
         }
+
         if let Some(job) = self.jobs.get_mut(&original) {
             job.used.add(&used);
         }
+
+        let key = UsageKey {
+            day: self.usage.day,
+            account: owner,
+            project,
+            node_owner,
+            node: self.name_in_usage(worker),
+        };
+        if self.usage.add(key, &used) {
+            self.hold_over_budget(applied);
+        }
+    }
+
+    /// The earlier of `submitted_at` and the submission of the protocol's oldest live job.
+    fn busy_since(&self, protocol: (Name, Name), submitted_at: WallTime) -> WallTime {
+        let live = self
+            .paid
+            .get(&protocol)
+            .and_then(|jobs| self.jobs.get(&jobs.first()?.1));
+        live.map_or(submitted_at, |oldest| oldest.submitted_at.min(submitted_at))
+    }
+
+    /// The name under which the table of usage lists a worker. Empty if it is not listed by name.
+    fn name_in_usage(&self, worker: NodeId) -> String {
         // The workers of allocations come and go, and each has a new name.
         let name = self
             .nodes
             .get(&worker)
             .filter(|node| node.offer.allocation.is_none())
             .map(|node| node.name.clone());
-        let key = UsageKey {
-            day: self.usage.day,
-            account: owner,
-            project,
-            node_owner,
-            node: name.unwrap_or_default(),
-        };
-        if self.usage.add(key, &used) {
-            self.hold_over_budget(applied);
-        }
+        name.unwrap_or_default()
     }
 
     /// Credits the owner of the node, and sets the cost in `used`. Of what a foreign node claims beyond its admission,
@@ -454,10 +470,12 @@ impl State {
         let Some(ledger) = &mut self.ledger else {
             return;
         };
+
         let time = ledger.paid_time(work, self.stamp.0);
         applied
             .journal
             .extend(ledger.meter(work, self.stamp.0).record);
+
         if is_foreign && time < work.time {
             let MeteredUse {
                 cpus_held_us,
@@ -477,6 +495,7 @@ impl State {
                 *amount = scaled(*amount, time, work.time);
             }
         }
+
         if let Some(protocol) = ledger
             .protocol(work.owner, work.researcher)
             .filter(|it| it.fund.symbol == Symbol::MONEY)

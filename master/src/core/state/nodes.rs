@@ -27,11 +27,13 @@ impl State {
         if self.removed.contains_key(&record.node) {
             return 0;
         }
+
         let record = self.as_known(record);
         let known = self.nodes.get(&record.node);
         if known.is_some_and(|known| known.boot > record.boot || *known == record) {
             return 0;
         }
+
         if known.is_some_and(|known| is_listed(known.role)) {
             self.nodes_version += 1;
         }
@@ -127,6 +129,7 @@ impl State {
     ) -> Changed {
         let NodeChange { node, step } = change;
         self.check_node_change(change)?;
+
         let record = self.nodes.get(&node).cloned();
         let is_final = match step {
             NodeStep::Leave { boot } => record.as_ref().is_none_or(|record| boot >= record.boot),
@@ -135,12 +138,15 @@ impl State {
         };
         if is_final && self.directory.drop_guest(node) {
             self.keys_version += 1;
-            record
-                .into_iter()
-                .for_each(|record| self.remove_node(record, applied));
+            if let Some(record) = record {
+                self.remove_node(record, applied);
+            }
             return Ok(1);
         }
-        let Some(record) = record else { return Ok(0) };
+
+        let Some(mut record) = record else {
+            return Ok(0);
+        };
         let state = match step {
             NodeStep::Drain => NodeState::Draining,
             NodeStep::Undrain => NodeState::Up,
@@ -148,25 +154,15 @@ impl State {
                 return Ok(0);
             }
             NodeStep::Restart { .. } => {
-                self.set_node(
-                    NodeRecord {
-                        is_restarting: true,
-                        ..record
-                    },
-                    applied,
-                );
+                record.is_restarting = true;
+                self.set_node(record, applied);
                 return Ok(1);
             }
             NodeStep::Leave { boot } if boot < record.boot || record.has_left => return Ok(0),
             // A drained worker stays drained when it comes back, so its record stays too.
             NodeStep::Leave { .. } if record.state == NodeState::Draining => {
-                self.set_node(
-                    NodeRecord {
-                        has_left: true,
-                        ..record
-                    },
-                    applied,
-                );
+                record.has_left = true;
+                self.set_node(record, applied);
                 return Ok(1);
             }
             NodeStep::Leave { .. } => {
@@ -174,31 +170,35 @@ impl State {
                 return Ok(1);
             }
             NodeStep::Forget { .. } => {
-                self.directory.revoke_node(node);
-                self.keys_version += 1;
-                if record.role == Role::Storage {
-                    self.files.forget_node(node);
-                }
-                self.nodes_version += u64::from(is_listed(record.role));
-                self.remove_node(record, applied);
-                self.count_storage();
+                self.forget_node(record, applied);
                 return Ok(1);
             }
         };
+
         let is_restarting = record.is_restarting && step != NodeStep::Undrain;
         if (record.state, record.is_restarting) == (state, is_restarting) {
             return Ok(0);
         }
+
         self.files.set_leaving(node, state == NodeState::Draining);
-        self.set_node(
-            NodeRecord {
-                state,
-                is_restarting,
-                ..record
-            },
-            applied,
-        );
+        record.state = state;
+        record.is_restarting = is_restarting;
+        self.set_node(record, applied);
         Ok(1)
+    }
+
+    /// Removes a node for good, with its key and its copies of files.
+    fn forget_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
+        let node = record.node;
+        self.directory.revoke_node(node);
+        self.keys_version += 1;
+        if record.role == Role::Storage {
+            self.files.forget_node(node);
+        }
+
+        self.nodes_version += u64::from(is_listed(record.role));
+        self.remove_node(record, applied);
+        self.count_storage();
     }
 
     /// Checks whether this change of a node is allowed. The leader also calls this before it proposes the entry.

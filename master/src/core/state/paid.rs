@@ -26,6 +26,7 @@ impl State {
             .ledger
             .as_ref()
             .ok_or_else(|| refused("this cluster has no ledger".into()))?;
+
         let mut owner = payment.protocol.map(Name::of);
         if owner.is_none() && self.projects.get(payment.researcher).is_some() {
             let missing = || {
@@ -36,10 +37,12 @@ impl State {
             };
             owner = Some(self.fund_owner(payment.researcher).ok_or_else(missing)?);
         }
+
         let researcher = Name::of(payment.researcher);
         let found = ledger.protocol_for(owner, researcher);
         let (owner, _) = found
             .map_err(|why| refused(format!("{}. See: zg ledger protocol add", why.message)))?;
+
         if spec.limits.grace_ms > PAID_GRACE_MS_MAX {
             return Err(refused(format!(
                 "its --grace must be at most {}s",
@@ -71,12 +74,14 @@ impl State {
             let before: Vec<_> = jobs
                 .map(|job| (job.job, job.dispatch_control(), self.covered_time(job)))
                 .collect();
+
             let mut left = ledger.covered_time(*owner, *researcher);
             let is_free = left == u64::MAX;
             for (id, _, each) in &before {
                 let job = self.jobs.get_mut(id).expect("paid jobs are live");
                 left = job.cover(0, job.covered_count(), *each, left);
             }
+
             for (id, control, each) in before {
                 let job = self.jobs.get_mut(&id).expect("paid jobs are live");
                 if is_free {
@@ -215,6 +220,7 @@ impl State {
             nodes,
             is_exclusive: false,
         };
+
         if job.placement.as_ref() != Some(&placement) {
             job.placement = Some(placement);
             self.report_placement(id, applied);

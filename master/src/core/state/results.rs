@@ -68,9 +68,11 @@ impl ResultRuns {
         if results.is_empty() {
             return;
         }
+
         let count: u32 = results.iter().map(|alike| alike.count).sum();
         let earliest = earliest_start(results.iter().map(|alike| &alike.result));
         let worker = position(&mut self.workers, worker);
+
         // Extend the preceding run if possible.
         let before = self
             .runs
@@ -86,6 +88,7 @@ impl ResultRuns {
         let base = before
             .as_ref()
             .map_or(earliest.unwrap_or_default(), |(_, run)| run.base);
+
         let mut to = Writer::new();
         for alike in results {
             let bundle = alike.result.bundle;
@@ -100,6 +103,7 @@ impl ResultRuns {
             .encode_alike(alike.count, base, &mut to);
         }
         self.column_bytes += to.bytes.len() as u64;
+
         match before {
             Some((_, run)) => {
                 run.columns = [&run.columns[..], &to.bytes].concat();
@@ -176,6 +180,7 @@ impl ResultRuns {
             }
             at += count;
         }
+
         for (ChunkRange { first, count }, columns) in rests.into_iter().zip(columns) {
             self.column_bytes += columns.bytes.len() as u64;
             let PackedRun {
@@ -273,6 +278,7 @@ impl ResultRuns {
                     *known = known.saturating_add(count);
                 }
             }
+
             let is_in_order = u64::from(*first) >= end;
             let has_worker = (run.worker as usize) < self.workers.len();
             require(
@@ -282,6 +288,7 @@ impl ResultRuns {
             end = ChunkRange::new(*first, run.count).end();
             self.column_bytes += run.columns.len() as u64;
         }
+
         let listed = self
             .files
             .iter()

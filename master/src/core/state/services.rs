@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState};
+use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState, WorkloadId};
 use wire::event::LogEvent;
 use wire::job::{
     IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume,
@@ -71,6 +71,7 @@ impl State {
             let Some((state, message, data)) = report else {
                 continue;
             };
+
             let stamp = self.stamp.0;
             let ledger = self.ledger.as_mut().expect("it was there above");
             let reported = ledger.report_workload(workload.id, state, &message, &data, stamp);
@@ -97,12 +98,14 @@ impl State {
         if self.graphs.contains_key(&id) {
             return failed(format!("the uuid {id} belongs to a graph"));
         }
+
         let Some(job) = self.jobs.get(&id) else {
             return match self.start_service(workload, applied) {
                 Ok(()) => None,
                 Err(why) => failed(why),
             };
         };
+
         if !job.is_live() {
             let is_success = job.counts().job_state() == JobState::Finished;
             let state = if is_success {
@@ -116,10 +119,12 @@ impl State {
                 String::new(),
             ));
         }
+
         let (number, port) = (job.number, job.settings.port?);
         let (liveness, node) = (liveness?, *job.placement.as_ref()?.nodes.first()?);
         let host = self.host_of(node);
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
+
         let failure = job
             .last_failure
             .filter(|(at, _)| self.stamp.0 < at.0 + FAILING_US && job.tries.of(0).failures() > 1);
@@ -166,8 +171,9 @@ impl State {
         });
         let image = image.filter(|(hash, _)| self.files.get(FileId::of(*hash)).is_some());
         let name = &container.image;
-        let image = image
+        let (hash, length) = image
             .ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
+
         let node = NodeId(container.node);
         let owner = self
             .directory
@@ -180,11 +186,13 @@ impl State {
                 container.customer
             ));
         }
-        let frame = frame_of(workload, &container, image, self.free_port(node));
+
+        let frame = frame_of(workload, &container, hash, length, self.free_port(node));
         let submit = submit_of(&frame).map_err(|error| error.to_string())?;
         let number = self.add_job(&submit, owner);
         let job = self.jobs.get_mut(&submit.job).expect("it was just added");
         job.placement = Some(JobPlacement::on(node));
+
         let owner = self.owner_of(&self.jobs[&submit.job]);
         let accepted = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted {
@@ -239,6 +247,7 @@ impl State {
             self.cancel_whole(id, applied);
             return None;
         }
+
         // A container that has just started does not appear in heartbeats yet.
         let ended_at = self
             .jobs
@@ -264,61 +273,13 @@ impl State {
 fn frame_of(
     workload: ActiveWorkload,
     container: &ReservedContainer,
-    (hash, length): (Hash, u64),
+    hash: Hash,
+    length: u64,
     port: u32,
 ) -> Vec<u8> {
-    let id = workload.id;
-    let ReservedContainer {
-        command,
-        environment,
-        secrets,
-        cpus,
-        memory,
-        volumes,
-        until_us,
-        ..
-    } = container;
-    let text = |text: &String| text.as_bytes().to_vec();
-    let volume = |volume: &ledger::ReservedVolume| Volume {
-        workload: volume.id.1,
-        size: volume.size.saturating_mul(GIB),
-        path: text(&volume.path),
-    };
-    let service = Service {
-        reservation: id.0,
-        workload: id.1,
-        port,
-        until: WallTime(*until_us),
-        volumes: volumes.iter().map(volume).collect(),
-        secrets: secrets.iter().cloned().collect(),
-    };
-    let mut spec = JobSpec::of_command(command.iter().map(text));
-    spec.name = format!("reservation {}-{}", id.0, id.1).into_bytes();
-    spec.command.environment = environment
-        .iter()
-        .map(|(name, value)| (text(name), text(value)))
-        .collect();
-    spec.command.secrets = service.secrets.keys().cloned().collect();
-    spec.inputs.files.push(Input {
-        hash,
-        file_length: length,
-        path: IMAGE_PATH.to_vec(),
-        ..Input::default()
-    });
-    spec.inputs.image = Some(0);
-    spec.limits.cpus_milli = cpus.saturating_mul(1_000);
-    spec.limits.memory = Some(memory << 20).filter(|bytes| *bytes > 0);
-    spec.start.priority = i32::MAX;
-    spec.retry = RetryPolicy {
-        count: u32::MAX,
-        on: RetryOn {
-            causes: Cause::ALL.iter().copied().collect(),
-            exit_codes: None,
-        },
-        wait_ms: SERVICE_WAIT_MS,
-        crash_limit: u32::MAX,
-        max_fails: None,
-    };
+    let service = service_of(workload.id, container, port);
+    let spec = spec_of(&service, container, hash, length);
+
     let additions = JobAdditions {
         copy: None,
         service: Some(service),
@@ -331,6 +292,7 @@ fn frame_of(
         additions: &additions,
     }
     .to_bytes();
+
     let fixed = SubmitJob {
         job_uuid: JobId(workload.job),
         num_input_files: 1,
@@ -338,4 +300,56 @@ fn frame_of(
         ..SubmitJob::DEFAULT
     };
     fixed.frame(NodeId::NIL, &body)
+}
+
+fn service_of(id: WorkloadId, container: &ReservedContainer, port: u32) -> Service {
+    let volumes = container.volumes.iter().map(|volume| Volume {
+        workload: volume.id.1,
+        size: volume.size.saturating_mul(GIB),
+        path: volume.path.clone().into_bytes(),
+    });
+    Service {
+        reservation: id.0,
+        workload: id.1,
+        port,
+        until: WallTime(container.until_us),
+        volumes: volumes.collect(),
+        secrets: container.secrets.iter().cloned().collect(),
+    }
+}
+
+/// The spec of a container whose image has this hash and length.
+fn spec_of(service: &Service, container: &ReservedContainer, hash: Hash, length: u64) -> JobSpec {
+    let mut spec = JobSpec::of_command(container.command.iter().cloned().map(String::into_bytes));
+    spec.name = format!("reservation {}-{}", service.reservation, service.workload).into_bytes();
+    spec.command.environment = container
+        .environment
+        .iter()
+        .cloned()
+        .map(|(name, value)| (name.into_bytes(), value.into_bytes()))
+        .collect();
+    spec.command.secrets = service.secrets.keys().cloned().collect();
+
+    spec.inputs.files.push(Input {
+        hash,
+        file_length: length,
+        path: IMAGE_PATH.to_vec(),
+        ..Input::default()
+    });
+    spec.inputs.image = Some(0);
+
+    spec.limits.cpus_milli = container.cpus.saturating_mul(1_000);
+    spec.limits.memory = Some(container.memory << 20).filter(|bytes| *bytes > 0);
+    spec.start.priority = i32::MAX;
+    spec.retry = RetryPolicy {
+        count: u32::MAX,
+        on: RetryOn {
+            causes: Cause::ALL.iter().copied().collect(),
+            exit_codes: None,
+        },
+        wait_ms: SERVICE_WAIT_MS,
+        crash_limit: u32::MAX,
+        max_fails: None,
+    };
+    spec
 }

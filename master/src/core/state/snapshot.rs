@@ -39,6 +39,7 @@ impl State {
         let mut state = Self::from_record(from.string()?)?;
         let (hash, ledger) = (*from.plain::<Hash>()?, from.string()?);
         from.end()?;
+
         let damaged = DecodeError::Body {
             what: "the ledger is damaged",
         };
@@ -48,6 +49,7 @@ impl State {
         if !ledger.is_empty() {
             state.ledger = Some(Ledger::decode(ledger).ok_or(damaged)?);
         }
+
         state.restore()?;
         Ok(state)
     }
@@ -75,6 +77,7 @@ impl State {
             self.nodes.iter().all(|(id, node)| *id == node.node),
             "a node is listed under another uuid",
         )?;
+
         self.files.restore()?;
         for node in self
             .nodes
@@ -90,9 +93,11 @@ impl State {
             )?;
             self.files.need(file);
         }
+
         self.forgotten.restore()?;
         self.restore_jobs()?;
         self.restore_graphs()?;
+
         self.graph_numbers = self.find_graph_numbers();
         self.dependents = self.find_dependents();
         self.begins = self.find_begins();
@@ -122,11 +127,13 @@ impl State {
             for file in needed {
                 self.files.need(file);
             }
+
             self.record_bytes += job.record_bytes();
             match job.finished_at {
                 None => self.jobs_live.insert(*id),
                 Some(at) => self.jobs_ended.insert((at, *id)),
             };
+
             let is_new = self.jobs_by_number.insert(job.number, *id).is_none();
             let is_in_place =
                 *id == job.job && job.number <= self.last_job_number && !self.forgotten.names(*id);
@@ -135,6 +142,7 @@ impl State {
                 "two jobs have the same uuid or number",
             )?;
         }
+
         let mut copies = self
             .jobs
             .values()

@@ -24,6 +24,7 @@ impl State {
         if let Err(refused) = self.check_submit(submit, owner, &BTreeMap::new()) {
             return refused;
         }
+
         let number = self.add_job(submit, owner);
         let owner = self.owner_of(&self.jobs[&submit.job]);
         applied.events.push(LogEvent::JobAccepted {
@@ -32,6 +33,7 @@ impl State {
             owner,
             frame: Cow::Borrowed(submit.frame),
         });
+
         self.wait_for_others(submit.job, applied);
         self.add_redundant_copies(submit.job, applied);
         RequestOutcome::Accepted {
@@ -58,6 +60,7 @@ impl State {
         {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
+
         self.check_project(&submit.spec, owner)?;
         self.payer(&submit.spec)?;
         if submit.additions != JobAdditions::default() {
@@ -67,6 +70,7 @@ impl State {
         }
         self.check_redundancy(&submit.spec, owner)?;
         self.check_earlier_jobs(&submit.spec, owner)?;
+
         if let Some(name) = submit
             .spec
             .command
@@ -78,6 +82,16 @@ impl State {
                 "{owner} has no secret {name}. Set it: zg secret set {name}"
             )));
         }
+
+        self.check_dependencies(submit, earlier)
+    }
+
+    /// Checks the jobs that a new job uses or waits for.
+    fn check_dependencies(
+        &self,
+        submit: &Submit<'_>,
+        earlier: &BTreeMap<JobId, &Submit<'_>>,
+    ) -> Changed<()> {
         let exists = |job: &JobId| self.jobs.contains_key(job) || earlier.contains_key(job);
         let after = submit
             .spec
@@ -95,6 +109,7 @@ impl State {
         {
             return Err(RequestOutcome::UnknownJob { job: *missing });
         }
+
         for Dependency { kind, job, chunk } in &submit.spec.start.after {
             let (array, name) = match earlier.get(job) {
                 Some(parent) => (&parent.spec.array, bytes_text(&parent.spec.name)),
@@ -103,6 +118,7 @@ impl State {
                     self.jobs[job].number.to_string(),
                 ),
             };
+
             if let Some(chunk) = chunk.filter(|chunk| array.index(*chunk).is_none()) {
                 return Err(RequestOutcome::refused(format!(
                     "--after: job {name} has no chunk {chunk}"
@@ -129,6 +145,7 @@ impl State {
             .inputs
             .iter()
             .for_each(|file| self.files.need(*file));
+
         self.last_job_number += 1;
         let number = self.last_job_number;
         let mut job = AcceptedJob::new(submit, number, owner, self.index, self.stamp);
@@ -145,6 +162,7 @@ impl State {
         }
         job.project = self.project_of(&submit.spec);
         job.is_over_budget = self.usage.obstacle(&job).is_some();
+
         self.meter.open(&job);
         self.tallies.add(&job);
         self.redundant
@@ -152,6 +170,7 @@ impl State {
         self.jobs.insert(submit.job, job);
         self.jobs_by_number.insert(number, submit.job);
         self.jobs_live.insert(submit.job);
+
         // The table names the results, so it stays as long as they do.
         for (file, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             if input.path.starts_with(wire::job::TABLE_PATH) {
@@ -178,6 +197,7 @@ impl State {
         if is_paid && self.jobs[&job].settings.redundancy.is_none() {
             self.place_paid_job(job, applied);
         }
+
         let known = &self.jobs[&job];
         self.begins
             .extend(known.control.begin_at.map(|at| (at, job)));
@@ -201,6 +221,7 @@ impl State {
                 detail: format!("the uuid {job} belongs to a graph"),
             });
         }
+
         let known = self.jobs.get(&job)?;
         if known.is_repeated_by(frame) {
             return Some(RequestOutcome::Accepted {

@@ -105,6 +105,7 @@ impl UsageTable {
                 has_run_out |= record.is_used_up() && !was_used_up;
             }
         }
+
         let is_full = self.rows.len() >= NAMED_ROWS_MAX && !self.rows.contains_key(&key);
         self.rows
             .entry(if is_full { key.unnamed() } else { key })
@@ -131,6 +132,7 @@ impl UsageTable {
                 self.rows.entry(month).or_default().add(&used);
             }
         }
+
         self.budgets = self.recounted();
     }
 
@@ -142,6 +144,7 @@ impl UsageTable {
             .iter()
             .map(|it| (*it, first_day(*it, self.day)))
             .collect();
+
         for (key, used) in self.rows.iter().filter(|_| !self.budgets.is_empty()) {
             for holder in [key.account].into_iter().chain(key.project) {
                 for unit in BudgetUnit::ALL {
@@ -195,6 +198,7 @@ impl UsageTable {
         } else {
             since
         };
+
         let mut sums = BTreeMap::<(String, Option<AccountId>), MeteredUse>::new();
         for (key, used) in self
             .rows
@@ -221,6 +225,7 @@ impl UsageTable {
                 .or_default()
                 .add(used);
         }
+
         sums.into_iter()
             .map(|((name, owner), used)| UsageRecord { name, owner, used })
             .collect()
@@ -257,6 +262,7 @@ impl State {
                 format!("no account or project {holder}: see zg user list and zg project list");
             return Err(RequestOutcome::refused(detail));
         }
+
         let before = match budget {
             Some(budget) => self.usage.budgets.insert(
                 (holder, unit),
@@ -269,6 +275,7 @@ impl State {
             ),
             None => self.usage.budgets.remove(&(holder, unit)),
         };
+
         self.usage.budgets = self.usage.recounted();
         self.hold_over_budget(applied);
         Ok(u64::from(before.map(|record| record.budget) != budget))
@@ -285,6 +292,7 @@ impl State {
             .filter(is_outdated)
             .map(|it| it.job)
             .collect();
+
         for id in outdated {
             let job = self.jobs.get_mut(&id).expect("listed above");
             job.is_over_budget = !job.is_over_budget;
