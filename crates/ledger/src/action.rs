@@ -39,6 +39,7 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
             == Some(data);
         ensure!(is_same, "json_mismatch", "json and data_reservation differ");
     }
+
     let fields = kind.action().arguments;
     if let Some(unknown) = arguments
         .keys()
@@ -46,6 +47,7 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
     {
         reject!("field_unknown", "unknown argument '{unknown}'");
     }
+
     let (mut body, mut needed) = (Vec::new(), 0);
     for (place, (name, of)) in fields.iter().enumerate() {
         let value = arguments.remove(*name).or_else(|| of.default());
@@ -59,17 +61,12 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
             needed = body.len();
         }
     }
+
     body.truncate(needed);
     Ok(body)
 }
 
 fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
-    let invalid = |code, expected: &str| Rejection::new(code, format!("{value} is not {expected}"));
-    let text = || {
-        value
-            .as_str()
-            .ok_or_else(|| invalid("field_invalid", "a string"))
-    };
     Ok(match of {
         Type::U16 => pack(&number::<u16>(value)?),
         Type::U32 => pack(&number::<u32>(value)?),
@@ -77,84 +74,109 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
         Type::Flag => pack(
             &value
                 .as_bool()
-                .ok_or_else(|| invalid("field_invalid", "true or false"))?,
+                .ok_or_else(|| invalid(value, "field_invalid", "true or false"))?,
         ),
-        Type::Name => pack(&text()?.parse::<crate::Name>()?),
-        Type::Asset => pack(&text()?.parse::<crate::Asset>()?),
-        Type::Rate => pack(&text()?.parse::<crate::Rate>()?),
-        Type::SizeRate => {
-            let hourly = text()?
-                .strip_suffix(SIZE_UNIT)
-                .filter(|amount| amount.contains(' '));
-            let expected = || {
-                invalid(
-                    "rate_invalid",
-                    &format!("a rate such as '0.1 ZIG{SIZE_UNIT}'"),
-                )
-            };
-            pack(&crate::Asset::money_units(hourly.ok_or_else(expected)?)?)
-        }
+        Type::Name => pack(&text_of(value)?.parse::<crate::Name>()?),
+        Type::Asset => pack(&text_of(value)?.parse::<crate::Asset>()?),
+        Type::Rate => pack(&text_of(value)?.parse::<crate::Rate>()?),
+        Type::SizeRate => pack(&size_rate(value)?),
         Type::Money if value.is_number() => pack(&number::<u64>(value)?),
-        Type::Money => pack(&crate::Asset::money_units(text()?)?),
-        Type::Text if text()?.contains('\0') => {
-            return Err(invalid("text_invalid", "a string without NUL"));
+        Type::Money => pack(&crate::Asset::money_units(text_of(value)?)?),
+        Type::Text if text_of(value)?.contains('\0') => {
+            return Err(invalid(value, "text_invalid", "a string without NUL"));
         }
-        Type::Text => pack(&text()?),
-        Type::Bytes => {
-            pack(&text::from_base64(text()?).ok_or_else(|| invalid("field_invalid", "base64"))?)
-        }
+        Type::Text => pack(&text_of(value)?),
+        Type::Bytes => pack(
+            &text::from_base64(text_of(value)?)
+                .ok_or_else(|| invalid(value, "field_invalid", "base64"))?,
+        ),
         Type::Uuid => pack(&halves_of(
-            text::from_uuid(text()?).ok_or_else(|| invalid("field_invalid", "a uuid"))?,
+            text::from_uuid(text_of(value)?)
+                .ok_or_else(|| invalid(value, "field_invalid", "a uuid"))?,
         )),
         Type::Key => pack(
-            &from_hex::<32>(text()?)
-                .ok_or_else(|| invalid("pubkey_invalid", "a public key in hex"))?,
+            &from_hex::<32>(text_of(value)?)
+                .ok_or_else(|| invalid(value, "pubkey_invalid", "a public key in hex"))?,
         ),
         Type::Hash => pack(
-            &from_hex::<32>(text()?)
-                .ok_or_else(|| invalid("field_invalid", "a SHA-256 hash in hex"))?,
+            &from_hex::<32>(text_of(value)?)
+                .ok_or_else(|| invalid(value, "field_invalid", "a SHA-256 hash in hex"))?,
         ),
         Type::Signature => pack(
-            &from_hex::<64>(text()?)
-                .ok_or_else(|| invalid("signature_malformed", "a signature in hex"))?,
+            &from_hex::<64>(text_of(value)?)
+                .ok_or_else(|| invalid(value, "signature_malformed", "a signature in hex"))?,
         ),
         Type::Address => {
             let expected = "an address: 0x and 40 hex digits";
-            pack(&text::from_address(text()?).ok_or_else(|| invalid("field_invalid", expected))?)
+            pack(
+                &text::from_address(text_of(value)?)
+                    .ok_or_else(|| invalid(value, "field_invalid", expected))?,
+            )
         }
-        Type::Word(words) => {
-            let index = words
-                .iter()
-                .position(|word| word.eq_ignore_ascii_case(text().unwrap_or_default()));
-            vec![
-                index.ok_or_else(|| {
-                    invalid("field_invalid", &format!("one of {}", words.join(", ")))
-                })? as u8,
-            ]
-        }
+        Type::Word(words) => vec![word_index(value, words)?],
         Type::Roles => pack(&roles(value)?),
         Type::Optional(_) if value.is_null() => vec![0],
         Type::Optional(of) => [vec![1], pack_json(value, of)?].concat(),
-        Type::List(of) => {
-            let items = value
-                .as_array()
-                .ok_or_else(|| invalid("field_invalid", "a list"))?;
-            let packed = items
-                .iter()
-                .map(|item| pack_json(item, of))
-                .collect::<Result<Vec<_>, _>>()?;
-            [pack(&(items.len() as u32)), packed.concat()].concat()
-        }
+        Type::List(of) => pack_list(value, of)?,
         Type::Or(of, _) => pack_json(value, of)?,
-        Type::Pairs => {
-            let pairs = value
-                .as_object()
-                .ok_or_else(|| invalid("field_invalid", "an object of strings"))?;
-            let pair = |(name, text)| Ok([pack(name), pack_json(text, &Type::Text)?].concat());
-            let packed = pairs.iter().map(pair).collect::<Result<Vec<_>>>()?;
-            [pack(&(pairs.len() as u32)), packed.concat()].concat()
-        }
+        Type::Pairs => pack_pairs(value)?,
     })
+}
+
+fn invalid(value: &Value, code: &'static str, expected: &str) -> Rejection {
+    Rejection::new(code, format!("{value} is not {expected}"))
+}
+
+fn text_of(value: &Value) -> Result<&str> {
+    value
+        .as_str()
+        .ok_or_else(|| invalid(value, "field_invalid", "a string"))
+}
+
+/// Reads the price of a GiB for an hour, in smallest units.
+fn size_rate(value: &Value) -> Result<u64> {
+    let hourly = text_of(value)?
+        .strip_suffix(SIZE_UNIT)
+        .filter(|amount| amount.contains(' '));
+    let Some(hourly) = hourly else {
+        let expected = format!("a rate such as '0.1 ZIG{SIZE_UNIT}'");
+        return Err(invalid(value, "rate_invalid", &expected));
+    };
+    crate::Asset::money_units(hourly)
+}
+
+fn word_index(value: &Value, words: &[&str]) -> Result<u8> {
+    let text = value.as_str().unwrap_or_default();
+    let Some(index) = words.iter().position(|it| it.eq_ignore_ascii_case(text)) else {
+        let expected = format!("one of {}", words.join(", "));
+        return Err(invalid(value, "field_invalid", &expected));
+    };
+    Ok(index as u8)
+}
+
+fn pack_list(value: &Value, of: &Type) -> Result<Vec<u8>> {
+    let items = value
+        .as_array()
+        .ok_or_else(|| invalid(value, "field_invalid", "a list"))?;
+
+    let mut packed = pack(&(items.len() as u32));
+    for item in items {
+        packed.extend(pack_json(item, of)?);
+    }
+    Ok(packed)
+}
+
+fn pack_pairs(value: &Value) -> Result<Vec<u8>> {
+    let pairs = value
+        .as_object()
+        .ok_or_else(|| invalid(value, "field_invalid", "an object of strings"))?;
+
+    let mut packed = pack(&(pairs.len() as u32));
+    for (name, text) in pairs {
+        packed.extend(pack(name));
+        packed.extend(pack_json(text, &Type::Text)?);
+    }
+    Ok(packed)
 }
 
 /// Reads a number, or a string of digits: many JSON parsers lose precision above 2^53.

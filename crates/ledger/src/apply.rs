@@ -54,6 +54,7 @@ impl Ledger {
             "cluster_mismatch",
             "the command was signed for another cluster"
         );
+
         let Some(account) = self.accounts.by_name.get(&sender) else {
             let key = require!(
                 command.registered_key(),
@@ -71,11 +72,13 @@ impl Ledger {
                 .check_registration(sender, command.body)
                 .map(|_| (key, None));
         };
+
         let signer = require!(
             command.signer_in(account),
             "signature_invalid",
             "not signed by a valid key of '{sender}'"
         );
+
         let digest = command.digest();
         let is_same =
             |answered: &&AnsweredCommand| (answered.nonce, answered.digest) == (nonce, digest);
@@ -88,6 +91,7 @@ impl Ledger {
                 }),
             ));
         }
+
         let last = signer.last_nonce;
         ensure!(
             nonce > last,
@@ -123,6 +127,7 @@ impl Ledger {
             }
             Err(rejection) => return self.unchanged(Err(rejection)),
         };
+
         let SignedCommand {
             account,
             nonce,
@@ -130,6 +135,7 @@ impl Ledger {
             ..
         } = command;
         let (digest, outcome) = (command.digest(), self.perform(&command, key, machine));
+
         let input = match machine {
             _ if command.kind == Kind::RunTask as u16 => {
                 let body = outcome
@@ -147,6 +153,7 @@ impl Ledger {
             Some(machine) => LedgerInput::Offer(bytes.into(), machine.clone()),
             None => LedgerInput::Command(bytes.into()),
         };
+
         let reply = self.answer(account, key, nonce, digest, outcome);
         self.applied(input, reply)
     }
@@ -168,6 +175,7 @@ impl Ledger {
                 message: String::new(),
             }),
         };
+
         let reply = self.answer(account, key, nonce, digest, outcome);
         self.applied(LedgerInput::TaskRun(run), reply)
     }
@@ -206,10 +214,12 @@ impl Ledger {
         self.advance_time(epoch_us);
         let before_us = self.block_us;
         self.next_block();
+
         self.count_uptime(self.block_us - before_us);
         self.tick_reservations();
         self.tick_market();
         self.tick_retention(before_us);
+
         if self.height().is_multiple_of(self.meter_flush_ticks) {
             self.flush_metered(|_| true);
             self.pay_debts();
@@ -233,6 +243,7 @@ impl Ledger {
             kind,
             ..
         } = *command;
+
         match require!(
             Kind::from_number(kind),
             "kind_unknown",

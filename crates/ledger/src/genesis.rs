@@ -85,6 +85,7 @@ impl Genesis {
             "account_unknown",
             "at least one operator is required"
         );
+
         let people = self
             .operators
             .iter()

@@ -9,7 +9,7 @@
 pub use crate::record::{JournalRecord, LedgerInput};
 
 use crate::Digest;
-use crate::ledger::Ledger;
+use crate::ledger::{Applied, Ledger};
 
 /// The reason why a journal failed its audit.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -52,6 +52,7 @@ impl Replay {
                 found: number,
             });
         }
+
         match (&mut self.ledger, input) {
             (ledger @ None, LedgerInput::Genesis(genesis)) => {
                 *ledger = Some(Ledger::new(&genesis, epoch_us).0)
@@ -59,49 +60,9 @@ impl Replay {
             (None, _) | (Some(_), LedgerInput::Genesis(_)) => {
                 return Err(JournalError::Different { number });
             }
-            (Some(ledger), LedgerInput::Command(command)) => drop(ledger.apply(&command, epoch_us)),
-            (Some(ledger), LedgerInput::TaskRun(run)) => drop(ledger.replay_run(run, epoch_us)),
-            (Some(ledger), LedgerInput::Tick) => drop(ledger.tick(epoch_us)),
-            (Some(ledger), LedgerInput::NodesUp(nodes)) => {
-                drop(ledger.on_nodes_up(&nodes, epoch_us))
-            }
-            (Some(ledger), LedgerInput::Offer(command, machine)) => {
-                drop(ledger.apply_on(&command, Some(&machine), epoch_us))
-            }
-            (Some(ledger), LedgerInput::Checked(address, results)) => {
-                drop(ledger.end_check(address, &results, epoch_us))
-            }
-            (Some(ledger), LedgerInput::AgreementEnded(address)) => {
-                drop(ledger.end_agreement(address, epoch_us))
-            }
-            (Some(ledger), LedgerInput::NodesSuspect(nodes)) => {
-                drop(ledger.suspend(&nodes, epoch_us))
-            }
-            (Some(ledger), LedgerInput::ProjectOpened(name)) => {
-                drop(ledger.open_project(name, epoch_us))
-            }
-            (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {
-                drop(ledger.report_workload(at, state, &message, &data, epoch_us));
-            }
-            (Some(ledger), LedgerInput::KeyAdded(name, key, login)) => {
-                drop(ledger.add_key(name, key, login, epoch_us))
-            }
-            (Some(ledger), LedgerInput::LoginsEnded(logins)) => {
-                drop(ledger.end_logins(&logins, epoch_us))
-            }
-            (Some(ledger), LedgerInput::AccountClosed(name, heir)) => {
-                drop(ledger.close_account(name, heir, epoch_us))
-            }
-            (Some(ledger), LedgerInput::Work(work)) => drop(ledger.meter(&work, epoch_us)),
-            (Some(ledger), LedgerInput::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
-            (Some(ledger), LedgerInput::RunEnded(job, end)) => {
-                drop(ledger.end_run(job, end, epoch_us))
-            }
-            (Some(ledger), LedgerInput::ShardStored(stored)) => {
-                drop(ledger.push_stored(&stored, epoch_us))
-            }
-            (Some(ledger), LedgerInput::RulesChanged(_)) => drop(ledger.change_rules()),
+            (Some(ledger), input) => drop(repeat(ledger, input, epoch_us)),
         }
+
         let is_same = self
             .ledger
             .as_ref()
@@ -111,6 +72,33 @@ impl Replay {
         } else {
             Err(JournalError::Different { number })
         }
+    }
+}
+
+/// Applies an input other than the genesis again.
+fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied {
+    match input {
+        LedgerInput::Genesis(_) => unreachable!("the genesis creates the ledger"),
+        LedgerInput::Command(command) => ledger.apply(&command, epoch_us),
+        LedgerInput::TaskRun(run) => ledger.replay_run(run, epoch_us),
+        LedgerInput::Tick => ledger.tick(epoch_us),
+        LedgerInput::NodesUp(nodes) => ledger.on_nodes_up(&nodes, epoch_us),
+        LedgerInput::Offer(command, machine) => ledger.apply_on(&command, Some(&machine), epoch_us),
+        LedgerInput::Checked(address, results) => ledger.end_check(address, &results, epoch_us),
+        LedgerInput::AgreementEnded(address) => ledger.end_agreement(address, epoch_us),
+        LedgerInput::NodesSuspect(nodes) => ledger.suspend(&nodes, epoch_us),
+        LedgerInput::ProjectOpened(name) => ledger.open_project(name, epoch_us),
+        LedgerInput::WorkloadReported(at, state, message, data) => {
+            ledger.report_workload(at, state, &message, &data, epoch_us)
+        }
+        LedgerInput::KeyAdded(name, key, login) => ledger.add_key(name, key, login, epoch_us),
+        LedgerInput::LoginsEnded(logins) => ledger.end_logins(&logins, epoch_us),
+        LedgerInput::AccountClosed(name, heir) => ledger.close_account(name, heir, epoch_us),
+        LedgerInput::Work(work) => ledger.meter(&work, epoch_us),
+        LedgerInput::WorkEnded(job) => ledger.settle_work(job, epoch_us),
+        LedgerInput::RunEnded(job, end) => ledger.end_run(job, end, epoch_us),
+        LedgerInput::ShardStored(stored) => ledger.push_stored(&stored, epoch_us),
+        LedgerInput::RulesChanged(_) => ledger.change_rules(),
     }
 }
 
@@ -148,11 +136,13 @@ impl Audit {
         if record.chained(&self.hash) != record.hash {
             return Err(JournalError::Unchained { number });
         }
+
         (self.number, self.hash) = (number, record.hash);
         let change = matches!(record.input, LedgerInput::RulesChanged(_)).then(|| record.clone());
         if self.failure.is_none() {
             self.failure = self.replay.take(record).err();
         }
+
         if let Some(
             change @ JournalRecord {
                 input: LedgerInput::RulesChanged(state),

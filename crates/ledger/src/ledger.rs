@@ -20,7 +20,7 @@ use crate::table::registry::Registry;
 use crate::table::reservations::Reservations;
 use crate::table::tasks::Tasks;
 use crate::table::tokens::Tokens;
-use crate::{Digest, Genesis, Name, NodeUuid, Reply, Result};
+use crate::{Digest, Genesis, Name, NodeUuid, PublicKey, Reply, Result};
 
 const BLOCK_HASHES_MAX: usize = 256;
 /// Number of past events kept for reading.
@@ -115,45 +115,45 @@ impl Ledger {
             },
             tasks: Tasks::default(),
         };
-        ledger
-            .accounts
-            .grants
-            .insert((registry_contract.0, registry_contract.0));
-        let created = ledger.epoch();
-        let mut open = |name, pubkey, roles| {
-            ledger.accounts.open(
-                name,
-                Account {
-                    roles,
-                    created,
-                    ..Account::with_key(pubkey)
-                },
-            );
-        };
-        genesis
-            .operators
-            .iter()
-            .for_each(|(name, key)| open(*name, Some(*key), OPERATOR));
-        genesis
-            .gateways
-            .iter()
-            .for_each(|(name, key)| open(*name, Some(*key), GATEWAY));
-        [jobs_contract, registry_contract]
-            .into_iter()
-            .for_each(|(name, key)| open(name, key, 0));
-        let (token, _) = genesis.market.token;
-        // Otherwise the first user to register this name could issue the market's token.
-        if !ledger.accounts.by_name.contains_key(&token) {
-            ledger.accounts.open(
-                token,
-                Account {
-                    created,
-                    ..Account::default()
-                },
-            );
-        }
+        ledger.open_first_accounts(genesis);
+
         let record = ledger.record(LedgerInput::Genesis(genesis.clone()), &[]);
         (ledger, record)
+    }
+
+    /// Opens the accounts of the operators, the gateways and the contracts.
+    fn open_first_accounts(&mut self, genesis: &Genesis) {
+        for (name, key) in &genesis.operators {
+            self.open_first_account(*name, Some(*key), OPERATOR);
+        }
+        for (name, key) in &genesis.gateways {
+            self.open_first_account(*name, Some(*key), GATEWAY);
+        }
+        for (name, key) in [genesis.jobs_contract, genesis.registry_contract] {
+            self.open_first_account(name, key, 0);
+        }
+
+        let registry = self.registry_contract;
+        self.accounts.grants.insert((registry, registry));
+
+        // Otherwise the first user to register this name could issue the market's token.
+        let (token, _) = genesis.market.token;
+        if !self.accounts.by_name.contains_key(&token) {
+            let account = Account {
+                created: self.epoch(),
+                ..Account::default()
+            };
+            self.accounts.open(token, account);
+        }
+    }
+
+    fn open_first_account(&mut self, name: Name, key: Option<PublicKey>, roles: u16) {
+        let account = Account {
+            roles,
+            created: self.epoch(),
+            ..Account::with_key(key)
+        };
+        self.accounts.open(name, account);
     }
 
     /// Encodes the whole state for a snapshot.
@@ -248,6 +248,7 @@ impl Ledger {
             &self.height.to_le_bytes(),
             &commands,
         ]);
+
         self.logged.clear();
         self.block_hashes.push_back(hash);
         if self.block_hashes.len() > BLOCK_HASHES_MAX {
@@ -282,6 +283,7 @@ impl Ledger {
             kind: kind.into(),
             fields,
         };
+
         if self.recent.len() == EVENTS_MAX {
             self.recent.pop_front();
         }
@@ -390,6 +392,7 @@ impl Ledger {
             locked,
             "all escrow belongs to leases and protocols"
         );
+
         for agreement in agreements.values() {
             for worker in &agreement.workers {
                 assert_eq!(worker.has_left, !self.leases.open.contains(&worker.lease));

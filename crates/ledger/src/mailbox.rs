@@ -77,6 +77,7 @@ impl Mailbox {
                 from.u32(),
             )
         })?;
+
         ensure!(
             cluster == ledger.cluster,
             "cluster_mismatch",
@@ -98,6 +99,7 @@ impl Mailbox {
             "field_too_long",
             "payload has {size} bytes, limit is {PAYLOAD_MAX}"
         );
+
         let signed = signed_bytes(head, payload);
         let is_signed = sender.signer_of(&signed, signature).is_some();
         ensure!(
@@ -111,29 +113,8 @@ impl Mailbox {
         if self.letters.contains_key(&(to, id)) {
             return Ok(id);
         }
-        let (received, max) = (
-            self.read(to, None, ledger.height()).count(),
-            LETTERS_PER_RECIPIENT_MAX,
-        );
-        ensure!(
-            received < max,
-            "mailbox_full",
-            "this key already has {max} letters"
-        );
-        let (sent, max) = (
-            self.letters.values().filter(|it| it.from == from).count(),
-            LETTERS_PER_SENDER_MAX,
-        );
-        ensure!(
-            sent < max,
-            "mailbox_full",
-            "'{from}' already has {max} letters in the mailbox"
-        );
-        ensure!(
-            self.letters.len() < LETTERS_MAX,
-            "mailbox_full",
-            "the mailbox already has {LETTERS_MAX} letters"
-        );
+        self.check_room(from, to, ledger.height())?;
+
         let (expires, payload) = (ledger.height() + u64::from(ttl), payload.to_vec());
         self.letters.insert(
             (to, id),
@@ -146,6 +127,30 @@ impl Mailbox {
             },
         );
         Ok(id)
+    }
+
+    /// Refuses a letter if its recipient, its sender or the mailbox has too many.
+    fn check_room(&self, from: Name, to: PublicKey, height: u64) -> Result<()> {
+        let received = self.read(to, None, height).count();
+        ensure!(
+            received < LETTERS_PER_RECIPIENT_MAX,
+            "mailbox_full",
+            "this key already has {LETTERS_PER_RECIPIENT_MAX} letters"
+        );
+
+        let sent = self.letters.values().filter(|it| it.from == from).count();
+        ensure!(
+            sent < LETTERS_PER_SENDER_MAX,
+            "mailbox_full",
+            "'{from}' already has {LETTERS_PER_SENDER_MAX} letters in the mailbox"
+        );
+
+        ensure!(
+            self.letters.len() < LETTERS_MAX,
+            "mailbox_full",
+            "the mailbox already has {LETTERS_MAX} letters"
+        );
+        Ok(())
     }
 
     /// True if a letter has not expired at this height.

@@ -69,6 +69,7 @@ impl Ledger {
                 from.node(),
             )
         })?;
+
         let key = self.protocol_of_sender(sender, researcher)?;
         self.accounts.expect(worker)?;
         let is_selling = self
@@ -79,6 +80,7 @@ impl Ledger {
         if !is_selling && cpus.is_none() && node.is_empty() {
             return self.add_contributor(ContributorRole::Worker, worker, researcher);
         }
+
         let (offer, protocol) = (
             self.market.offer_of(worker, &node)?,
             &self.registry.protocols[&key],
@@ -102,29 +104,10 @@ impl Ledger {
             "admit 1 to {offered} CPUs of {name}, not {cpus}"
         );
 
-        let (node, name, now) = (offer.machine.uuid, name.clone(), self.epoch_us);
-        let admitted = &mut self
-            .registry
-            .protocols
-            .get_mut(&key)
-            .expect("found above")
-            .admitted;
-        // Time that has passed stays at the number of CPUs that was admitted then.
-        let unused = admitted
-            .get(&node)
-            .filter(|known| known.end.is_none())
-            .map_or(0, |known| known.allowance(0, now));
-        let counted_until_us = now.saturating_sub(unused / u64::from(cpus));
-        admitted.insert(
-            node,
-            AdmittedWorker {
-                seller: worker,
-                name,
-                cpus,
-                counted_until_us,
-                end: None,
-            },
-        );
+        let node = offer.machine.uuid;
+        let name = name.clone();
+        self.admit_node(key, worker, node, name, cpus);
+
         self.jobs
             .contributions
             .entry((ContributorRole::Worker, worker, researcher))
@@ -139,10 +122,42 @@ impl Ledger {
         Ok(())
     }
 
+    /// Admits a node for a protocol, or changes its number of CPUs.
+    fn admit_node(
+        &mut self,
+        key: ProtocolKey,
+        seller: Name,
+        node: NodeUuid,
+        name: String,
+        cpus: u32,
+    ) {
+        let now = self.epoch_us;
+        let protocol = self.registry.protocols.get_mut(&key);
+        let admitted = &mut protocol.expect("the caller has found it").admitted;
+
+        // Time that has passed stays at the number of CPUs that was admitted then.
+        let unused = admitted
+            .get(&node)
+            .filter(|known| known.end.is_none())
+            .map_or(0, |known| known.allowance(0, now));
+        let counted_until_us = now.saturating_sub(unused / u64::from(cpus));
+        admitted.insert(
+            node,
+            AdmittedWorker {
+                seller,
+                name,
+                cpus,
+                counted_until_us,
+                end: None,
+            },
+        );
+    }
+
     /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while something is owed.
     pub(crate) fn delete_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (worker, researcher, node) =
             unpack(body, |from| (from.name(), from.name(), from.node()))?;
+
         let has_protocol = self.registry.main_of(researcher).is_ok();
         let mut dismissed = 0;
         if has_protocol {
@@ -164,6 +179,7 @@ impl Ledger {
         } else {
             self.expect_jobs_authority(sender)?;
         }
+
         if dismissed > 0 {
             emit!(
                 self,
@@ -174,6 +190,7 @@ impl Ledger {
             );
             return Ok(());
         }
+
         ensure!(
             node.is_empty(),
             "not_registered",
@@ -201,6 +218,7 @@ impl Ledger {
         if suspended.is_empty() {
             return self.unchanged(Ok(()));
         }
+
         self.advance_time(epoch_us);
         for (worker, researcher) in suspended {
             emit!(self, "jobs.worker_suspended", worker, researcher);

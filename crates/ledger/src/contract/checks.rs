@@ -246,24 +246,19 @@ impl Ledger {
         let Some((agreement, check)) = found else {
             return self.unchanged(Ok(()));
         };
-        let result_of = |node: NodeUuid| {
-            results
-                .iter()
-                .find(|(known, _)| *known == node)
-                .map_or(CheckResult::Missing, |(_, result)| *result)
-        };
+
         let testers: Vec<Tester> = self.current_testers(agreement).copied().collect();
         let of_testers: Vec<CheckResult> = testers
             .iter()
-            .map(|tester| result_of(tester.node))
+            .map(|tester| result_of(results, tester.node))
             .collect();
         let of_workers: Vec<CheckResult> = agreement
             .serving()
-            .map(|worker| result_of(worker.node))
+            .map(|worker| result_of(results, worker.node))
             .collect();
         let all = [&of_workers[..], &of_testers].concat();
-        let is_output = |result: &CheckResult| matches!(result, CheckResult::Output(_));
         let outputs: Vec<CheckResult> = all.iter().copied().filter(is_output).collect();
+
         // The right output is that of most nodes that have one, and a tester must be among them.
         let right = majority(&outputs, outputs.len())
             .copied()
@@ -283,43 +278,18 @@ impl Ledger {
         );
         self.advance_time(epoch_us);
         for (tester, result) in testers.iter().zip(of_testers) {
-            self.leases.existing(tester.lease).held_since = None;
-            let mut known = self.market.agreement(address).testers.iter_mut();
-            let known = known
-                .find(|known| known.lease == tester.lease)
-                .expect("it was listed above");
-            known.reports += u64::from(result != CheckResult::Missing);
-            known.agreed += u64::from(Some(result) == right);
-            if self.market.rules.rotate_testers_every == 0 {
-                self.close_lease(tester.lease);
-            }
+            self.note_report(address, tester, result, right);
         }
+
         let agreement = self.market.agreement(address);
         agreement.check = None;
         agreement.checks += 1;
-        for (account, result) in workers
-            .into_iter()
-            .zip(of_workers)
-            .filter(|_| right.is_some())
-        {
-            let worker = self
-                .market
-                .agreement(address)
-                .worker(account)
-                .expect("it was listed above");
-            if Some(result) == right {
-                worker.checks_passed += 1;
-            // Later checks run beside the client's job, which can keep them from starting or ending.
-            } else if is_first || is_output(&result) {
-                worker.has_failed_check = true;
-                emit!(
-                    self,
-                    "market.check_failed",
-                    agreement = address,
-                    worker = account
-                );
+        if let Some(right) = right {
+            for (account, result) in workers.into_iter().zip(of_workers) {
+                self.judge_worker(address, account, result, right, is_first);
             }
         }
+
         let failed = self.market.agreements[&address]
             .serving()
             .filter(|worker| worker.has_failed_check);
@@ -328,6 +298,68 @@ impl Ledger {
         }
         self.finish(LedgerInput::Checked(address, results.to_vec()))
     }
+
+    /// Counts the result of a tester, and stops paying for its time.
+    fn note_report(
+        &mut self,
+        address: Address,
+        tester: &Tester,
+        result: CheckResult,
+        right: Option<CheckResult>,
+    ) {
+        self.leases.existing(tester.lease).held_since = None;
+
+        let mut known = self.market.agreement(address).testers.iter_mut();
+        let known = known
+            .find(|known| known.lease == tester.lease)
+            .expect("it belongs to the agreement");
+        known.reports += u64::from(result != CheckResult::Missing);
+        known.agreed += u64::from(Some(result) == right);
+
+        if self.market.rules.rotate_testers_every == 0 {
+            self.close_lease(tester.lease);
+        }
+    }
+
+    /// Records whether a worker has passed a check whose right output is known.
+    fn judge_worker(
+        &mut self,
+        address: Address,
+        account: Name,
+        result: CheckResult,
+        right: CheckResult,
+        is_first: bool,
+    ) {
+        let worker = self
+            .market
+            .agreement(address)
+            .worker(account)
+            .expect("it belongs to the agreement");
+
+        if result == right {
+            worker.checks_passed += 1;
+        // Later checks run beside the client's job, which can keep them from starting or ending.
+        } else if is_first || is_output(&result) {
+            worker.has_failed_check = true;
+            emit!(
+                self,
+                "market.check_failed",
+                agreement = address,
+                worker = account
+            );
+        }
+    }
+}
+
+fn result_of(results: &[(NodeUuid, CheckResult)], node: NodeUuid) -> CheckResult {
+    results
+        .iter()
+        .find(|(known, _)| *known == node)
+        .map_or(CheckResult::Missing, |(_, result)| *result)
+}
+
+fn is_output(result: &CheckResult) -> bool {
+    matches!(result, CheckResult::Output(_))
 }
 
 /// Draws up to `count` candidates. The result depends only on the arguments.

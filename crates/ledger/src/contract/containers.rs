@@ -111,6 +111,7 @@ impl Ledger {
             .1;
         let node = reservation.nodes[&workload.nodes[0]].uuid;
         let customer = self.accounts.name_of(reservation.customer_tid);
+
         let volumes = content["volumes"]
             .as_array()
             .into_iter()
@@ -143,6 +144,7 @@ impl Ledger {
                     path: text(&mount["mountpoint"]).to_owned(),
                 })
             });
+
         let pairs = |field: &str| {
             let members = content[field].as_object().into_iter().flatten();
             members
@@ -184,6 +186,7 @@ impl Ledger {
         if nodes.iter().all(is_known) {
             return self.unchanged(Ok(()));
         }
+
         self.advance_time(epoch_us);
         let epoch = self.epoch();
         let reservation = self.reservations.existing(at.0);
@@ -199,6 +202,7 @@ impl Ledger {
             };
             reservation.results.insert((at.1, node), result);
         }
+
         let gwid = format!("{}-{}", at.0, at.1);
         emit!(
             self,

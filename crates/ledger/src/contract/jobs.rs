@@ -106,6 +106,7 @@ impl Ledger {
             "already_registered",
             "'{contributor}' is already a {word} of '{researcher}'"
         );
+
         self.jobs
             .contributions
             .insert((role, contributor, researcher), Contribution::default());
@@ -142,6 +143,7 @@ impl Ledger {
             "unpaid_remaining",
             "'{contributor}' is still owed {due}: run zg ledger contract payout first"
         );
+
         self.jobs
             .contributions
             .remove(&(role, contributor, researcher));
@@ -195,6 +197,7 @@ impl Ledger {
             "'{worker}' already has a job row with the key {time}"
         );
         let after = before.add(duration)?;
+
         self.jobs.shards.insert(row);
         self.jobs
             .contributions
@@ -272,6 +275,7 @@ impl Ledger {
             .entry((role, contributor))
             .or_default()
             .add(time, rate.earned(time));
+
         let customer = payer.fundaccount;
         self.earn(
             contributor,
@@ -297,6 +301,7 @@ impl Ledger {
                 from.text(0..=usize::MAX),
             )
         })?;
+
         let may_order = sender == funder || sender == contributor;
         ensure!(
             may_order,
@@ -312,6 +317,7 @@ impl Ledger {
             "type_invalid",
             "'{role}' is neither worker nor dispatcher"
         );
+
         let protocol = self.registry.find(owner, researcher)?;
         let Protocol {
             fundaccount, fund, ..
@@ -323,6 +329,7 @@ impl Ledger {
             "this protocol is funded by '{fundaccount}', not '{funder}'"
         );
         self.expect_registry_grant()?;
+
         let due = protocol
             .debts
             .get(&(role, contributor))
@@ -341,6 +348,7 @@ impl Ledger {
             "fund_exhausted",
             "{due} is due, but the fund is empty: add money to it"
         );
+
         let quantity = self.pay((owner, researcher), role, contributor);
         Ok((quantity, contributor != fundaccount))
     }

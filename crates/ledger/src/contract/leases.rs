@@ -46,6 +46,7 @@ impl Ledger {
             paid: 0,
             held_since: Some(self.epoch_us),
         };
+
         self.leases.all.insert(id, lease);
         self.leases.open.insert(id);
         self.extend_lease(id, escrow);
@@ -89,6 +90,7 @@ impl Ledger {
         for node in nodes {
             self.note_heartbeat(*node);
         }
+
         for id in self.leases.open.clone() {
             let lease = self.leases.existing(id);
             let Some(since) = lease.held_since.filter(|_| nodes.contains(&lease.node)) else {
@@ -104,6 +106,7 @@ impl Ledger {
                 self.on_worker_up(address, id);
             }
         }
+
         self.finish(LedgerInput::NodesUp(nodes.to_vec()))
     }
 
@@ -115,10 +118,12 @@ impl Ledger {
         if pay == 0 {
             return;
         }
+
         let time = lease.held_us - lease.settled_us;
         lease.settled_us = lease.held_us;
         lease.escrow -= pay;
         lease.paid += pay;
+
         let Lease {
             buyer,
             seller,
@@ -147,6 +152,7 @@ impl Ledger {
         if !self.leases.open.remove(&id) {
             return;
         }
+
         self.settle_lease(id);
         let lease = self.leases.existing(id);
         lease.held_since = None;

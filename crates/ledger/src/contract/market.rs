@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use borsh::BorshSerialize;
+
 use super::leases::{BLOCK_US, NewLease};
 use crate::arguments::unpack;
 use crate::crypto::sha256;
@@ -34,9 +36,20 @@ pub(crate) struct Deal {
     pub(crate) end: u64,
 }
 
-/// The address of an agreement, its cost, the change, its end, the reason for a refusal, and the part of the cost that
-/// is for testers.
-type Bought = (Address, u64, u64, u64, &'static str, u64);
+/// The result of a purchase. It is packed in the order of its fields.
+#[derive(Default, BorshSerialize)]
+pub(crate) struct Bought {
+    agreement: Address,
+    cost: u64,
+    /// The part of the offered value that was not needed.
+    change: u64,
+    /// Block height at which the agreement ends.
+    end: u64,
+    /// The reason for a refusal; empty if there is an agreement.
+    reason: &'static str,
+    /// The part of the cost that is for testers.
+    testing: u64,
+}
 
 /// The cost of so many blocks at the price of an hour. `None` if nobody can pay it.
 pub(crate) fn cost_of_blocks(price: Rate, blocks: u64) -> Option<u64> {
@@ -58,30 +71,24 @@ impl Ledger {
         body: &[u8],
     ) -> Result<Bought> {
         let (purchase, value) = unpack(body, |from| {
-            let (redundancy, length, value) = (from.u32(), from.u64(), from.amount());
-            let (max_price, app_type) = (from.optional(|from| from.amount()), from.text(0..=32));
-            let workers = from.list(8, |from| from.name());
-            (
-                Purchase {
-                    client,
-                    redundancy,
-                    length,
-                    max_price,
-                    app_type,
-                    workers,
-                },
-                value,
-            )
+            let redundancy = from.u32();
+            let length = from.u64();
+            let value = from.amount();
+            let purchase = Purchase {
+                client,
+                redundancy,
+                length,
+                max_price: from.optional(|from| from.amount()),
+                app_type: from.text(0..=32),
+                workers: from.list(8, |from| from.name()),
+            };
+            (purchase, value)
         })?;
         self.tokens
             .expect_balance(self.market.rules.token.0, client, self.market.money(value))?;
-        let seed = sha256(&[
-            b"ZGA1",
-            &halves_of(self.cluster),
-            &client.0.to_le_bytes(),
-            &nonce.to_le_bytes(),
-        ]);
-        let address = *seed.last_chunk().expect("a hash has 32 bytes");
+
+        let address = self.address_for(client, nonce);
+
         let found = self.find_deal(&purchase).and_then(|deal| {
             let testers = self.draw_testers(address, self.tester_candidates(client, &deal.workers));
             let testing = self
@@ -97,7 +104,11 @@ impl Ledger {
             Ok(found) => found,
             Err(reason) => {
                 emit!(self, "market.purchase_refused", client, reason);
-                return Ok((Address::default(), 0, value, 0, reason, 0));
+                return Ok(Bought {
+                    change: value,
+                    reason,
+                    ..Bought::default()
+                });
             }
         };
         let is_new = !self.market.agreements.contains_key(&address);
@@ -119,7 +130,25 @@ impl Ledger {
             client,
             cost = self.market.money(cost)
         );
-        Ok((address, cost, value - cost, end, "", testing))
+        Ok(Bought {
+            agreement: address,
+            cost,
+            change: value - cost,
+            end,
+            reason: "",
+            testing,
+        })
+    }
+
+    /// The address of the agreement that a client buys with this nonce.
+    fn address_for(&self, client: Name, nonce: u64) -> Address {
+        let seed = sha256(&[
+            b"ZGA1",
+            &halves_of(self.cluster),
+            &client.0.to_le_bytes(),
+            &nonce.to_le_bytes(),
+        ]);
+        *seed.last_chunk().expect("a hash has 32 bytes")
     }
 
     /// Chooses the workers, or returns the first reason why there is no deal.
@@ -143,6 +172,7 @@ impl Ledger {
                 "worker_duplicate",
             ),
         ])?;
+
         let mut workers = self.cheapest_offers(purchase);
         if !sellers.is_empty() {
             let of_seller = |seller: &Name| {
@@ -164,6 +194,7 @@ impl Ledger {
             return Err("workers_unavailable");
         }
         workers.truncate(count);
+
         let cost = total(
             workers
                 .iter()
@@ -233,6 +264,7 @@ impl Ledger {
             length,
             ..
         } = purchase;
+
         let mut workers = Vec::new();
         for offer in &deal.workers {
             let price = offer.whole_price();
@@ -260,6 +292,7 @@ impl Ledger {
                 .or_default()
                 .agreements += 1;
         }
+
         let (start, end) = (self.height(), deal.end);
         let agreement = Agreement {
             client,
@@ -298,12 +331,14 @@ impl Ledger {
             "state_invalid",
             "the agreement has ended"
         );
+
         let end = agreement.end.checked_add(length).filter(|_| length > 0);
         let end = require!(
             end,
             "length_invalid",
             "cannot extend an agreement by {length} blocks"
         );
+
         let mut costs = Vec::new();
         for worker in agreement.serving() {
             let (seller, price) = (worker.account, self.leases.all[&worker.lease].price);
@@ -327,6 +362,7 @@ impl Ledger {
             );
             costs.push((worker.lease, cost_of_blocks(price, length)));
         }
+
         let cost = total(costs.iter().map(|(_, cost)| *cost));
         let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
         self.tokens

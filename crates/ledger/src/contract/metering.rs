@@ -33,6 +33,7 @@ impl Ledger {
         if time == 0 {
             return self.unchanged(Ok(()));
         }
+
         self.advance_time(epoch_us);
         let (key, cluster) = ((work.owner, work.researcher), self.cluster_account());
         let protocol = self
@@ -47,6 +48,7 @@ impl Ledger {
                 admitted.count(work.since_us, time);
                 admitted.seller
             });
+
         for (role, contributor) in [
             (ContributorRole::Worker, worker),
             (ContributorRole::Dispatcher, cluster),
@@ -57,6 +59,7 @@ impl Ledger {
             if !is_registered && self.registry.protocols[&key].rate(role).hourly().amount == 0 {
                 continue;
             }
+
             let of = Metered {
                 role,
                 protocol: key,
@@ -69,6 +72,7 @@ impl Ledger {
                 None => emit!(self, "jobs.meter_dropped", time, code = "time_overflow"),
             }
         }
+
         self.finish(LedgerInput::Work(*work))
     }
 
@@ -113,6 +117,7 @@ impl Ledger {
         if !self.jobs.is_connected {
             return;
         }
+
         let (due, kept) = std::mem::take(&mut self.jobs.metered)
             .into_iter()
             .partition(|(of, _)| is_due(of));

@@ -124,75 +124,47 @@ impl Ledger {
     ) -> Result<u32> {
         let seller = command.account;
         let terms = OfferTerms::of(command).expect("the command makes an offer")?;
-        let OfferTerms {
-            name,
-            to,
-            prices,
-            disk,
-            max_length,
-            app_type,
-            is_tester,
-            signs_orders,
-            ..
-        } = terms;
-        let prices = prices?;
+        let prices = terms.prices?;
         ensure!(
-            max_length > 0,
+            terms.max_length > 0,
             "length_invalid",
             "the maximum length must be at least 1 block"
         );
-        ensure!(
-            to.len() <= BUYERS_MAX,
-            "field_too_long",
-            "an offer can name {BUYERS_MAX} projects and accounts"
-        );
-        for buyer in &to {
-            require!(
-                self.account(*buyer),
-                "account_unknown",
-                "there is no project or account '{buyer}'"
-            );
-        }
+        self.check_buyers(&terms.to)?;
         let machine = require!(
             machine,
             "node_unknown",
             "'{seller}' has no such worker: run zg invite worker"
         )
         .clone();
-        let height = self.height();
-        let (index, last_heartbeat, offered_us, up_us) = match self.offer(machine.uuid) {
-            Some(known) => (
-                known.index,
-                known.last_heartbeat,
-                known.offered_us,
-                known.up_us,
-            ),
-            None => {
-                self.market.registrations += 1;
-                (self.market.registrations - 1, height, 0, 0)
-            }
-        };
+
+        let known = self.offer(machine.uuid);
+        let index = known.map_or(self.market.registrations, |known| known.index);
         let offer = Offer {
             index,
             seller,
             pubkey,
-            name: if name.is_empty() {
+            name: if terms.name.is_empty() {
                 machine.name.clone()
             } else {
-                name
+                terms.name
             },
             machine,
-            to,
+            to: terms.to,
             prices,
-            disk,
-            max_length,
-            app_type,
-            is_tester,
-            signs_orders,
-            last_heartbeat,
-            offered_us,
-            up_us,
+            disk: terms.disk,
+            max_length: terms.max_length,
+            app_type: terms.app_type,
+            is_tester: terms.is_tester,
+            signs_orders: terms.signs_orders,
+            last_heartbeat: known.map_or(self.height(), |known| known.last_heartbeat),
+            offered_us: known.map_or(0, |known| known.offered_us),
+            up_us: known.map_or(0, |known| known.up_us),
         };
+        if known.is_none() {
+            self.market.registrations += 1;
+        }
+
         self.market.offers.insert(offer.machine.uuid, offer);
         emit!(
             self,
@@ -201,6 +173,23 @@ impl Ledger {
             index = u64::from(index)
         );
         Ok(index)
+    }
+
+    /// Checks the projects and accounts that an offer names.
+    fn check_buyers(&self, to: &[Name]) -> Result<()> {
+        ensure!(
+            to.len() <= BUYERS_MAX,
+            "field_too_long",
+            "an offer can name {BUYERS_MAX} projects and accounts"
+        );
+        for buyer in to {
+            require!(
+                self.account(*buyer),
+                "account_unknown",
+                "there is no project or account '{buyer}'"
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn change_price(&mut self, sender: Name, body: &[u8]) -> Result<()> {

@@ -108,6 +108,7 @@ impl Ledger {
             tokencontract,
             ..
         } = protocol;
+
         ensure!(
             sender == owner,
             "not_authorized",
@@ -126,30 +127,15 @@ impl Ledger {
             "protocol_exists",
             "'{owner}' already has a protocol for '{researcher}'"
         );
-        // The fund is locked at once.
-        let may_spend = owner == fundaccount || self.is_granted(fundaccount, owner);
-        ensure!(
-            may_spend,
-            "grant_missing",
-            "'{fundaccount}' has not allowed '{owner}' to spend its money"
-        );
-        self.expect_registry_grant()?;
-        self.tokens.find(tokencontract, fund.symbol)?;
-        let has_row = self
-            .tokens
-            .balance(tokencontract, fundaccount, fund.symbol)
-            .is_some();
-        ensure!(
-            has_row,
-            "balance_row_missing",
-            "'{fundaccount}' has never held this token"
-        );
+        self.check_fund_account(owner, &protocol)?;
+
         let (dispatcher_pay, pay) = (
             protocol.dispatcher_pay.of(fund.symbol)?,
             protocol.pay.of(fund.symbol)?,
         );
         self.tokens
             .expect_balance(tokencontract, fundaccount, fund)?;
+
         self.tokens.lock(tokencontract, fundaccount, fund);
         self.registry.insert(
             key,
@@ -163,6 +149,37 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that the owner of a new protocol may spend the token from its `fundaccount`.
+    fn check_fund_account(&self, owner: Name, protocol: &Protocol) -> Result<()> {
+        let Protocol {
+            fundaccount,
+            fund,
+            tokencontract,
+            ..
+        } = *protocol;
+
+        // The fund is locked at once.
+        let may_spend = owner == fundaccount || self.is_granted(fundaccount, owner);
+        ensure!(
+            may_spend,
+            "grant_missing",
+            "'{fundaccount}' has not allowed '{owner}' to spend its money"
+        );
+        self.expect_registry_grant()?;
+
+        self.tokens.find(tokencontract, fund.symbol)?;
+        let has_row = self
+            .tokens
+            .balance(tokencontract, fundaccount, fund.symbol)
+            .is_some();
+        ensure!(
+            has_row,
+            "balance_row_missing",
+            "'{fundaccount}' has never held this token"
+        );
+        Ok(())
+    }
+
     /// Adds money to a fund.
     pub(crate) fn fund_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (owner, researcher, quantity) =
@@ -172,6 +189,7 @@ impl Ledger {
             tokencontract,
             ..
         } = *self.registry.find(owner, researcher)?;
+
         ensure!(
             quantity.symbol == fund.symbol,
             "symbol_mismatch",
@@ -184,6 +202,7 @@ impl Ledger {
         );
         self.tokens
             .expect_balance(tokencontract, sender, quantity)?;
+
         self.tokens.lock(tokencontract, sender, quantity);
         let protocol = self
             .registry
@@ -209,6 +228,7 @@ impl Ledger {
         if self.jobs.metered.keys().any(|of| of.protocol == key) {
             self.expect_connected()?;
         }
+
         let due = Asset {
             amount: self.owed(key).units(),
             ..fund
@@ -219,6 +239,7 @@ impl Ledger {
             "fund_exhausted",
             "{due} is due, but the fund has only {fund}: add money to it first"
         );
+
         self.end_protocol(key);
         Ok(())
     }
@@ -229,6 +250,7 @@ impl Ledger {
         self.flush_metered(|of| of.protocol == key);
         // Without a connected registry, this time was not recorded, and never can be.
         self.jobs.metered.retain(|of, _| of.protocol != key);
+
         let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key]
             .debts
             .keys()
@@ -237,6 +259,7 @@ impl Ledger {
         for (role, contributor) in debts {
             self.pay(key, role, contributor);
         }
+
         let Protocol {
             fund,
             fundaccount,
@@ -292,6 +315,7 @@ impl Ledger {
             tokencontract,
             ..
         } = *protocol;
+
         let debt = protocol.debts.entry((role, contributor)).or_default();
         let quantity = Asset {
             amount: debt.due.units().min(protocol.fund.amount),
@@ -303,6 +327,7 @@ impl Ledger {
         }
         protocol.fund.amount -= quantity.amount;
         self.jobs.settle(role, contributor, researcher, time);
+
         if quantity.amount > 0 {
             self.tokens.unlock(tokencontract, contributor, quantity);
             let (contract, from, to) = (tokencontract, fundaccount, contributor);

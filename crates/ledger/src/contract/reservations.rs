@@ -67,6 +67,7 @@ impl Ledger {
                 from.optional(|from| from.array()),
             )
         })?;
+
         self.reservations.expect_started()?;
         let epoch = self.epoch();
         let customer = self.accounts.name_of(customer_tid);
@@ -81,6 +82,7 @@ impl Ledger {
             "not_authorized",
             "'{sender}' may not make reservations for '{customer}'"
         );
+
         let mut data = ReservationData::parse(json, epoch)?;
         if data.delete.signers.is_empty() {
             // Without listed signers, the customer alone can delete the reservation.
@@ -89,33 +91,8 @@ impl Ledger {
                 quorum_min: 1,
             };
         }
-        for node in data.workloads.iter().flat_map(|workload| &workload.nodes) {
-            self.offer_for(customer, node)?;
-        }
-        for tid in data.provision.signers.iter().chain(&data.delete.signers) {
-            ensure!(
-                self.accounts.name_of(*tid).is_some(),
-                "signer_unknown",
-                "there is no account {tid}"
-            );
-        }
-        for request in [&data.provision, &data.delete] {
-            let (count, quorum) = (request.signers.len(), request.quorum_min);
-            ensure!(
-                quorum as usize <= count,
-                "quorum_invalid",
-                "quorum_min is {quorum}, but there are only {count} signers"
-            );
-        }
-        let is_ours = data
-            .cluster_id
-            .as_ref()
-            .is_none_or(|id| *id == text::uuid(self.cluster));
-        ensure!(
-            is_ours,
-            "cluster_mismatch",
-            "the reservation was signed for another cluster"
-        );
+        self.check_order(customer, &data)?;
+
         let digest = digest_of(customer_tid, json);
         let is_new = !self.reservations.digests.contains(&digest);
         ensure!(
@@ -123,8 +100,9 @@ impl Ledger {
             "reservation_duplicate",
             "the customer has already made an identical reservation"
         );
-        let is_signed = |signature| self.has_signed(customer_tid, json.as_bytes(), signature);
-        let is_valid = customer_signature.as_ref().is_none_or(is_signed);
+        let is_valid = customer_signature
+            .as_ref()
+            .is_none_or(|signature| self.has_signed(customer_tid, json.as_bytes(), signature));
         ensure!(
             is_valid,
             "signature_invalid",
@@ -141,6 +119,59 @@ impl Ledger {
             end,
             ..Reservation::default()
         };
+        self.price_nodes(customer, &mut reservation)?;
+        self.check_room(&reservation)?;
+        self.check_complete(&reservation)?;
+
+        let id = self.reservations.insert(digest, reservation);
+
+        emit!(
+            self,
+            "reservation.registered",
+            customer,
+            reservation = u64::from(id)
+        );
+        self.advance(id, false);
+        Ok((id, epoch, self.reservations.by_id[&id].next_action))
+    }
+
+    /// Checks the nodes, the signers and the cluster that an order names.
+    fn check_order(&self, customer: Name, data: &ReservationData) -> Result<()> {
+        for node in data.workloads.iter().flat_map(|workload| &workload.nodes) {
+            self.offer_for(customer, node)?;
+        }
+
+        for tid in data.provision.signers.iter().chain(&data.delete.signers) {
+            ensure!(
+                self.accounts.name_of(*tid).is_some(),
+                "signer_unknown",
+                "there is no account {tid}"
+            );
+        }
+
+        for request in [&data.provision, &data.delete] {
+            let (count, quorum) = (request.signers.len(), request.quorum_min);
+            ensure!(
+                quorum as usize <= count,
+                "quorum_invalid",
+                "quorum_min is {quorum}, but there are only {count} signers"
+            );
+        }
+
+        let is_ours = data
+            .cluster_id
+            .as_ref()
+            .is_none_or(|id| *id == text::uuid(self.cluster));
+        ensure!(
+            is_ours,
+            "cluster_mismatch",
+            "the reservation was signed for another cluster"
+        );
+        Ok(())
+    }
+
+    /// Adds to a new order its nodes at today's prices, and the farmers who have to sign.
+    fn price_nodes(&self, customer: Name, reservation: &mut Reservation) -> Result<()> {
         for (node, needs) in reservation.needs(|_, _| true) {
             let offer = self.offer_for(customer, &node)?;
             if offer.signs_orders || self.reservations.needs_payment_proof {
@@ -159,28 +190,7 @@ impl Ledger {
                 },
             );
         }
-        self.check_room(&reservation)?;
-        self.check_complete(&reservation)?;
-
-        self.reservations.digests.insert(digest);
-        let id = self
-            .reservations
-            .by_id
-            .last_key_value()
-            .map_or(0, |(id, _)| *id)
-            + 1;
-        self.reservations
-            .due
-            .extend([(reservation.data.expiration_provisioning, id), (end, id)]);
-        self.reservations.by_id.insert(id, reservation);
-        emit!(
-            self,
-            "reservation.registered",
-            customer,
-            reservation = u64::from(id)
-        );
-        self.advance(id, false);
-        Ok((id, epoch, self.reservations.by_id[&id].next_action))
+        Ok(())
     }
 
     fn customer_of(&self, reservation: &Reservation) -> Name {
@@ -255,6 +265,7 @@ impl Ledger {
                 offer.seller
             );
         }
+
         let cost = total(
             reservation
                 .nodes
@@ -295,6 +306,7 @@ impl Ledger {
                 .expect("listed above")
                 .lease = Some(lease);
         }
+
         self.reservations.existing(id).seed = self.chance();
     }
 
@@ -309,6 +321,7 @@ impl Ledger {
             "'{sender}' is not the customer of reservation {id}"
         );
         self.expect_next(reservation, reservation.end, &[NextAction::Deploy])?;
+
         let end = reservation.end.checked_add(seconds).filter(|_| seconds > 0);
         let end = require!(
             end,
@@ -324,6 +337,7 @@ impl Ledger {
                 .expect("it is a part of the cost");
             self.extend_lease(node.lease.expect("the reservation is deployed"), escrow);
         }
+
         let before = std::mem::replace(&mut self.reservations.existing(id).end, end);
         if before != self.reservations.by_id[&id].data.expiration_provisioning {
             self.reservations.due.remove(&(before, id));
@@ -385,6 +399,7 @@ impl Ledger {
         if reservation.customer_signature == Some(signature) {
             return Ok(());
         }
+
         self.expect_next(
             reservation,
             reservation.data.expiration_provisioning,
@@ -404,6 +419,7 @@ impl Ledger {
             customer_signature: Some(signature),
             ..reservation.clone()
         })?;
+
         self.reservations.existing(id).customer_signature = Some(signature);
         emit!(
             self,
@@ -446,44 +462,19 @@ impl Ledger {
         if before.is_some_and(|before| before.signature == signature) {
             return Ok(());
         }
-        let ReservationData {
-            provision,
-            delete,
-            expiration_provisioning,
-            ..
-        } = &reservation.data;
+
         let sellers: BTreeSet<u32> = reservation
             .nodes
             .values()
             .map(|node| self.accounts.by_name[&node.seller].tid)
             .collect();
-        let (expiration, allowed, signers) = match purpose {
-            Purpose::Provision => (
-                *expiration_provisioning,
-                &[NextAction::Sign][..],
-                &provision.signers,
-            ),
-            Purpose::Farmer => (
-                *expiration_provisioning,
-                &[NextAction::Sign, NextAction::Pay][..],
-                &sellers,
-            ),
-            Purpose::Delete if sellers.contains(&tid) => {
-                (reservation.end, &[NextAction::Deploy][..], &sellers)
-            }
-            Purpose::Delete => (reservation.end, &[NextAction::Deploy][..], &delete.signers),
-        };
-        self.expect_next(reservation, expiration, allowed)?;
-        ensure!(
-            signers.contains(&tid),
-            "signer_not_listed",
-            "account {tid} is not a listed signer for this step"
-        );
+        self.expect_signer(reservation, purpose, tid, &sellers)?;
         ensure!(
             before.is_none(),
             "already_signed",
             "account {tid} has already given a different signature"
         );
+
         let message = format!("{id}{}{}{tid}", reservation.json, purpose.word());
         let is_signed = self.has_signed(tid, message.as_bytes(), &signature);
         ensure!(
@@ -498,6 +489,7 @@ impl Ledger {
             "payment_missing",
             "the customer must first pay account {tid} by a transfer with memo 'reservation {id}'"
         );
+
         let mut signed = reservation.clone();
         signed.signatures[purpose as usize].push(ReservationSignature {
             tid,
@@ -508,6 +500,7 @@ impl Ledger {
             Purpose::Provision | Purpose::Farmer => self.check_complete(&signed)?,
             Purpose::Delete => signed.is_withdrawn |= sellers.contains(&tid),
         }
+
         *self.reservations.existing(id) = signed;
         emit!(
             self,
@@ -516,6 +509,46 @@ impl Ledger {
             role = purpose.word()
         );
         self.advance(id, false);
+        Ok(())
+    }
+
+    /// Fails unless the account `tid` may sign this step now.
+    fn expect_signer(
+        &self,
+        reservation: &Reservation,
+        purpose: Purpose,
+        tid: u32,
+        sellers: &BTreeSet<u32>,
+    ) -> Result<()> {
+        let ReservationData {
+            provision,
+            delete,
+            expiration_provisioning,
+            ..
+        } = &reservation.data;
+        let (expiration, allowed, signers) = match purpose {
+            Purpose::Provision => (
+                *expiration_provisioning,
+                &[NextAction::Sign][..],
+                &provision.signers,
+            ),
+            Purpose::Farmer => (
+                *expiration_provisioning,
+                &[NextAction::Sign, NextAction::Pay][..],
+                sellers,
+            ),
+            Purpose::Delete if sellers.contains(&tid) => {
+                (reservation.end, &[NextAction::Deploy][..], sellers)
+            }
+            Purpose::Delete => (reservation.end, &[NextAction::Deploy][..], &delete.signers),
+        };
+
+        self.expect_next(reservation, expiration, allowed)?;
+        ensure!(
+            signers.contains(&tid),
+            "signer_not_listed",
+            "account {tid} is not a listed signer for this step"
+        );
         Ok(())
     }
 
@@ -568,6 +601,7 @@ impl Ledger {
             };
             (gwid, result)
         })?;
+
         self.reservations.expect_started()?;
         let at = parse_gwid(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
@@ -577,6 +611,7 @@ impl Ledger {
             "not_authorized",
             "'{sender}' owns no node of workload {gwid}"
         );
+
         ensure!(
             reservation.is_active(),
             "state_invalid",
@@ -598,6 +633,7 @@ impl Ledger {
         if !result.data_json.is_empty() {
             expect_object(&result.data_json)?;
         }
+
         let signed = [
             &[result.state as u8],
             result.message.as_bytes(),
@@ -612,6 +648,7 @@ impl Ledger {
             "signature_invalid",
             "the node's signature does not match the result"
         );
+
         let is_ok = result.state == ResultState::Ok;
         self.reservations
             .existing(at.0)
@@ -641,6 +678,7 @@ impl Ledger {
             "not_authorized",
             "'{sender}' may not report workload {gwid} as deleted"
         );
+
         let next = reservation.next_action;
         ensure!(
             next == NextAction::Delete,
@@ -648,6 +686,7 @@ impl Ledger {
             "not allowed while the reservation is in state {}",
             next.word()
         );
+
         let missing = WorkloadResult {
             category: workload.category,
             state: ResultState::Ok,

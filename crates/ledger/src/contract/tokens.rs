@@ -34,6 +34,7 @@ impl Ledger {
         self.accounts.expect(contract)?;
         self.accounts.expect(issuer)?;
         expect_positive(maximum)?;
+
         let key = (contract, maximum.symbol.code());
         ensure!(
             !self.tokens.by_key.contains_key(&key),
@@ -52,6 +53,7 @@ impl Ledger {
             "the market needs this token with {} decimals: {example}",
             money.precision()
         );
+
         let token = Token {
             symbol: maximum.symbol,
             issuer,
@@ -81,6 +83,7 @@ impl Ledger {
             "supply_exceeded",
             "the supply would exceed the maximum of {max}"
         );
+
         self.tokens
             .by_key
             .entry((contract, token.symbol.code()))

@@ -128,6 +128,7 @@ impl Reservation {
             expiration_provisioning,
             ..
         } = &self.data;
+
         match self.next_action {
             NextAction::Create | NextAction::Sign | NextAction::Pay
                 if self.is_withdrawn || is_tick && epoch >= *expiration_provisioning =>
@@ -182,6 +183,17 @@ pub(crate) struct Reservations {
 }
 
 impl Reservations {
+    /// Adds a reservation with this digest, and returns its id.
+    pub(crate) fn insert(&mut self, digest: Digest, reservation: Reservation) -> u32 {
+        let id = self.by_id.last_key_value().map_or(0, |(id, _)| *id) + 1;
+        self.digests.insert(digest);
+        for at in [reservation.data.expiration_provisioning, reservation.end] {
+            self.due.insert((at, id));
+        }
+        self.by_id.insert(id, reservation);
+        id
+    }
+
     pub(crate) fn find(&self, id: u32) -> Result<&Reservation> {
         Ok(require!(
             self.by_id.get(&id),

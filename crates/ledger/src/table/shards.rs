@@ -109,6 +109,7 @@ impl Shards {
             "researcher_mismatch",
             "the job was done for '{other}'"
         );
+
         self.rows.remove(&(worker, time));
         let hot = self.hot.get_mut(&shard).expect("the row is in memory");
         hot.remove(&(bucket, worker, time));
@@ -179,6 +180,7 @@ impl Shards {
             "shard_hash_mismatch",
             "shard {shard} has changed since the file was written"
         );
+
         for (_, worker, time) in self.hot.remove(&shard).unwrap_or_default() {
             self.rows.insert((worker, time), None);
         }
@@ -209,6 +211,7 @@ impl Shards {
             "shard_hash_mismatch",
             "the content does not match the segment's hash"
         );
+
         let segments = self.segments.get_mut(&shard).expect("looked up above");
         segments.remove(position);
         if segments.is_empty() {

@@ -63,6 +63,7 @@ impl Reservation {
         if wanted.is_empty() {
             return Vec::new();
         }
+
         let data = self.data_json();
         let lists = Category::ALL
             .iter()

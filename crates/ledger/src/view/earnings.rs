@@ -14,6 +14,18 @@ use crate::table::lease::LeaseUse;
 use crate::text::address;
 use crate::{Asset, Name, Result, Symbol};
 
+/// What an account has earned and spent in one token.
+#[derive(Default)]
+struct Turnover {
+    earned: Due,
+    spent: Due,
+}
+
+fn due_text(due: Due, symbol: Symbol) -> String {
+    let amount = due.units();
+    Asset { amount, symbol }.to_string()
+}
+
 impl Ledger {
     /// What an account has recently earned and paid, newest first.
     pub(super) fn history_page(&self, name: Name, query: ViewParameters) -> Result<View> {
@@ -29,6 +41,51 @@ impl Ledger {
     /// paid out yet.
     pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
         self.accounts.expect(name)?;
+
+        let mut earned = Vec::new();
+        let mut spent = Vec::new();
+        let mut sums = BTreeMap::<Symbol, Turnover>::new();
+        for (relation, totals) in &self.earnings.totals {
+            let Relation {
+                customer,
+                account,
+                symbol,
+            } = *relation;
+            if name != account && name != customer {
+                continue;
+            }
+
+            let symbol = Symbol::new(symbol).expect("it is that of a token");
+            let amount = sum_of(totals);
+            let sum = due_text(amount, symbol);
+            let due = due_text(self.due_between(customer, account, symbol), symbol);
+
+            let turnover = sums.entry(symbol).or_default();
+            if name == account {
+                earned.push(json!({ "with": customer.to_string(), "sum": sum, "due": due }));
+                turnover.earned = turnover.earned.plus(amount);
+            }
+            if name == customer {
+                spent.push(json!({ "with": account.to_string(), "sum": sum, "due": due }));
+                turnover.spent = turnover.spent.plus(amount);
+            }
+        }
+
+        let earned_total = sums.iter().map(|(symbol, it)| due_text(it.earned, *symbol));
+        let spent_total = sums.iter().map(|(symbol, it)| due_text(it.spent, *symbol));
+        Ok(json!({
+            "account": name.to_string(),
+            "balances": self.balances(name).map(|(_, balance)| balance.to_string()).collect::<Value>(),
+            "locked": self.locked_json(name),
+            "earned": earned,
+            "spent": spent,
+            "earned_total": earned_total.collect::<Value>(),
+            "spent_total": spent_total.collect::<Value>(),
+        }))
+    }
+
+    /// The funds and leases in which money of an account is locked.
+    fn locked_json(&self, name: Name) -> Vec<Value> {
         let mut locked = Vec::new();
         for ((_, researcher), protocol) in self
             .registry
@@ -40,66 +97,12 @@ impl Ledger {
                 json!({ "for": format!("fund of {researcher}"), "sum": protocol.fund.to_string() }),
             );
         }
+
         for lease in self.leases.open_ones().filter(|lease| lease.buyer == name) {
             let purpose = format!("{}, with {}", lease_text(lease.usage), lease.seller);
             locked.push(json!({ "for": purpose, "sum": Asset::money(lease.escrow).to_string() }));
         }
-        let (mut earned, mut spent) = (Vec::new(), Vec::new());
-        let mut sums = BTreeMap::<Symbol, [Due; 2]>::new();
-        for (
-            Relation {
-                customer,
-                account,
-                symbol,
-            },
-            totals,
-        ) in &self.earnings.totals
-        {
-            let symbol = Symbol::new(*symbol).expect("it is that of a token");
-            let text = |due: Due| {
-                Asset {
-                    amount: due.units(),
-                    symbol,
-                }
-                .to_string()
-            };
-            let sides = [
-                (*account, *customer, &mut earned),
-                (*customer, *account, &mut spent),
-            ];
-            for (side, (_, other, rows)) in sides
-                .into_iter()
-                .enumerate()
-                .filter(|(_, (own, ..))| *own == name)
-            {
-                let due = text(self.due_between(*customer, *account, symbol));
-                rows.push(
-                    json!({ "with": other.to_string(), "sum": text(sum_of(totals)), "due": due }),
-                );
-                let sum = &mut sums.entry(symbol).or_default()[side];
-                *sum = sum.plus(sum_of(totals));
-            }
-        }
-        let total = |side: usize| -> Value {
-            sums.iter()
-                .map(|(symbol, sums)| {
-                    Asset {
-                        amount: sums[side].units(),
-                        symbol: *symbol,
-                    }
-                    .to_string()
-                })
-                .collect()
-        };
-        Ok(json!({
-            "account": name.to_string(),
-            "balances": self.balances(name).map(|(_, balance)| balance.to_string()).collect::<Value>(),
-            "locked": locked,
-            "earned": earned,
-            "spent": spent,
-            "earned_total": total(0),
-            "spent_total": total(1),
-        }))
+        locked
     }
 
     /// What the funds of a customer owe an account.
