@@ -74,11 +74,11 @@ use reply::Result;
 pub use reply::{Rejection, Reply};
 pub use table::accounts::{Account, AccountKey, Login, OPERATOR};
 pub use table::agreement::{
-    Address, Agreement, AgreementCheck, AgreementState, AgreementWorker, CheckResult, Tester,
-    majority,
+    Agreement, AgreementCheck, AgreementState, AgreementWorker, CheckResult, Tester, majority,
 };
+pub use table::id::{Address, NodeUuid};
 pub use table::jobs::{Contribution, ContributorRole, MeteredWork};
-pub use table::market::{MarketRules, NodeUuid, Offer, OwnedWorker, Prices, Reputation};
+pub use table::market::{MarketRules, Offer, OwnedWorker, Prices, Reputation};
 pub use table::registry::Protocol;
 pub use table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 pub use table::reservations::{

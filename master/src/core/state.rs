@@ -11,6 +11,7 @@ mod allocators;
 mod archive;
 mod canceled;
 mod checks;
+mod consistency;
 mod copies;
 mod definitions;
 mod directory;

@@ -8,8 +8,8 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
-use crate::table::agreement::{Address, Agreement, AgreementState, AgreementWorker};
-use crate::table::lease::LeaseId;
+use crate::table::agreement::{Agreement, AgreementState, AgreementWorker};
+use crate::table::id::{Address, LeaseId};
 use crate::{Kind, Name, Result, SignedCommand};
 
 impl Ledger {

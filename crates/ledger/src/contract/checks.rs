@@ -14,7 +14,8 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::ensure;
-use crate::table::agreement::{Address, Agreement, AgreementCheck, CheckResult, Tester, majority};
+use crate::table::agreement::{Agreement, AgreementCheck, CheckResult, Tester, majority};
+use crate::table::id::Address;
 use crate::table::lease::LeaseUse;
 use crate::{Digest, Name, NodeUuid, Offer, Result};
 

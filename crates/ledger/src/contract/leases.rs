@@ -7,7 +7,8 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::table::earnings::Work;
-use crate::table::lease::{Lease, LeaseId, LeaseUse};
+use crate::table::id::LeaseId;
+use crate::table::lease::{Lease, LeaseUse};
 use crate::{Name, NodeUuid, Offer, Rate};
 
 /// The time that one block of an agreement is paid as, in microseconds.

@@ -11,7 +11,8 @@ use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::packed::halves_of;
 use crate::reply::{ensure, require};
-use crate::table::agreement::{Address, Agreement, AgreementWorker};
+use crate::table::agreement::{Agreement, AgreementWorker};
+use crate::table::id::Address;
 use crate::table::lease::LeaseUse;
 use crate::{Name, Offer, PublicKey, Rate, Result};
 

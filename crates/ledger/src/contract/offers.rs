@@ -8,7 +8,8 @@ use crate::asset::AMOUNT_MAX;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, require};
-use crate::table::market::{HOUR_BLOCKS, NodeUuid, Offer, OwnedWorker, Prices, Reputation};
+use crate::table::id::NodeUuid;
+use crate::table::market::{HOUR_BLOCKS, Offer, OwnedWorker, Prices, Reputation};
 use crate::{Kind, Name, PublicKey, Rate, Result, SignedCommand};
 
 /// Maximum number of projects and accounts that an offer names.

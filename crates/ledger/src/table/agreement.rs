@@ -2,12 +2,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::lease::LeaseId;
-use super::market::NodeUuid;
+use super::id::{LeaseId, NodeUuid};
 use crate::word::worded;
 use crate::{Digest, Name, PublicKey};
-
-pub type Address = [u8; 20];
 
 worded!(
     /// The state of an agreement.

@@ -6,12 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::agreement::Address;
-use super::market::NodeUuid;
+use super::id::{Address, LeaseId, NodeUuid};
 use crate::{Name, Rate};
-
-/// Leases are numbered from 0, in the order of their beginnings.
-pub(crate) type LeaseId = usize;
 
 /// What a lease was bought for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]

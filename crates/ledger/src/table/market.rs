@@ -5,13 +5,11 @@ use std::collections::BTreeMap;
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 
-use super::agreement::{Address, Agreement};
+use super::agreement::Agreement;
+use super::id::{Address, NodeUuid};
 use super::workload::NodeCapacity;
 use crate::reply::require;
 use crate::{Asset, Name, PublicKey, Rate, Result, Symbol};
-
-/// The uuid of a node, in text order.
-pub type NodeUuid = [u8; 16];
 
 /// Blocks in an hour.
 pub(crate) const HOUR_BLOCKS: u64 = 3600;

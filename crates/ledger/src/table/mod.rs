@@ -6,6 +6,7 @@
 pub(crate) mod accounts;
 pub(crate) mod agreement;
 pub(crate) mod earnings;
+pub(crate) mod id;
 pub(crate) mod jobs;
 pub(crate) mod lease;
 pub(crate) mod market;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::lease::LeaseId;
+use super::id::LeaseId;
 use super::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::crypto::{SignatureBytes, sha256};
 use crate::reply::{ensure, require};

@@ -13,8 +13,8 @@ use std::ops::Bound;
 use wire::record::{FileRecord, StoredFile};
 use wire::{AccountId, DecodeError, FileClass, FileId, Hash, NodeId, WallTime};
 
+use super::consistency::require;
 use super::outcome::{Changed, RequestOutcome};
-use super::snapshot::require;
 
 /// Maximum number of files that one `Expire` request condemns. The rest follow with the next request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::{AccountId, DecodeError, FileClass, FileId, JobId, WallTime};
 
 use super::super::entry::Expiry;
+use super::consistency::require;
 use super::outcome::Changed;
-use super::snapshot::require;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.

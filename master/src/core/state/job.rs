@@ -23,9 +23,9 @@ use wire::{
 
 use super::super::entry::{RequestError, RunningRange, Submit};
 use super::canceled::{CanceledRun, CanceledRuns};
+use super::consistency::require;
 use super::job_settings::JobSettings;
 use super::results::ResultRuns;
-use super::snapshot::require;
 use super::tries::{Tries, TryMap};
 pub use dependencies::EndedChunks;
 use dependencies::{Dependencies, Settled};

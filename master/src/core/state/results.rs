@@ -10,7 +10,7 @@ use wire::result::{Bundle, ChunkResult, earliest_start};
 use wire::run::Alike;
 use wire::{ChunkRange, DecodeError, FileId, NodeId, Reader, WallTime, Writer};
 
-use super::snapshot::require;
+use super::consistency::require;
 
 /// A run of adjacent results is extended up to this size. Longer runs would make it slow to read a single chunk.
 const RUN_BYTES_MAX: usize = 4096;

@@ -6,21 +6,13 @@ use ledger::Ledger;
 use wire::{DecodeError, Hash, NodeState, Reader, Record, Writer};
 
 use super::State;
+use super::consistency::require;
 use super::definitions::Definitions;
 use super::limits::JobTallies;
 use super::node_index::NodeIndex;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
-
-/// Fails with `what` unless a snapshot is consistent in some respect.
-pub(super) fn require(is_consistent: bool, what: &'static str) -> Result<(), DecodeError> {
-    if is_consistent {
-        Ok(())
-    } else {
-        Err(DecodeError::Body { what })
-    }
-}
 
 impl State {
     /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have equal bytes.

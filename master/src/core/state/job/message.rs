@@ -4,8 +4,8 @@ use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec};
 use wire::{DecodeError, FileId, FixedPart, JobId, Record, SubmitJob, ToMaster};
 
 use super::super::super::entry::Submit;
+use super::super::consistency::require;
 use super::super::job_settings::JobSettings;
-use super::super::snapshot::require;
 use super::{AcceptedJob, Dependencies};
 
 /// Inputs of an ended job that are kept for display.
