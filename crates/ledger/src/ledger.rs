@@ -11,11 +11,11 @@ use crate::crypto::sha256;
 use crate::event::{EventValue, LedgerEvent};
 use crate::packed::{halves_of, pack};
 use crate::record::{JournalRecord, LedgerInput};
-use crate::table::accounts::{Account, Accounts, GATEWAY, OPERATOR};
+use crate::table::accounts::{Account, Accounts, GATEWAY, Grant, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
 use crate::table::lease::LeaseTable;
-use crate::table::market::Market;
+use crate::table::market::{Currency, Market};
 use crate::table::registry::Registry;
 use crate::table::reservations::Reservations;
 use crate::table::tasks::Tasks;
@@ -134,10 +134,13 @@ impl Ledger {
         }
 
         let registry = self.registry_contract;
-        self.accounts.grants.insert((registry, registry));
+        self.accounts.grants.insert(Grant {
+            account: registry,
+            code: registry,
+        });
 
         // Otherwise the first user to register this name could issue the market's token.
-        let (token, _) = genesis.market.token;
+        let token = genesis.market.token.contract;
         if !self.accounts.by_name.contains_key(&token) {
             let account = Account {
                 created: self.epoch(),
@@ -216,7 +219,7 @@ impl Ledger {
             .reservations
             .due
             .first()
-            .is_some_and(|(at, _)| *at <= epoch);
+            .is_some_and(|first| first.at <= epoch);
         // Blocks report the containers that still run after their leases.
         let has_workloads = self.active_workloads().next().is_some();
         is_market_idle && is_all_paid && !is_due && !has_workloads && self.logged.is_empty()
@@ -380,7 +383,7 @@ impl Ledger {
             open,
             ..
         } = &self.market;
-        let (contract, symbol) = rules.token;
+        let Currency { contract, symbol } = rules.token;
         let escrows: u64 = self.leases.open_ones().map(|lease| lease.escrow).sum();
         let funds = self.registry.protocols.values();
         let funds = funds.filter(|protocol| {

@@ -69,20 +69,20 @@ pub use ledger::{Applied, Ledger};
 pub use mailbox::Mailbox;
 pub use name::Name;
 pub use rate::Rate;
-pub use record::WorkloadId;
 use reply::Result;
 pub use reply::{Rejection, Reply};
 pub use table::accounts::{Account, AccountKey, Login, OPERATOR};
 pub use table::agreement::{
     Agreement, AgreementCheck, AgreementState, AgreementWorker, CheckResult, Tester, majority,
 };
-pub use table::id::{Address, NodeUuid};
-pub use table::jobs::{Contribution, ContributorRole, MeteredWork};
-pub use table::market::{MarketRules, Offer, OwnedWorker, Prices, Reputation};
+pub use table::id::{Address, NodeUuid, WorkloadId};
+pub use table::jobs::{Contribution, ContributorRole, MeteredWork, ProtocolKey};
+pub use table::market::{Currency, MarketRules, Offer, OwnedWorker, Prices, Reputation};
 pub use table::registry::Protocol;
 pub use table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 pub use table::reservations::{
-    NextAction, Reservation, ReservationSignature, ResultState, WorkloadResult, node_id, parse_gwid,
+    NextAction, Reservation, ReservationSignature, ResultKey, ResultState, WorkloadResult, node_id,
+    parse_gwid,
 };
 pub use table::shards::{JobRow, StoredShard};
 pub use table::tasks::{self, Task, TaskRun, TaskRunEnd, TaskStatus};

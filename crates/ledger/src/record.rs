@@ -8,11 +8,8 @@ use crate::crypto::sha256;
 use crate::packed::pack;
 use crate::{
     Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker,
-    PublicKey, ResultState, StoredShard, TaskRunEnd,
+    PublicKey, ResultState, StoredShard, TaskRunEnd, WorkloadId,
 };
-
-/// A reservation and the number of its workload.
-pub type WorkloadId = (u32, u32);
 
 /// Anything that changes a ledger. All inputs come from the masters' log.
 ///

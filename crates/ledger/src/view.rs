@@ -21,7 +21,7 @@ use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::{reject, require};
 use crate::text::{self, hex, uuid};
-use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Name, Rejection, Result};
+use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Rejection, Result};
 
 /// Default number of rows per page.
 const LIMIT_DEFAULT: usize = 100;
@@ -301,15 +301,4 @@ fn after_key<K: Ord, V>(rows: &BTreeMap<K, V>, after: Option<K>) -> impl Iterato
         after.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,
     ))
-}
-
-/// Like `after_key`, for keys that start with a name; `of` restricts the rows to one name.
-fn after_key_of<K: Ord + Copy + Default, V>(
-    rows: &BTreeMap<(Name, K), V>,
-    of: Option<Name>,
-    after: Option<(Name, K)>,
-) -> impl Iterator<Item = (&(Name, K), &V)> {
-    // `None` is below every key.
-    let after = after.max(of.map(|name| (name, K::default())));
-    after_key(rows, after).take_while(move |((name, _), _)| is_wanted(of, *name))
 }

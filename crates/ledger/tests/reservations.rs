@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use ed25519_dalek::Signer;
-use ledger::{Category, EventValue, Genesis, Kind, NextAction, parse_gwid};
+use ledger::{Category, EventValue, Genesis, Kind, NextAction, ResultKey, WorkloadId, parse_gwid};
 use serde_json::json;
 
 fn a_world() -> World {
@@ -189,7 +189,7 @@ fn e45_a_reservation_passes_through_all_states() {
     );
     world.accept(&account_of(43), Kind::SetResult, result(3, 1));
     let results = &world.ledger.reservation(7).unwrap().results;
-    assert_eq!(results[&(1, NODE.to_owned())].category, Category::Volume);
+    assert_eq!(results[&ResultKey::new(1, NODE)].category, Category::Volume);
 
     let deleted = || Body::default().text("30064771073").text("");
     assert_eq!(
@@ -364,7 +364,7 @@ fn e5_each_signer_counts_once() {
 
 #[test]
 fn e6_workload_ids_have_one_form() {
-    assert_eq!(parse_gwid("7-3"), Ok((7, 3)));
+    assert_eq!(parse_gwid("7-3"), Ok(WorkloadId::new(7, 3)));
     for text in [
         "07-3",
         "7-0",
@@ -918,7 +918,7 @@ fn farmers_are_paid_every_minute_for_the_time_in_which_their_node_was_up() {
     );
     let container = world
         .ledger
-        .reserved_container((id, 1))
+        .reserved_container(WorkloadId::new(id, 1))
         .expect("its node is known");
     assert_eq!(
         (container.cpus, container.memory, container.node),

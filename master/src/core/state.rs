@@ -47,7 +47,7 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ::ledger::Name;
+use ::ledger::ProtocolKey;
 use wire::event::{JobOwner, LogEvent};
 use wire::quota::Quotas;
 use wire::record::{ChunkItem, NodeRecord, Totals};
@@ -172,10 +172,9 @@ pub struct State {
     /// Live jobs with a delayed start, ordered by start time.
     #[bilrost(ignore)]
     pub(crate) begins: BTreeSet<(WallTime, JobId)>,
-    /// Live jobs that a protocol (a funding contract in the ledger) pays for. Keyed by the protocol's owner and
-    /// researcher, and ordered by job number.
+    /// Live jobs that a protocol (a funding contract in the ledger) pays for, by job number.
     #[bilrost(ignore)]
-    pub(crate) paid: BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>>,
+    pub(crate) paid: BTreeMap<ProtocolKey, BTreeMap<u64, JobId>>,
     /// Ended jobs that can be submitted again.
     #[bilrost(ignore)]
     pub(crate) definitions: Definitions,
@@ -891,7 +890,7 @@ impl State {
         if let Some(protocol) = known.protocol()
             && let Some(jobs) = self.paid.get_mut(&protocol)
         {
-            jobs.remove(&(known.number, job));
+            jobs.remove(&known.number);
             if jobs.is_empty() {
                 self.paid.remove(&protocol);
             }
@@ -990,13 +989,13 @@ impl State {
             .collect()
     }
 
-    pub(super) fn find_paid(&self) -> BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>> {
-        let mut paid = BTreeMap::<_, BTreeSet<(u64, JobId)>>::new();
+    pub(super) fn find_paid(&self) -> BTreeMap<ProtocolKey, BTreeMap<u64, JobId>> {
+        let mut paid = BTreeMap::<_, BTreeMap<u64, JobId>>::new();
         for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {
             let Some(protocol) = job.protocol() else {
                 continue;
             };
-            paid.entry(protocol).or_default().insert((job.number, *id));
+            paid.entry(protocol).or_default().insert(job.number, *id);
         }
         paid
     }

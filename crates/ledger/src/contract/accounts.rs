@@ -6,7 +6,7 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, reject};
-use crate::table::accounts::{Account, OPERATOR, ROLES};
+use crate::table::accounts::{Account, Grant, OPERATOR, ROLES};
 use crate::{Name, Result};
 
 impl Ledger {
@@ -153,7 +153,7 @@ impl Ledger {
         let (account, code) = self.unpack_grant(sender, body)?;
         self.accounts.expect(account)?;
         self.accounts.expect(code)?;
-        let is_new = self.accounts.grants.insert((account, code));
+        let is_new = self.accounts.grants.insert(Grant { account, code });
         ensure!(
             is_new,
             "grant_exists",
@@ -165,7 +165,7 @@ impl Ledger {
 
     pub(crate) fn revoke_code(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (account, code) = self.unpack_grant(sender, body)?;
-        let was_granted = self.accounts.grants.remove(&(account, code));
+        let was_granted = self.accounts.grants.remove(&Grant { account, code });
         ensure!(
             was_granted,
             "grant_unknown",

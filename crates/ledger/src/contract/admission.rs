@@ -9,8 +9,8 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
-use crate::table::jobs::{ContributorRole, ProtocolKey};
-use crate::table::registry::{AdmissionEnd, AdmittedWorker, Protocol};
+use crate::table::jobs::{ContributionKey, ContributorRole, ProtocolKey};
+use crate::table::registry::{AdmissionEnd, AdmittedWorker, Dismissal, Protocol};
 use crate::{Name, NodeUuid, Offer, Result};
 
 impl Ledger {
@@ -35,7 +35,7 @@ impl Ledger {
         node: NodeUuid,
     ) -> Option<&'static str> {
         match (protocol.admitted[&node].end, self.offer(node)) {
-            (Some((end, _)), _) => Some(end.word()),
+            (Some(end), _) => Some(end.reason.word()),
             (None, Some(offer)) if offer.serves(researcher) => {
                 (!self.meets_price(protocol, offer)).then_some("too_dear")
             }
@@ -46,14 +46,22 @@ impl Ledger {
     fn meets_price(&self, protocol: &Protocol, offer: &Offer) -> bool {
         let (price, pay) = (offer.cpu_price().hourly(), protocol.pay.hourly());
         price.amount == 0
-            || (protocol.tokencontract, pay.symbol) == self.market.rules.token
+            || self
+                .market
+                .rules
+                .token
+                .is(protocol.tokencontract, pay.symbol)
                 && pay.amount >= price.amount
     }
 
     /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the jobs contract.
     fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
         if self.protocol(sender, researcher).is_some() {
-            return self.expect_connected().map(|()| (sender, researcher));
+            self.expect_connected()?;
+            return Ok(ProtocolKey {
+                owner: sender,
+                researcher,
+            });
         }
         self.expect_jobs_authority(sender)?;
         self.registry.main_of(researcher)
@@ -110,7 +118,11 @@ impl Ledger {
 
         self.jobs
             .contributions
-            .entry((ContributorRole::Worker, worker, researcher))
+            .entry(ContributionKey::new(
+                ContributorRole::Worker,
+                worker,
+                researcher,
+            ))
             .or_default();
         emit!(
             self,
@@ -172,7 +184,10 @@ impl Ledger {
                 let is_named =
                     node.is_empty() || admitted.name == node || crate::node_id(uuid) == node;
                 if admitted.seller == worker && is_named && admitted.end.is_none() {
-                    admitted.end = Some((AdmissionEnd::Dismissed, now));
+                    admitted.end = Some(Dismissal {
+                        reason: AdmissionEnd::Dismissed,
+                        at_us: now,
+                    });
                     dismissed += 1;
                 }
             }
@@ -203,15 +218,18 @@ impl Ledger {
     pub fn suspend(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
         let now = self.epoch_us.max(epoch_us);
         let mut suspended = Vec::new();
-        for ((_, researcher), protocol) in &mut self.registry.protocols {
+        for (key, protocol) in &mut self.registry.protocols {
             for node in nodes {
                 if let Some(admitted) = protocol
                     .admitted
                     .get_mut(node)
                     .filter(|admitted| admitted.end.is_none())
                 {
-                    admitted.end = Some((AdmissionEnd::Suspect, now));
-                    suspended.push((admitted.seller, *researcher));
+                    admitted.end = Some(Dismissal {
+                        reason: AdmissionEnd::Suspect,
+                        at_us: now,
+                    });
+                    suspended.push((admitted.seller, key.researcher));
                 }
             }
         }

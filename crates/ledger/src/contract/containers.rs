@@ -9,12 +9,12 @@ use crate::command::SignedCommand;
 use crate::event::emit;
 use crate::kind::Kind;
 use crate::ledger::{Applied, Ledger};
-use crate::record::{LedgerInput, WorkloadId};
+use crate::record::LedgerInput;
 use crate::reply::require;
 use crate::table::reservation_data::{Category, Workload, secret_fields};
-use crate::table::reservations::{NextAction, ResultState, WorkloadResult};
+use crate::table::reservations::{NextAction, ResultKey, ResultState, WorkloadResult};
 use crate::table::tasks::service_id;
-use crate::{Name, Result};
+use crate::{Name, Result, WorkloadId};
 
 /// A workload that nodes have to provide or delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,8 +94,8 @@ impl Ledger {
             let is_ending = reservation.next_action == NextAction::Delete;
             let workloads = reservation.data.workloads.iter();
             workloads.map(move |workload| ActiveWorkload {
-                id: (id, workload.id),
-                job: service_id((id, workload.id), &reservation.seed),
+                id: WorkloadId::new(id, workload.id),
+                job: service_id(WorkloadId::new(id, workload.id), &reservation.seed),
                 category: workload.category,
                 is_ending,
             })
@@ -103,10 +103,10 @@ impl Ledger {
     }
 
     /// The settings of a container, or the reason why its node cannot run it.
-    pub fn reserved_container(&self, (id, number): WorkloadId) -> Result<ReservedContainer> {
-        let (reservation, workload) = self.reservations.find_workload((id, number))?;
+    pub fn reserved_container(&self, id: WorkloadId) -> Result<ReservedContainer> {
+        let (reservation, workload) = self.reservations.find_workload(id)?;
         let content = reservation
-            .contents(|workload| workload.id == number)
+            .contents(|workload| workload.id == id.number)
             .remove(0)
             .1;
         let node = reservation.nodes[&workload.nodes[0]].uuid;
@@ -139,7 +139,7 @@ impl Ledger {
                     "{own} is not a volume on the container's node"
                 );
                 Ok(ReservedVolume {
-                    id: (id, own),
+                    id: WorkloadId::new(id.reservation, own),
                     size,
                     path: text(&mount["mountpoint"]).to_owned(),
                 })
@@ -178,9 +178,9 @@ impl Ledger {
             return self.unchanged(Ok(()));
         };
         let (category, nodes) = (workload.category, workload.nodes.clone());
-        let results = &self.reservations.existing(at.0).results;
+        let results = &self.reservations.existing(at.reservation).results;
         let is_known = |node: &String| {
-            let known = results.get(&(at.1, node.clone()));
+            let known = results.get(&ResultKey::new(at.number, node));
             known.is_some_and(|known| (known.state, &*known.message) == (state, message))
         };
         if nodes.iter().all(is_known) {
@@ -189,7 +189,7 @@ impl Ledger {
 
         self.advance_time(epoch_us);
         let epoch = self.epoch();
-        let reservation = self.reservations.existing(at.0);
+        let reservation = self.reservations.existing(at.reservation);
         for node in nodes {
             let (message, data_json) = (message.to_owned(), data_json.to_owned());
             let result = WorkloadResult {
@@ -200,17 +200,19 @@ impl Ledger {
                 signature: [0; 64],
                 epoch,
             };
-            reservation.results.insert((at.1, node), result);
+            reservation
+                .results
+                .insert(ResultKey::new(at.number, node), result);
         }
 
-        let gwid = format!("{}-{}", at.0, at.1);
+        let gwid = at.to_string();
         emit!(
             self,
             "reservation.result",
             workload = &*gwid,
             is_ok = state == ResultState::Ok
         );
-        self.advance(at.0, false);
+        self.advance(at.reservation, false);
         self.finish(LedgerInput::WorkloadReported(
             at,
             state,

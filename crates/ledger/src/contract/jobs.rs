@@ -5,8 +5,10 @@ use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, require};
 use crate::table::earnings::Work;
-use crate::table::jobs::{Contribution, ContributorRole, Metered, TIME_MAX};
-use crate::table::registry::Protocol;
+use crate::table::jobs::{
+    Contribution, ContributionKey, ContributorRole, Metered, ProtocolKey, TIME_MAX,
+};
+use crate::table::registry::{Creditor, Protocol};
 use crate::table::shards::JobRow;
 use crate::{Asset, Name, Result};
 
@@ -28,7 +30,7 @@ impl Ledger {
     ) -> Option<Contribution> {
         self.jobs
             .contributions
-            .get(&(role, contributor, researcher))
+            .get(&ContributionKey::new(role, contributor, researcher))
             .copied()
     }
 
@@ -38,13 +40,13 @@ impl Ledger {
         role: ContributorRole,
     ) -> impl Iterator<Item = (Name, Name, Contribution)> {
         let (first, last) = (
-            (role, Name(0), Name(0)),
-            (role, Name(u64::MAX), Name(u64::MAX)),
+            ContributionKey::new(role, Name(0), Name(0)),
+            ContributionKey::new(role, Name(u64::MAX), Name(u64::MAX)),
         );
         self.jobs
             .contributions
             .range(first..=last)
-            .map(|((_, who, researcher), it)| (*who, *researcher, *it))
+            .map(|(key, it)| (key.contributor, key.researcher, *it))
     }
 
     /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of ledger spec
@@ -107,9 +109,10 @@ impl Ledger {
             "'{contributor}' is already a {word} of '{researcher}'"
         );
 
-        self.jobs
-            .contributions
-            .insert((role, contributor, researcher), Contribution::default());
+        self.jobs.contributions.insert(
+            ContributionKey::new(role, contributor, researcher),
+            Contribution::default(),
+        );
         let fields = [
             (word, contributor.into()),
             ("researcher", researcher.into()),
@@ -133,7 +136,7 @@ impl Ledger {
         self.jobs.find(role, contributor, researcher)?;
         let word = role.word();
         let metered = |of: &Metered| {
-            (of.role, of.contributor, of.protocol.1) == (role, contributor, researcher)
+            (of.role, of.contributor, of.protocol.researcher) == (role, contributor, researcher)
         };
         let due = self.registry.due_to(role, contributor, researcher);
         let is_settled = due.is_none() && !self.jobs.metered.keys().any(metered);
@@ -146,7 +149,7 @@ impl Ledger {
 
         self.jobs
             .contributions
-            .remove(&(role, contributor, researcher));
+            .remove(&ContributionKey::new(role, contributor, researcher));
         self.emit(
             format!("jobs.{word}_deleted"),
             [
@@ -199,9 +202,10 @@ impl Ledger {
         let after = before.add(duration)?;
 
         self.jobs.shards.insert(row);
-        self.jobs
-            .contributions
-            .insert((ContributorRole::Worker, worker, researcher), after);
+        self.jobs.contributions.insert(
+            ContributionKey::new(ContributorRole::Worker, worker, researcher),
+            after,
+        );
         emit!(self, "jobs.job_added", worker, researcher, time);
         self.credit(of, duration);
         Ok(())
@@ -242,15 +246,16 @@ impl Ledger {
 
     /// Credits a dispatcher with time.
     pub(crate) fn add_dispatched(&mut self, of: Metered, time: u64) -> Result<()> {
-        let (dispatcher, researcher) = (of.contributor, of.protocol.1);
+        let (dispatcher, researcher) = (of.contributor, of.protocol.researcher);
         expect_time(time)?;
         let after = self
             .jobs
             .find(ContributorRole::Dispatcher, dispatcher, researcher)?
             .add(time)?;
-        self.jobs
-            .contributions
-            .insert((ContributorRole::Dispatcher, dispatcher, researcher), after);
+        self.jobs.contributions.insert(
+            ContributionKey::new(ContributorRole::Dispatcher, dispatcher, researcher),
+            after,
+        );
         emit!(self, "jobs.dispatcher_time", dispatcher, researcher, time);
         self.credit(of, time);
         Ok(())
@@ -272,7 +277,7 @@ impl Ledger {
         let rate = payer.rate(role);
         payer
             .debts
-            .entry((role, contributor))
+            .entry(Creditor { role, contributor })
             .or_default()
             .add(time, rate.earned(time));
 
@@ -332,7 +337,7 @@ impl Ledger {
 
         let due = protocol
             .debts
-            .get(&(role, contributor))
+            .get(&Creditor { role, contributor })
             .map_or(0, |debt| debt.due.units());
         ensure!(
             due > 0,
@@ -349,7 +354,7 @@ impl Ledger {
             "{due} is due, but the fund is empty: add money to it"
         );
 
-        let quantity = self.pay((owner, researcher), role, contributor);
+        let quantity = self.pay(ProtocolKey { owner, researcher }, role, contributor);
         Ok((quantity, contributor != fundaccount))
     }
 }

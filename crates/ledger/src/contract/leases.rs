@@ -59,7 +59,7 @@ impl Ledger {
         let lease = self.leases.existing(id);
         lease.escrow += escrow;
         self.tokens.lock(
-            self.market.rules.token.0,
+            self.market.rules.token.contract,
             lease.buyer,
             self.market.money(escrow),
         );
@@ -134,7 +134,7 @@ impl Ledger {
         } = *lease;
         let quantity = self.market.money(pay);
         self.tokens
-            .unlock(self.market.rules.token.0, seller, quantity);
+            .unlock(self.market.rules.token.contract, seller, quantity);
         emit!(self, "lease.paid", buyer, seller, quantity);
         self.earn(
             seller,
@@ -159,7 +159,7 @@ impl Ledger {
         lease.held_since = None;
         let rest = std::mem::take(&mut lease.escrow);
         self.tokens.unlock(
-            self.market.rules.token.0,
+            self.market.rules.token.contract,
             lease.buyer,
             self.market.money(rest),
         );

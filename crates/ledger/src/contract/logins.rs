@@ -75,7 +75,7 @@ impl Ledger {
         [
             self.jobs_contract,
             self.registry_contract,
-            self.market.rules.token.0,
+            self.market.rules.token.contract,
         ]
         .contains(&name)
     }
@@ -147,7 +147,7 @@ impl Ledger {
             .registry
             .protocols
             .keys()
-            .filter(|(owner, _)| *owner == name);
+            .filter(|key| key.owner == name);
         for key in protocols.copied().collect::<Vec<_>>() {
             self.end_protocol(key);
         }

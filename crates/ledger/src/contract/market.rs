@@ -85,8 +85,11 @@ impl Ledger {
             };
             (purchase, value)
         })?;
-        self.tokens
-            .expect_balance(self.market.rules.token.0, client, self.market.money(value))?;
+        self.tokens.expect_balance(
+            self.market.rules.token.contract,
+            client,
+            self.market.money(value),
+        )?;
 
         let address = self.address_for(client, nonce);
 
@@ -366,8 +369,11 @@ impl Ledger {
 
         let cost = total(costs.iter().map(|(_, cost)| *cost));
         let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
-        self.tokens
-            .expect_balance(self.market.rules.token.0, sender, self.market.money(cost))?;
+        self.tokens.expect_balance(
+            self.market.rules.token.contract,
+            sender,
+            self.market.money(cost),
+        )?;
 
         for (lease, cost) in costs {
             self.extend_lease(lease, cost.expect("it is a part of the sum"));

@@ -8,7 +8,9 @@ use crate::Result;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
-use crate::table::jobs::{ContributorRole, Metered, MeteredWork, TIME_MAX};
+use crate::table::jobs::{
+    ContributionKey, ContributorRole, Metered, MeteredWork, ProtocolKey, TIME_MAX,
+};
 use crate::table::shards::JobRow;
 
 impl Ledger {
@@ -35,7 +37,13 @@ impl Ledger {
         }
 
         self.advance_time(epoch_us);
-        let (key, cluster) = ((work.owner, work.researcher), self.cluster_account());
+        let (key, cluster) = (
+            ProtocolKey {
+                owner: work.owner,
+                researcher: work.researcher,
+            },
+            self.cluster_account(),
+        );
         let protocol = self
             .registry
             .protocols
@@ -85,7 +93,7 @@ impl Ledger {
 
     pub(crate) fn payable_debts(
         &self,
-    ) -> impl Iterator<Item = ((Name, Name), ContributorRole, Name)> {
+    ) -> impl Iterator<Item = (ProtocolKey, ContributorRole, Name)> {
         let may_pay = self.jobs.is_connected && self.expect_registry_grant().is_ok();
         let funds = self
             .registry
@@ -97,7 +105,7 @@ impl Ledger {
                 .debts
                 .iter()
                 .filter(|(_, debt)| debt.due.units() > 0);
-            payable.map(|((role, contributor), _)| (*key, *role, *contributor))
+            payable.map(|(to, _)| (*key, to.role, to.contributor))
         })
     }
 
@@ -123,7 +131,7 @@ impl Ledger {
             .partition(|(of, _)| is_due(of));
         self.jobs.metered = kept;
         for (of, time) in due {
-            let row = (of.role, of.contributor, of.protocol.1);
+            let row = ContributionKey::new(of.role, of.contributor, of.protocol.researcher);
             self.jobs.contributions.entry(row).or_default();
             let recorded = match of.role {
                 ContributorRole::Worker => self.record_job(of, time),
@@ -138,7 +146,7 @@ impl Ledger {
     /// Records a worker's metered time as a row. A row's time is also its key. If that key is taken, the row gets the
     /// next free one; the worker is still credited with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
-        let (worker, researcher) = (of.contributor, of.protocol.1);
+        let (worker, researcher) = (of.contributor, of.protocol.researcher);
         let key = (time..=TIME_MAX)
             .find(|key| !self.jobs.shards.has(worker, *key))
             .unwrap_or(TIME_MAX);

@@ -5,13 +5,16 @@ use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::rate::Due;
 use crate::reply::ensure;
+use crate::table::accounts::Grant;
 use crate::table::jobs::{ContributorRole, ProtocolKey};
-use crate::table::registry::Protocol;
+use crate::table::registry::{Creditor, Protocol};
 use crate::{Asset, Name, Result, SignedCommand};
 
 impl Ledger {
     pub fn protocol(&self, owner: Name, researcher: Name) -> Option<&Protocol> {
-        self.registry.protocols.get(&(owner, researcher))
+        self.registry
+            .protocols
+            .get(&ProtocolKey { owner, researcher })
     }
 
     /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the researcher's own, or
@@ -22,7 +25,7 @@ impl Ledger {
             Some(owner) => owner,
             None => {
                 // Anybody can add a protocol for a researcher, and its owner chooses the nodes that get the inputs.
-                let (main, _) = self.registry.main_of(researcher)?;
+                let main = self.registry.main_of(researcher)?.owner;
                 let is_clear = main == researcher || self.registry.owners[&researcher].len() == 1;
                 ensure!(
                     is_clear,
@@ -41,18 +44,25 @@ impl Ledger {
         owners.map(move |owner| {
             (
                 *owner,
-                &*self.registry.protocols[&(*owner, researcher)].datadir,
+                &*self.registry.protocols[&ProtocolKey {
+                    owner: *owner,
+                    researcher,
+                }]
+                    .datadir,
             )
         })
     }
 
     /// If this command deletes a protocol, returns the protocol's owner and researcher.
-    pub fn deleted_protocol(command: &[u8]) -> Option<(Name, Name)> {
+    pub fn deleted_protocol(command: &[u8]) -> Option<ProtocolKey> {
         let command = SignedCommand::decode(command).ok()?;
         let is_deletion = command.kind == crate::Kind::DeleteProtocol as u16;
-        unpack(command.body, |from| (from.name(), from.name()))
-            .ok()
-            .filter(|_| is_deletion)
+        unpack(command.body, |from| ProtocolKey {
+            owner: from.name(),
+            researcher: from.name(),
+        })
+        .ok()
+        .filter(|_| is_deletion)
     }
 
     /// CPU time in microseconds that a protocol's fund covers after its debts. 0 if there is no such protocol.
@@ -60,7 +70,8 @@ impl Ledger {
         let Some(protocol) = self.protocol(owner, researcher) else {
             return 0;
         };
-        let free = Due::of(protocol.fund.amount).minus(self.owed((owner, researcher)));
+        let free =
+            Due::of(protocol.fund.amount).minus(self.owed(ProtocolKey { owner, researcher }));
         // A dispatcher is paid for the same time.
         let [pay, dispatcher_pay] =
             [protocol.pay, protocol.dispatcher_pay].map(|rate| rate.hourly().amount as u128);
@@ -99,9 +110,9 @@ impl Ledger {
                 pays_by_hand: from.appended_flag(),
                 admitted: Default::default(),
             };
-            ((owner, researcher), protocol)
+            (ProtocolKey { owner, researcher }, protocol)
         })?;
-        let (owner, researcher) = key;
+        let ProtocolKey { owner, researcher } = key;
         let Protocol {
             fundaccount,
             fund,
@@ -207,7 +218,7 @@ impl Ledger {
         let protocol = self
             .registry
             .protocols
-            .get_mut(&(owner, researcher))
+            .get_mut(&ProtocolKey { owner, researcher })
             .expect("found above");
         // Cannot overflow: the sum of all amounts is at most the supply.
         protocol.fund.amount += quantity.amount;
@@ -218,7 +229,7 @@ impl Ledger {
     /// Pays all contributors, and returns the rest of the fund.
     pub(crate) fn delete_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (owner, researcher) = unpack(body, |from| (from.name(), from.name()))?;
-        let key = (owner, researcher);
+        let key = ProtocolKey { owner, researcher };
         ensure!(
             sender == owner,
             "not_authorized",
@@ -246,17 +257,17 @@ impl Ledger {
 
     /// Pays the contributors of a protocol as far as its fund goes, returns the rest, and deletes it.
     pub(super) fn end_protocol(&mut self, key: ProtocolKey) {
-        let (owner, researcher) = key;
+        let ProtocolKey { owner, researcher } = key;
         self.flush_metered(|of| of.protocol == key);
         // Without a connected registry, this time was not recorded, and never can be.
         self.jobs.metered.retain(|of, _| of.protocol != key);
 
-        let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key]
+        let debts: Vec<Creditor> = self.registry.protocols[&key]
             .debts
             .keys()
             .copied()
             .collect();
-        for (role, contributor) in debts {
+        for Creditor { role, contributor } in debts {
             self.pay(key, role, contributor);
         }
 
@@ -278,7 +289,7 @@ impl Ledger {
     }
 
     fn is_granted(&self, account: Name, code: Name) -> bool {
-        self.accounts.grants.contains(&(account, code))
+        self.accounts.grants.contains(&Grant { account, code })
     }
 
     pub(crate) fn expect_registry_grant(&self) -> Result<()> {
@@ -300,7 +311,7 @@ impl Ledger {
         role: ContributorRole,
         contributor: Name,
     ) -> Asset {
-        let (owner, researcher) = key;
+        let ProtocolKey { owner, researcher } = key;
         let protocol = self
             .registry
             .protocols
@@ -316,14 +327,17 @@ impl Ledger {
             ..
         } = *protocol;
 
-        let debt = protocol.debts.entry((role, contributor)).or_default();
+        let debt = protocol
+            .debts
+            .entry(Creditor { role, contributor })
+            .or_default();
         let quantity = Asset {
             amount: debt.due.units().min(protocol.fund.amount),
             ..protocol.fund
         };
         let time = debt.pay(quantity.amount, rate);
         if *debt == Default::default() {
-            protocol.debts.remove(&(role, contributor));
+            protocol.debts.remove(&Creditor { role, contributor });
         }
         protocol.fund.amount -= quantity.amount;
         self.jobs.settle(role, contributor, researcher, time);

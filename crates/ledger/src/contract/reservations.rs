@@ -15,8 +15,8 @@ use crate::table::accounts::{GATEWAY, OPERATOR};
 use crate::table::lease::LeaseUse;
 use crate::table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::table::reservations::{
-    NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultState,
-    WorkloadResult, digest_of, parse_gwid, parse_gwid_or_integer, plain_number,
+    Expiration, NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultKey,
+    ResultState, WorkloadResult, digest_of, parse_gwid, parse_gwid_or_integer, plain_number,
 };
 use crate::table::workload::NodeCapacity;
 use crate::{Name, Offer, Result, text};
@@ -273,8 +273,11 @@ impl Ledger {
                 .map(|node| node.price.cost(microseconds(seconds))),
         );
         let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
-        self.tokens
-            .expect_balance(self.market.rules.token.0, customer, self.market.money(cost))?;
+        self.tokens.expect_balance(
+            self.market.rules.token.contract,
+            customer,
+            self.market.money(cost),
+        )?;
         Ok(cost)
     }
 
@@ -340,9 +343,9 @@ impl Ledger {
 
         let before = std::mem::replace(&mut self.reservations.existing(id).end, end);
         if before != self.reservations.by_id[&id].data.expiration_provisioning {
-            self.reservations.due.remove(&(before, id));
+            self.reservations.due.remove(&Expiration { at: before, id });
         }
-        self.reservations.due.insert((end, id));
+        self.reservations.due.insert(Expiration { at: end, id });
         emit!(
             self,
             "reservation.extended",
@@ -381,7 +384,7 @@ impl Ledger {
             .filter(|(_, reservation)| reservation.is_active())
         {
             let is_held = |workload: &Workload, node: &str| {
-                let result = reservation.results.get(&(workload.id, node.to_owned()));
+                let result = reservation.results.get(&ResultKey::new(workload.id, node));
                 is_wanted(node) && result.is_none_or(|result| result.state != ResultState::Deleted)
             };
             for (node, needs) in reservation.needs(is_held) {
@@ -578,7 +581,7 @@ impl Ledger {
         let has_state = |node: &String| {
             reservation
                 .results
-                .get(&(workload.id, node.clone()))
+                .get(&ResultKey::new(workload.id, node))
                 .is_some_and(|it| it.state == state)
         };
         let own = workload
@@ -651,11 +654,11 @@ impl Ledger {
 
         let is_ok = result.state == ResultState::Ok;
         self.reservations
-            .existing(at.0)
+            .existing(at.reservation)
             .results
-            .insert((at.1, node), result);
+            .insert(ResultKey::new(at.number, node), result);
         emit!(self, "reservation.result", workload = gwid, is_ok);
-        self.advance(at.0, false);
+        self.advance(at.reservation, false);
         Ok(())
     }
 
@@ -697,13 +700,13 @@ impl Ledger {
         };
         let result = self
             .reservations
-            .existing(at.0)
+            .existing(at.reservation)
             .results
-            .entry((at.1, node))
+            .entry(ResultKey::new(at.number, node))
             .or_insert(missing);
         if std::mem::replace(&mut result.state, ResultState::Deleted) != ResultState::Deleted {
             emit!(self, "reservation.workload_deleted", workload = gwid);
-            self.advance(at.0, false);
+            self.advance(at.reservation, false);
         }
         Ok(())
     }
@@ -735,9 +738,12 @@ impl Ledger {
 
     /// Advances the reservations whose expiration has passed, in id order.
     pub(crate) fn tick_reservations(&mut self) {
-        let later = self.reservations.due.split_off(&(self.epoch() + 1, 0));
+        let later = self.reservations.due.split_off(&Expiration {
+            at: self.epoch() + 1,
+            id: 0,
+        });
         let due = std::mem::replace(&mut self.reservations.due, later);
-        for id in due.into_iter().map(|(_, id)| id).collect::<BTreeSet<u32>>() {
+        for id in due.into_iter().map(|it| it.id).collect::<BTreeSet<u32>>() {
             self.advance(id, true);
         }
     }

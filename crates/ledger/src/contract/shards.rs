@@ -11,10 +11,10 @@ impl Ledger {
     /// Completed work that is in memory, by worker and time.
     pub fn rows(&self) -> impl Iterator<Item = JobRow> {
         let rows = self.jobs.shards.rows.iter();
-        rows.filter_map(|((worker, time), researcher)| {
+        rows.filter_map(|(key, researcher)| {
             Some(JobRow {
-                worker: *worker,
-                time: *time,
+                worker: key.worker,
+                time: key.time,
                 researcher: (*researcher)?,
             })
         })

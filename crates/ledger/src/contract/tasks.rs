@@ -12,7 +12,7 @@ use crate::reply::{ensure, reject, require};
 use crate::repository::{registry_of, whole_repository};
 use crate::table::accounts::{GATEWAY, OPERATOR};
 use crate::table::tasks::{
-    PRIVATE, PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of,
+    PRIVATE, PROGRAM, RequestKey, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of,
 };
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
@@ -377,11 +377,13 @@ impl Ledger {
             );
             return Ok((*id, known.first_detail));
         }
+
         ensure!(
             !self.has_run(run.job),
             "nonce_replayed",
             "another key of '{sender}' has sent the same command"
         );
+
         let TaskRun {
             task,
             times,
@@ -410,12 +412,14 @@ impl Ledger {
                 from.text(0..=64),
             )
         })?;
+
         let is_allowed = (1..=TIMES_MAX).contains(&times);
         ensure!(
             is_allowed,
             "times_invalid",
             "times must be an integer from 1 to {TIMES_MAX}"
         );
+
         let texts = command
             .iter()
             .chain(parameters.iter().flat_map(|(name, value)| [name, value]));
@@ -428,6 +432,7 @@ impl Ledger {
         parameters
             .iter()
             .try_for_each(|(name, _)| check_parameter(name))?;
+
         if let Some(researcher) = researcher {
             self.accounts.expect(researcher)?;
             // The researcher pays. A gateway has authenticated the caller.
@@ -435,31 +440,31 @@ impl Ledger {
                 researcher == sender || self.accounts.has_roles(sender, OPERATOR | GATEWAY);
             ensure!(may_pay, "not_authorized", "researcher must be the caller");
         }
+
         let status = self.task(task)?.status;
+        let key = RequestKey {
+            signer: sender,
+            text: key,
+        };
         // A repeated request gets its original answer, even during a refresh.
-        let is_repeated = self.tasks.runs_by_key.contains_key(&(sender, key.clone()));
+        let is_repeated = self.tasks.runs_by_key.contains_key(&key);
         ensure!(
             status == TaskStatus::Ready || is_repeated,
             "task_not_ready",
             "task {task} is {}",
             status.word()
         );
-        let (job, submitted_us, first_detail) = (
-            job_of(command_digest),
-            self.epoch_us,
-            self.tasks.last_detail + 1,
-        );
-        let (key, end) = ((sender, key), None);
+
         Ok(TaskRun {
             task,
             command,
             parameters,
             times,
             researcher,
-            job,
-            submitted_us,
-            first_detail,
-            end,
+            job: job_of(command_digest),
+            submitted_us: self.epoch_us,
+            first_detail: self.tasks.last_detail + 1,
+            end: None,
             key,
         })
     }

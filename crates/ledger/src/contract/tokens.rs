@@ -5,20 +5,23 @@ use crate::asset::AMOUNT_MAX;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, require};
-use crate::table::tokens::Token;
+use crate::table::tokens::{Token, TokenKey};
 use crate::{Asset, Name, Result};
 
 impl Ledger {
     pub fn token(&self, contract: Name, symbol_code: u64) -> Option<&Token> {
-        self.tokens.by_key.get(&(contract, symbol_code))
+        self.tokens.by_key.get(&TokenKey {
+            contract,
+            code: symbol_code,
+        })
     }
 
     /// All balances of a holder, with the token's contract.
     pub fn balances(&self, holder: Name) -> impl Iterator<Item = (Name, Asset)> {
         self.tokens.by_key.iter().filter_map(move |(key, token)| {
-            let amount = *self.tokens.balances.get(&(*key, holder))?;
+            let amount = *self.tokens.balances.get(&key.held_by(holder))?;
             Some((
-                key.0,
+                key.contract,
                 Asset {
                     amount,
                     symbol: token.symbol,
@@ -35,14 +38,15 @@ impl Ledger {
         self.accounts.expect(issuer)?;
         expect_positive(maximum)?;
 
-        let key = (contract, maximum.symbol.code());
+        let key = TokenKey::new(contract, maximum.symbol);
         ensure!(
             !self.tokens.by_key.contains_key(&key),
             "token_exists",
             "'{contract}' already has this token"
         );
-        let (market, money) = self.market.rules.token;
-        let fits = (contract, key.1) != (market, money.code()) || maximum.symbol == money;
+        let market = self.market.rules.token.contract;
+        let money = self.market.rules.token.symbol;
+        let fits = key != TokenKey::new(market, money) || maximum.symbol == money;
         let example = Asset {
             amount: 1,
             symbol: money,
@@ -86,7 +90,7 @@ impl Ledger {
 
         self.tokens
             .by_key
-            .entry((contract, token.symbol.code()))
+            .entry(TokenKey::new(contract, token.symbol))
             .or_insert(token);
         self.tokens.change_supply(contract, to, quantity);
         emit!(self, "token.issued", contract, to, quantity, memo = &*memo);
@@ -96,7 +100,7 @@ impl Ledger {
     /// Returns the market's token if an operator is issuing it for the first time. Other tokens must be created first.
     fn first_issue(&self, contract: Name, sender: Name, quantity: Asset) -> Option<Token> {
         let is_market =
-            (contract, quantity.symbol) == self.market.rules.token && quantity.amount > 0;
+            self.market.rules.token.is(contract, quantity.symbol) && quantity.amount > 0;
         let is_first = is_market
             && self.token(contract, quantity.symbol.code()).is_none()
             && self.is_operator(sender);

@@ -99,8 +99,14 @@ pub(crate) struct Accounts {
     by_tid: Vec<Name>,
     /// Also the revoked keys. If one were added again, its old commands could be replayed.
     pub(crate) by_key: BTreeMap<PublicKey, Name>,
-    /// (account, contract): the contract may spend for the account.
-    pub(crate) grants: BTreeSet<(Name, Name)>,
+    pub(crate) grants: BTreeSet<Grant>,
+}
+
+/// Allows the contract `code` to spend for `account`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Grant {
+    pub(crate) account: Name,
+    pub(crate) code: Name,
 }
 
 impl Accounts {

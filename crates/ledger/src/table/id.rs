@@ -1,5 +1,9 @@
 //! The ids by which tables refer to one another.
 
+use std::fmt;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
 /// The id of an agreement.
 pub type Address = [u8; 20];
 
@@ -8,3 +12,26 @@ pub type NodeUuid = [u8; 16];
 
 /// Leases are numbered from 0, in the order of their beginnings.
 pub(crate) type LeaseId = usize;
+
+/// A workload of a reservation. It is written as `7-3`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub struct WorkloadId {
+    pub reservation: u32,
+    /// Its number within the reservation.
+    pub number: u32,
+}
+
+impl WorkloadId {
+    pub fn new(reservation: u32, number: u32) -> Self {
+        Self {
+            reservation,
+            number,
+        }
+    }
+}
+
+impl fmt::Display for WorkloadId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.reservation, self.number)
+    }
+}

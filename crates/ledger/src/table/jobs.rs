@@ -16,8 +16,29 @@ worded!(
     ContributorRole { Worker = "worker", Dispatcher = "dispatcher" }
 );
 
-/// Owner and researcher of a protocol.
-pub(crate) type ProtocolKey = (Name, Name);
+/// Identifies a protocol.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub struct ProtocolKey {
+    pub owner: Name,
+    pub researcher: Name,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct ContributionKey {
+    pub(crate) role: ContributorRole,
+    pub(crate) contributor: Name,
+    pub(crate) researcher: Name,
+}
+
+impl ContributionKey {
+    pub(crate) fn new(role: ContributorRole, contributor: Name, researcher: Name) -> Self {
+        Self {
+            role,
+            contributor,
+            researcher,
+        }
+    }
+}
 
 /// Time that a contributor worked for a researcher.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -50,8 +71,7 @@ impl Contribution {
 pub(crate) struct Jobs {
     /// True if a registry contract is connected.
     pub(crate) is_connected: bool,
-    /// By role, contributor and researcher.
-    pub(crate) contributions: BTreeMap<(ContributorRole, Name, Name), Contribution>,
+    pub(crate) contributions: BTreeMap<ContributionKey, Contribution>,
     pub(crate) shards: Shards,
     /// Metered time that is not recorded as a job row yet.
     pub(crate) metered: BTreeMap<Metered, u64>,
@@ -75,7 +95,7 @@ impl Jobs {
     ) -> Result<Contribution> {
         let found = self
             .contributions
-            .get(&(role, contributor, researcher))
+            .get(&ContributionKey::new(role, contributor, researcher))
             .copied();
         Ok(require!(
             found,
@@ -93,7 +113,10 @@ impl Jobs {
         researcher: Name,
         time: u64,
     ) {
-        if let Some(contribution) = self.contributions.get_mut(&(role, contributor, researcher)) {
+        if let Some(contribution) =
+            self.contributions
+                .get_mut(&ContributionKey::new(role, contributor, researcher))
+        {
             contribution.unpaid_time -= time;
         }
     }

@@ -14,11 +14,23 @@ use crate::{Asset, Name, PublicKey, Rate, Result, Symbol};
 /// Blocks in an hour.
 pub(crate) const HOUR_BLOCKS: u64 = 3600;
 
+/// The token in which the market pays.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub struct Currency {
+    pub contract: Name,
+    pub symbol: Symbol,
+}
+
+impl Currency {
+    pub(crate) fn is(self, contract: Name, symbol: Symbol) -> bool {
+        self == Self { contract, symbol }
+    }
+}
+
 /// Parameters of the market, fixed when the ledger is created.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct MarketRules {
-    /// Contract and symbol of the market's currency.
-    pub token: (Name, Symbol),
+    pub token: Currency,
     pub tester_count: usize,
     /// Blocks after which new testers are drawn; 0 = never.
     pub rotate_testers_every: u64,
@@ -31,7 +43,10 @@ pub struct MarketRules {
 impl Default for MarketRules {
     fn default() -> Self {
         Self {
-            token: ("zgtoken".parse().expect("a valid name"), Symbol::MONEY),
+            token: Currency {
+                contract: "zgtoken".parse().expect("a valid name"),
+                symbol: Symbol::MONEY,
+            },
             tester_count: 2,
             rotate_testers_every: 0,
             ack_blocks: 30,
@@ -191,7 +206,7 @@ impl Market {
     pub(crate) fn money(&self, amount: u64) -> Asset {
         Asset {
             amount: amount as i64,
-            symbol: self.rules.token.1,
+            symbol: self.rules.token.symbol,
         }
     }
 

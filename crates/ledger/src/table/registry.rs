@@ -26,7 +26,7 @@ pub struct Protocol {
     pub dispatcher_pay: Rate,
     pub pay: Rate,
     /// Unpaid amounts for recorded time.
-    pub(crate) debts: BTreeMap<(ContributorRole, Name), Debt>,
+    pub(crate) debts: BTreeMap<Creditor, Debt>,
     /// True if contributors are paid only when somebody calls `payout`.
     pub pays_by_hand: bool,
     /// The nodes of other accounts that its owner has chosen.
@@ -47,14 +47,21 @@ pub(crate) struct AdmittedWorker {
     pub(crate) cpus: u32,
     /// All admitted CPUs are paid for up to this time, in microseconds since 1970.
     pub(crate) counted_until_us: u64,
-    /// Why and when the admission has ended.
-    pub(crate) end: Option<(AdmissionEnd, u64)>,
+    pub(crate) end: Option<Dismissal>,
+}
+
+/// Why and when an admission has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Dismissal {
+    pub(crate) reason: AdmissionEnd,
+    /// Microseconds since 1970.
+    pub(crate) at_us: u64,
 }
 
 impl AdmittedWorker {
     /// The CPU time that can still be counted for work between `since` and `now`. All are microseconds.
     pub(crate) fn allowance(&self, since: u64, now: u64) -> u64 {
-        let until = self.end.map_or(now, |(_, at)| now.min(at + STOPPING_US));
+        let until = self.end.map_or(now, |end| now.min(end.at_us + STOPPING_US));
         until
             .saturating_sub(self.counted_until_us.max(since))
             .saturating_mul(self.cpus.into())
@@ -64,6 +71,13 @@ impl AdmittedWorker {
     pub(crate) fn count(&mut self, since: u64, time: u64) {
         self.counted_until_us = self.counted_until_us.max(since) + time.div_ceil(self.cpus.into());
     }
+}
+
+/// A contributor whom a protocol has to pay.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Creditor {
+    pub(crate) role: ContributorRole,
+    pub(crate) contributor: Name,
 }
 
 /// A protocol's debt to a contributor.
@@ -115,7 +129,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn find(&self, owner: Name, researcher: Name) -> Result<&Protocol> {
-        let protocol = self.protocols.get(&(owner, researcher));
+        let protocol = self.protocols.get(&ProtocolKey { owner, researcher });
         Ok(require!(
             protocol,
             "protocol_unknown",
@@ -132,8 +146,15 @@ impl Registry {
     ) -> Option<Asset> {
         let owners = self.owners.get(&researcher).into_iter().flatten();
         let debts = owners.filter_map(|owner| {
-            let protocol = &self.protocols[&(*owner, researcher)];
-            let units = protocol.debts.get(&(role, contributor))?.due.units();
+            let protocol = &self.protocols[&ProtocolKey {
+                owner: *owner,
+                researcher,
+            }];
+            let units = protocol
+                .debts
+                .get(&Creditor { role, contributor })?
+                .due
+                .units();
             Some(Asset {
                 amount: units,
                 ..protocol.fund
@@ -162,12 +183,15 @@ impl Registry {
             .or(owners.first())
             .copied()
             .expect("a researcher without owners is removed");
-        Ok((owner, researcher))
+        Ok(ProtocolKey { owner, researcher })
     }
 
     pub(crate) fn insert(&mut self, key: ProtocolKey, protocol: Protocol) {
         self.protocols.insert(key, protocol);
-        self.owners.entry(key.1).or_default().insert(key.0);
+        self.owners
+            .entry(key.researcher)
+            .or_default()
+            .insert(key.owner);
     }
 
     /// Removes a protocol that exists.
@@ -175,19 +199,20 @@ impl Registry {
         self.protocols.remove(&key);
         let owners = self
             .owners
-            .get_mut(&key.1)
+            .get_mut(&key.researcher)
             .expect("each protocol has its owner here");
-        owners.remove(&key.0);
+        owners.remove(&key.owner);
         if owners.is_empty() {
-            self.owners.remove(&key.1);
+            self.owners.remove(&key.researcher);
         }
     }
 
     pub(crate) fn check_invariants(&self) {
-        let listed = self
-            .owners
-            .iter()
-            .flat_map(|(of, owners)| owners.iter().map(|owner| (*owner, *of)));
+        let listed = self.owners.iter().flat_map(|(&researcher, owners)| {
+            owners
+                .iter()
+                .map(move |&owner| ProtocolKey { owner, researcher })
+        });
         assert_eq!(
             listed.collect::<BTreeSet<_>>(),
             self.protocols.keys().copied().collect()

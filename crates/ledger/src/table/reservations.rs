@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::id::LeaseId;
+use super::id::{LeaseId, WorkloadId};
 use super::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::crypto::{SignatureBytes, sha256};
 use crate::reply::{ensure, require};
@@ -39,6 +39,21 @@ pub struct ReservationSignature {
     pub epoch: u64,
 }
 
+/// A workload of a reservation on one of its nodes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub struct ResultKey {
+    pub workload: u32,
+    /// The `node_id`.
+    pub node: String,
+}
+
+impl ResultKey {
+    pub fn new(workload: u32, node: impl Into<String>) -> Self {
+        let node = node.into();
+        Self { workload, node }
+    }
+}
+
 /// A node's report on a workload.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct WorkloadResult {
@@ -64,8 +79,7 @@ pub struct Reservation {
     pub(crate) signatures: [Vec<ReservationSignature>; Purpose::ALL.len()],
     /// Seconds since 1970.
     pub epoch: u64,
-    /// By workload and node.
-    pub results: BTreeMap<(u32, String), WorkloadResult>,
+    pub results: BTreeMap<ResultKey, WorkloadResult>,
     /// The owners of reserved nodes who have to sign.
     pub(crate) farmers: BTreeSet<u32>,
     /// Farmers whom the customer has paid for this reservation.
@@ -102,7 +116,7 @@ impl Reservation {
     /// True if the latest result of every workload on each of its nodes has this state.
     fn is_everywhere(&self, state: ResultState) -> bool {
         let has_state = |workload: &Workload, node: &String| {
-            let result = self.results.get(&(workload.id, node.clone()));
+            let result = self.results.get(&ResultKey::new(workload.id, node));
             result.is_some_and(|result| result.state == state)
         };
         self.data
@@ -176,10 +190,19 @@ pub(crate) struct Reservations {
     pub(crate) cancels_unprovisioned: bool,
     pub(crate) needs_payment_proof: bool,
     pub(crate) by_id: BTreeMap<u32, Reservation>,
-    /// Expirations that have not passed yet, two for each reservation: time and id.
-    pub(crate) due: BTreeSet<(u64, u32)>,
+    /// Expirations that have not passed yet, two for each reservation.
+    pub(crate) due: BTreeSet<Expiration>,
     /// Digests of the reservations in `by_id`, each over the customer and the JSON text.
     pub(crate) digests: BTreeSet<Digest>,
+}
+
+/// A time at which a tick has to check a reservation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Expiration {
+    /// Seconds since 1970.
+    pub(crate) at: u64,
+    /// The id of the reservation.
+    pub(crate) id: u32,
 }
 
 impl Reservations {
@@ -188,7 +211,7 @@ impl Reservations {
         let id = self.by_id.last_key_value().map_or(0, |(id, _)| *id) + 1;
         self.digests.insert(digest);
         for at in [reservation.data.expiration_provisioning, reservation.end] {
-            self.due.insert((at, id));
+            self.due.insert(Expiration { at, id });
         }
         self.by_id.insert(id, reservation);
         id
@@ -207,10 +230,9 @@ impl Reservations {
         self.by_id.get_mut(&id).expect("the reservation exists")
     }
 
-    pub(crate) fn find_workload(
-        &self,
-        (id, workload): (u32, u32),
-    ) -> Result<(&Reservation, &Workload)> {
+    pub(crate) fn find_workload(&self, at: WorkloadId) -> Result<(&Reservation, &Workload)> {
+        let id = at.reservation;
+        let workload = at.number;
         let reservation = self.find(id)?;
         let found = reservation
             .data
@@ -250,10 +272,13 @@ pub(crate) fn plain_number(text: &str) -> Option<u32> {
 }
 
 /// Parses a global workload id such as `7-3` into reservation and workload.
-pub fn parse_gwid(text: &str) -> Result<(u32, u32)> {
+pub fn parse_gwid(text: &str) -> Result<WorkloadId> {
     let parts = text.split_once('-');
     let parts = parts.and_then(|(reservation, workload)| {
-        Some((plain_number(reservation)?, plain_number(workload)?))
+        Some(WorkloadId::new(
+            plain_number(reservation)?,
+            plain_number(workload)?,
+        ))
     });
     Ok(require!(
         parts,
@@ -263,14 +288,14 @@ pub fn parse_gwid(text: &str) -> Result<(u32, u32)> {
 }
 
 /// Parses a global workload id, also in its integer form.
-pub(crate) fn parse_gwid_or_integer(text: &str) -> Result<(u32, u32)> {
+pub(crate) fn parse_gwid_or_integer(text: &str) -> Result<WorkloadId> {
     let whole = text
         .parse::<u64>()
         .ok()
         .filter(|number| number.to_string() == text);
-    let parts = whole.map(|number| ((number >> 32) as u32, number as u32));
+    let parts = whole.map(|number| WorkloadId::new((number >> 32) as u32, number as u32));
     parts
-        .filter(|(reservation, workload)| *reservation > 0 && *workload > 0)
+        .filter(|id| id.reservation > 0 && id.number > 0)
         .map_or_else(|| parse_gwid(text), Ok)
 }
 

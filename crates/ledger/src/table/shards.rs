@@ -23,6 +23,20 @@ pub struct JobRow {
     pub researcher: Name,
 }
 
+/// Identifies a `JobRow`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct RowKey {
+    pub(crate) worker: Name,
+    pub(crate) time: u64,
+}
+
+/// The place within its shard of a row that is in memory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct HotRow {
+    pub(crate) bucket: u8,
+    pub(crate) key: RowKey,
+}
+
 /// A file with all rows that a shard had when it was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct StoredShard {
@@ -54,9 +68,9 @@ pub(crate) struct ColdSegment {
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Shards {
     /// The researcher, by worker and time. `None` = the row is in a cold segment.
-    pub(crate) rows: BTreeMap<(Name, u64), Option<Name>>,
-    /// Keys of the rows that are in memory, by shard: bucket, worker, time.
-    pub(crate) hot: BTreeMap<u16, BTreeSet<(u8, Name, u64)>>,
+    pub(crate) rows: BTreeMap<RowKey, Option<Name>>,
+    /// Keys of the rows that are in memory, by shard.
+    pub(crate) hot: BTreeMap<u16, BTreeSet<HotRow>>,
     /// Cold segments of each shard in order of creation.
     segments: BTreeMap<u16, Vec<ColdSegment>>,
 }
@@ -73,7 +87,7 @@ fn place_of(worker: Name, time: u64) -> (u16, u8) {
 
 impl Shards {
     pub(crate) fn has(&self, worker: Name, time: u64) -> bool {
-        self.rows.contains_key(&(worker, time))
+        self.rows.contains_key(&RowKey { worker, time })
     }
 
     pub(crate) fn insert(&mut self, row: JobRow) {
@@ -82,12 +96,13 @@ impl Shards {
             time,
             researcher,
         } = row;
+        let key = RowKey { worker, time };
         let (shard, bucket) = place_of(worker, time);
-        self.rows.insert((worker, time), Some(researcher));
+        self.rows.insert(key, Some(researcher));
         self.hot
             .entry(shard)
             .or_default()
-            .insert((bucket, worker, time));
+            .insert(HotRow { bucket, key });
     }
 
     pub(crate) fn remove(&mut self, row: JobRow) -> Result<()> {
@@ -96,8 +111,9 @@ impl Shards {
             time,
             researcher,
         } = row;
+        let key = RowKey { worker, time };
         let (shard, bucket) = place_of(worker, time);
-        let row = self.rows.get(&(worker, time));
+        let row = self.rows.get(&key);
         let row = require!(row, "job_unknown", "'{worker}' has no job of {time} us");
         let other = require!(
             row,
@@ -110,9 +126,9 @@ impl Shards {
             "the job was done for '{other}'"
         );
 
-        self.rows.remove(&(worker, time));
+        self.rows.remove(&key);
         let hot = self.hot.get_mut(&shard).expect("the row is in memory");
-        hot.remove(&(bucket, worker, time));
+        hot.remove(&HotRow { bucket, key });
         if hot.is_empty() {
             self.hot.remove(&shard);
         }
@@ -122,9 +138,9 @@ impl Shards {
     /// Encodes a shard's in-memory rows for hashing and storage: for each bucket, the row count and then the rows.
     pub(crate) fn content(&self, shard: u16) -> Vec<u8> {
         let mut buckets = vec![Vec::new(); BUCKETS.into()];
-        for (bucket, worker, time) in self.hot.get(&shard).into_iter().flatten() {
-            let researcher = self.rows[&(*worker, *time)].expect("the row is in memory");
-            buckets[usize::from(*bucket)].push((*worker, researcher, *time));
+        for HotRow { bucket, key } in self.hot.get(&shard).into_iter().flatten() {
+            let researcher = self.rows[key].expect("the row is in memory");
+            buckets[usize::from(*bucket)].push((key.worker, researcher, key.time));
         }
         buckets.iter().flat_map(crate::packed::pack).collect()
     }
@@ -181,8 +197,8 @@ impl Shards {
             "shard {shard} has changed since the file was written"
         );
 
-        for (_, worker, time) in self.hot.remove(&shard).unwrap_or_default() {
-            self.rows.insert((worker, time), None);
+        for row in self.hot.remove(&shard).unwrap_or_default() {
+            self.rows.insert(row.key, None);
         }
         self.segments
             .entry(shard)
@@ -227,9 +243,9 @@ impl Shards {
             .iter()
             .flat_map(|(shard, rows)| rows.iter().map(move |row| (*shard, *row)));
         let mut count = 0;
-        for (shard, (bucket, worker, time)) in hot {
-            assert_eq!(place_of(worker, time), (shard, bucket));
-            assert!(self.rows.get(&(worker, time)).is_some_and(Option::is_some));
+        for (shard, HotRow { bucket, key }) in hot {
+            assert_eq!(place_of(key.worker, key.time), (shard, bucket));
+            assert!(self.rows.get(&key).is_some_and(Option::is_some));
             count += 1;
         }
         assert_eq!(

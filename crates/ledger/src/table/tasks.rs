@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 
+use super::id::WorkloadId;
 use crate::crypto::sha256;
 use crate::word::worded;
 use crate::{Digest, Name};
@@ -84,8 +85,15 @@ pub struct TaskRun {
     pub first_detail: u64,
     /// `None` = the job has not ended.
     pub end: Option<TaskRunEnd>,
-    /// The signer of the request, and its idempotency key; empty = none.
-    pub(crate) key: (Name, String),
+    pub(crate) key: RequestKey,
+}
+
+/// Recognizes a repeated request to run a task.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct RequestKey {
+    pub(crate) signer: Name,
+    /// The idempotency key that the signer has chosen; empty = none.
+    pub(crate) text: String,
 }
 
 /// The result of a run: how many executions ended in which state.
@@ -112,7 +120,7 @@ pub(crate) struct Tasks {
     pub(crate) last_detail: u64,
     pub(crate) runs_by_job: BTreeMap<[u8; 16], u64>,
     /// Runs that were requested with an idempotency key.
-    pub(crate) runs_by_key: BTreeMap<(Name, String), u64>,
+    pub(crate) runs_by_key: BTreeMap<RequestKey, u64>,
 }
 
 impl Tasks {
@@ -124,7 +132,7 @@ impl Tasks {
             self.forget_oldest();
         }
         self.runs_by_job.insert(run.job, id);
-        if !run.key.1.is_empty() {
+        if !run.key.text.is_empty() {
             self.runs_by_key.insert(run.key.clone(), id);
         }
         self.runs.insert(id, run);
@@ -150,11 +158,11 @@ pub(crate) fn job_of(command: &Digest) -> [u8; 16] {
 }
 
 /// The uuid of the job of a reserved container.
-pub(crate) fn service_id((reservation, workload): (u32, u32), seed: &Digest) -> [u8; 16] {
+pub(crate) fn service_id(id: WorkloadId, seed: &Digest) -> [u8; 16] {
     job_id(&[
         b"ZGR1",
-        &reservation.to_le_bytes(),
-        &workload.to_le_bytes(),
+        &id.reservation.to_le_bytes(),
+        &id.number.to_le_bytes(),
         seed,
     ])
 }

@@ -18,14 +18,39 @@ pub struct Token {
     pub max_supply: i64,
 }
 
-/// Contract and the code of the symbol.
-type TokenKey = (Name, u64);
+/// Identifies a token, whatever its precision.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct TokenKey {
+    pub(crate) contract: Name,
+    /// See `Symbol::code`.
+    pub(crate) code: u64,
+}
+
+impl TokenKey {
+    pub(crate) fn new(contract: Name, symbol: Symbol) -> Self {
+        let code = symbol.code();
+        Self { contract, code }
+    }
+
+    pub(crate) fn held_by(self, holder: Name) -> BalanceKey {
+        BalanceKey {
+            token: self,
+            holder,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct BalanceKey {
+    pub(crate) token: TokenKey,
+    pub(crate) holder: Name,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Tokens {
     pub(crate) by_key: BTreeMap<TokenKey, Token>,
     /// A row remains when its balance falls to zero.
-    pub(crate) balances: BTreeMap<(TokenKey, Name), i64>,
+    pub(crate) balances: BTreeMap<BalanceKey, i64>,
     /// For closed accounts: the account that gets their money. There is no cycle.
     pub(crate) heirs: BTreeMap<Name, Name>,
     /// Amounts in escrow.
@@ -35,7 +60,7 @@ pub(crate) struct Tokens {
 impl Tokens {
     /// Finds a token by its code. Fails if the precision differs.
     pub(crate) fn find(&self, contract: Name, symbol: Symbol) -> Result<&Token> {
-        let token = self.by_key.get(&(contract, symbol.code()));
+        let token = self.by_key.get(&TokenKey::new(contract, symbol));
         let token = require!(token, "token_unknown", "'{contract}' has no token {symbol}");
         let decimals = token.symbol.precision();
         let example = Asset {
@@ -54,7 +79,7 @@ impl Tokens {
     pub(crate) fn balance(&self, contract: Name, holder: Name, symbol: Symbol) -> Option<i64> {
         self.find(contract, symbol).ok()?;
         self.balances
-            .get(&((contract, symbol.code()), holder))
+            .get(&TokenKey::new(contract, symbol).held_by(holder))
             .copied()
     }
 
@@ -81,7 +106,7 @@ impl Tokens {
         }
         let balance = self
             .balances
-            .entry(((contract, amount.symbol.code()), holder))
+            .entry(TokenKey::new(contract, amount.symbol).held_by(holder))
             .or_default();
         *balance = balance
             .checked_add(amount.amount)
@@ -93,7 +118,7 @@ impl Tokens {
     pub(crate) fn change_supply(&mut self, contract: Name, holder: Name, quantity: Asset) {
         let token = self
             .by_key
-            .get_mut(&(contract, quantity.symbol.code()))
+            .get_mut(&TokenKey::new(contract, quantity.symbol))
             .expect("the token was checked");
         token.supply += quantity.amount;
         self.add(contract, holder, quantity);
@@ -125,7 +150,7 @@ impl Tokens {
             );
             *self
                 .locked
-                .entry((contract, quantity.symbol.code()))
+                .entry(TokenKey::new(contract, quantity.symbol))
                 .or_default() += quantity.amount;
         }
     }
@@ -135,7 +160,7 @@ impl Tokens {
         if quantity.amount > 0 {
             *self
                 .locked
-                .entry((contract, quantity.symbol.code()))
+                .entry(TokenKey::new(contract, quantity.symbol))
                 .or_default() -= quantity.amount;
             self.add(contract, to, quantity);
         }
@@ -143,7 +168,7 @@ impl Tokens {
 
     pub(crate) fn locked(&self, contract: Name, symbol: Symbol) -> i64 {
         self.locked
-            .get(&(contract, symbol.code()))
+            .get(&TokenKey::new(contract, symbol))
             .copied()
             .unwrap_or(0)
     }
@@ -152,7 +177,7 @@ impl Tokens {
         for (key, token) in &self.by_key {
             let held = self
                 .balances
-                .range((*key, Name(0))..=(*key, Name(u64::MAX)));
+                .range(key.held_by(Name(0))..=key.held_by(Name(u64::MAX)));
             let locked = self.locked.get(key).copied().unwrap_or(0);
             let sum =
                 held.map(|(_, balance)| i128::from(*balance)).sum::<i128>() + i128::from(locked);

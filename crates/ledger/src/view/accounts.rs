@@ -8,6 +8,7 @@ use super::{View, ViewParameters, after_key, pair};
 use crate::action::{number_json, role_names};
 use crate::ledger::Ledger;
 use crate::reply::require;
+use crate::table::accounts::Grant;
 use crate::text::hex;
 use crate::{Account, AccountKey, Asset, Name, Result};
 
@@ -48,12 +49,15 @@ impl Ledger {
         let (after, page) = query.page(str::parse::<Name>)?;
         self.accounts.expect(account)?;
         let grants = self.accounts.grants.range((
-            Bound::Excluded((account, after.unwrap_or_default())),
+            Bound::Excluded(Grant {
+                account,
+                code: after.unwrap_or_default(),
+            }),
             Bound::Unbounded,
         ));
         let codes = grants
-            .take_while(|(of, _)| *of == account)
-            .map(|(_, code)| code.to_string());
+            .take_while(|grant| grant.account == account)
+            .map(|grant| grant.code.to_string());
         Ok(page.fill(codes.map(|code| (code.clone(), code.into()))))
     }
 

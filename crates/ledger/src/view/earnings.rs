@@ -12,7 +12,7 @@ use crate::reply::require;
 use crate::table::earnings::{Earning, Payer, Relation, Work};
 use crate::table::lease::LeaseUse;
 use crate::text::address;
-use crate::{Asset, Name, Result, Symbol};
+use crate::{Asset, Name, ProtocolKey, Result, Symbol};
 
 /// What an account has earned and spent in one token.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Ledger {
     /// The funds and leases in which money of an account is locked.
     fn locked_json(&self, name: Name) -> Vec<Value> {
         let mut locked = Vec::new();
-        for ((_, researcher), protocol) in self
+        for (ProtocolKey { researcher, .. }, protocol) in self
             .registry
             .protocols
             .iter()
@@ -114,7 +114,7 @@ impl Ledger {
             .filter(|it| (it.fundaccount, it.fund.symbol) == (customer, symbol));
         let debts = protocols
             .flat_map(|protocol| &protocol.debts)
-            .filter(|((_, to), _)| *to == account);
+            .filter(|(to, _)| to.contributor == account);
         debts
             .map(|(_, debt)| debt.due)
             .fold(Due::default(), Due::plus)

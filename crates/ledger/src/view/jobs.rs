@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::{View, ViewParameters, after_key_of, is_wanted, pair};
+use super::{View, ViewParameters, after_key, is_wanted, pair};
 use crate::action::number_json;
 use crate::ledger::Ledger;
-use crate::table::shards::{ColdSegment, expect_shard, root_of};
+use crate::table::shards::{ColdSegment, RowKey, expect_shard, root_of};
 use crate::text::{base64, hex, uuid};
-use crate::{Contribution, ContributorRole, Name, Protocol, Result};
+use crate::{Contribution, ContributorRole, Name, Protocol, ProtocolKey, Result};
 
 impl Ledger {
     pub(super) fn contributions_page(
@@ -49,9 +49,14 @@ impl Ledger {
         let worker = query.take("worker", str::parse::<Name>)?;
         let wanted = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, u64>)?;
-        let rows = after_key_of(&self.jobs.shards.rows, worker, after);
+
+        // No row has the time 0, and `None` is below every key.
+        let after = after.max(worker.map(|worker| (worker, 0)));
+        let after = after.map(|(worker, time)| RowKey { worker, time });
+        let rows = after_key(&self.jobs.shards.rows, after)
+            .take_while(|(key, _)| is_wanted(worker, key.worker));
         let rows =
-            rows.filter_map(|((worker, time), researcher)| Some((worker, *time, (*researcher)?)));
+            rows.filter_map(|(key, researcher)| Some((key.worker, key.time, (*researcher)?)));
         let rows = rows.filter(|(_, _, researcher)| is_wanted(wanted, *researcher));
         Ok(page.fill(rows.map(|(worker, time, researcher)| {
             let (worker, researcher) = (worker.to_string(), researcher.to_string());
@@ -90,20 +95,38 @@ impl Ledger {
         let owner = query.take("owner", str::parse::<Name>)?;
         let researcher = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, Name>)?;
-        let rows = after_key_of(&self.registry.protocols, owner, after);
-        let rows = rows.filter(|((_, of), _)| is_wanted(researcher, *of));
-        Ok(page.fill(rows.map(|((owner, researcher), protocol)| {
-            (
-                format!("{owner}-{researcher}"),
-                self.shown_protocol(*owner, *researcher, protocol),
-            )
-        })))
+
+        let after = after.map(|(owner, researcher)| ProtocolKey { owner, researcher });
+        let rows = self.protocols_after(owner, after);
+        let rows = rows.filter(|(key, _)| is_wanted(researcher, key.researcher));
+        Ok(
+            page.fill(rows.map(|(ProtocolKey { owner, researcher }, protocol)| {
+                (
+                    format!("{owner}-{researcher}"),
+                    self.shown_protocol(*owner, *researcher, protocol),
+                )
+            })),
+        )
+    }
+
+    /// The protocols after a key, of one owner or of all.
+    fn protocols_after(
+        &self,
+        owner: Option<Name>,
+        after: Option<ProtocolKey>,
+    ) -> impl Iterator<Item = (&ProtocolKey, &Protocol)> {
+        // No researcher has the empty name, and `None` is below every key.
+        let researcher = Name::default();
+        let after = after.max(owner.map(|owner| ProtocolKey { owner, researcher }));
+        after_key(&self.registry.protocols, after)
+            .take_while(move |(key, _)| is_wanted(owner, key.owner))
     }
 
     /// The owner's protocol for its own research, or else its first protocol.
     pub(super) fn main_protocol_json(&self, owner: Name) -> Result<Value> {
-        let own = after_key_of(&self.registry.protocols, Some(owner), None)
-            .map(|((_, researcher), _)| *researcher);
+        let own = self
+            .protocols_after(Some(owner), None)
+            .map(|(key, _)| key.researcher);
         let researcher = if self.protocol(owner, owner).is_some() {
             None
         } else {
@@ -128,7 +151,7 @@ impl Ledger {
         });
         let mut shown = protocol_json(owner, researcher, protocol);
         shown["owed"] = crate::Asset {
-            amount: self.owed((owner, researcher)).units(),
+            amount: self.owed(ProtocolKey { owner, researcher }).units(),
             ..protocol.fund
         }
         .to_string()

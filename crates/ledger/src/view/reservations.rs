@@ -8,7 +8,10 @@ use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::table::reservations::Purpose;
 use crate::text::hex;
-use crate::{NextAction, Reservation, ReservationSignature, Result, Workload, parse_gwid};
+use crate::{
+    NextAction, Reservation, ReservationSignature, Result, ResultKey, Workload, WorkloadId,
+    parse_gwid,
+};
 
 impl Ledger {
     pub(super) fn reservations_page(&self, mut query: ViewParameters) -> Result<View> {
@@ -62,7 +65,7 @@ impl Ledger {
         self.reservations.expect_started()?;
         let first = cursor
             .unwrap_or(0)
-            .max(after.map_or(0, |(reservation, _)| reservation));
+            .max(after.map_or(0, |id| id.reservation));
         let active = self.reservations_from(first).filter(|(_, reservation)| {
             reservation.is_active() && epoch.is_none_or(|epoch| reservation.epoch > epoch)
         });
@@ -72,7 +75,7 @@ impl Ledger {
         };
         let rows = active.flat_map(|(id, reservation)| {
             let rows = reservation.workloads_json(id, |workload| {
-                is_asked(workload) && Some((id, workload.id)) > after
+                is_asked(workload) && Some(WorkloadId::new(id, workload.id)) > after
             });
             rows.into_iter()
                 .map(move |(workload, row)| (format!("{id}-{}", workload.id), row))
@@ -82,9 +85,9 @@ impl Ledger {
 
     pub(super) fn workload_json(&self, gwid: &str) -> Result<Value> {
         self.reservations.expect_started()?;
-        let (id, number) = parse_gwid(gwid)?;
-        let (reservation, _) = self.reservations.find_workload((id, number))?;
-        let found = reservation.workloads_json(id, |workload| workload.id == number);
+        let id = parse_gwid(gwid)?;
+        let (reservation, _) = self.reservations.find_workload(id)?;
+        let found = reservation.workloads_json(id.reservation, |workload| workload.id == id.number);
         Ok(found
             .into_iter()
             .next()
@@ -100,7 +103,7 @@ impl Ledger {
                 .map(signature)
                 .collect::<Value>()
         };
-        let results = reservation.results.iter().map(|((workload, node), result)| {
+        let results = reservation.results.iter().map(|(ResultKey { workload, node }, result)| {
             json!({
                 "category": result.category.word(),
                 "workload_id": format!("{id}-{workload}"),

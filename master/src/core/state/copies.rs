@@ -23,6 +23,7 @@ use wire::{
 
 use super::super::entry::submit_of;
 use super::job::{JobChanges, JobPlacement};
+use super::paid::protocol_of;
 use super::{AcceptedJob, AcceptedResult, AppliedEntry, RequestOutcome, State};
 
 /// Maximum number of requested copies of a job, and of those that are added for chunks without a majority.
@@ -258,9 +259,7 @@ impl State {
             return Err(RequestOutcome::refused(detail));
         }
 
-        let protocol = self
-            .payer(spec)?
-            .zip(spec.payment.map(|payment| Name::of(payment.researcher)));
+        let protocol = protocol_of(self.payer(spec)?, spec);
         let most = self
             .worker_owners(owner, &self.admitted_for(protocol))
             .len()

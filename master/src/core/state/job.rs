@@ -9,7 +9,7 @@ mod remains;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::Name;
+use ledger::{Name, ProtocolKey};
 use wire::job::{JobControl, JobShape};
 use wire::range_map::RangeMap;
 use wire::record::{ChunkCounts, NodeRecord};
@@ -377,12 +377,12 @@ impl AcceptedJob {
             || self.shared_with.contains(&Audience::Everybody)
     }
 
-    /// The owner and the researcher of the protocol that pays for the job.
-    pub fn protocol(&self) -> Option<(Name, Name)> {
-        Some((
-            Name::of(self.payer?),
-            Name::of(self.settings.payment?.researcher),
-        ))
+    /// The protocol that pays for the job.
+    pub fn protocol(&self) -> Option<ProtocolKey> {
+        Some(ProtocolKey {
+            owner: Name::of(self.payer?),
+            researcher: Name::of(self.settings.payment?.researcher),
+        })
     }
 
     /// The end of a job that has ended.

@@ -31,7 +31,7 @@ impl State {
         }
         let account = self.caller(sender).account();
         let jobs = Ledger::deleted_protocol(command).and_then(|protocol| self.paid.get(&protocol));
-        if let Some((number, _)) = jobs.and_then(|jobs| jobs.first()) {
+        if let Some((number, _)) = jobs.and_then(|jobs| jobs.first_key_value()) {
             return RequestOutcome::refused(format!(
                 "this protocol pays for job {number}: wait for it, or cancel it"
             ));

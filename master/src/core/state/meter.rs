@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{MeteredWork, Name, Symbol};
+use ledger::{MeteredWork, Name, ProtocolKey, Symbol};
 use wire::job::JobShape;
 use wire::record::NodeRecord;
 use wire::run::Run;
@@ -49,9 +49,9 @@ struct JobMeter {
     owner: AccountId,
     #[bilrost(4)]
     project: Option<AccountId>,
-    /// The owner and the researcher of the protocol that pays.
+    /// The protocol that pays.
     #[bilrost(5)]
-    protocol: Option<(u64, u64)>,
+    protocol: Option<StoredProtocol>,
     #[bilrost(6)]
     submitted_at: WallTime,
     #[bilrost(7)]
@@ -77,6 +77,31 @@ struct JobMeter {
     /// True if it has ended while chunks may have been running.
     #[bilrost(15)]
     was_stopped: bool,
+}
+
+/// A `ProtocolKey` as a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(super) struct StoredProtocol {
+    #[bilrost(0)]
+    pub owner: u64,
+    #[bilrost(1)]
+    pub researcher: u64,
+}
+
+impl StoredProtocol {
+    fn new(key: ProtocolKey) -> Self {
+        Self {
+            owner: key.owner.0,
+            researcher: key.researcher.0,
+        }
+    }
+
+    fn key(self) -> ProtocolKey {
+        ProtocolKey {
+            owner: Name(self.owner),
+            researcher: Name(self.researcher),
+        }
+    }
 }
 
 /// Sums over some runs of one job on one worker.
@@ -218,9 +243,7 @@ impl Meter {
             number: copy.map_or(job.number, |copy| copy.original_number),
             owner: job.owner,
             project: job.project,
-            protocol: job
-                .protocol()
-                .map(|(owner, researcher)| (owner.0, researcher.0)),
+            protocol: job.protocol().map(StoredProtocol::new),
             submitted_at: job.submitted_at,
             cpus_milli: shape.cpus_milli,
             gpus_milli: shape.requirements.gpus_milli,
@@ -279,17 +302,15 @@ impl Meter {
     }
 
     /// The number of a job of this protocol whose runs may still be stopping.
-    pub(super) fn stopping_job(
-        &self,
-        (owner, researcher): (Name, Name),
-        now: WallTime,
-    ) -> Option<u64> {
+    pub(super) fn stopping_job(&self, protocol: ProtocolKey, now: WallTime) -> Option<u64> {
         let lately = self
             .ended
             .range((WallTime(now.0.saturating_sub(STOPPING_US)), JobId::NIL)..);
         let mut meters = lately.filter_map(|(_, job)| self.jobs.get(job));
         meters
-            .find(|meter| meter.was_stopped && meter.protocol == Some((owner.0, researcher.0)))
+            .find(|meter| {
+                meter.was_stopped && meter.protocol == Some(StoredProtocol::new(protocol))
+            })
             .map(|meter| meter.number)
     }
 }
@@ -404,16 +425,14 @@ impl State {
             cost_nanos: 0,
         };
 
-        if let Some((payer, researcher)) =
-            protocol.map(|(payer, researcher)| (Name(payer), Name(researcher)))
-        {
-            let since = self.busy_since((payer, researcher), submitted_at);
+        if let Some(protocol) = protocol.map(StoredProtocol::key) {
+            let since = self.busy_since(protocol, submitted_at);
             // A worker that the masters no longer know may have been anybody's.
             let is_of_cluster = node_owner.is_none() && self.nodes.contains_key(&worker);
             let work = MeteredWork {
                 job: number,
-                owner: payer,
-                researcher,
+                owner: protocol.owner,
+                researcher: protocol.researcher,
                 node: (!is_of_cluster).then_some(worker.0),
                 since_us: since.0.saturating_sub(STOPPING_US),
                 time: scaled(sums.wall_us, billed_cpus_milli, 1_000),
@@ -439,11 +458,11 @@ impl State {
     }
 
     /// The earlier of `submitted_at` and the submission of the protocol's oldest live job.
-    fn busy_since(&self, protocol: (Name, Name), submitted_at: WallTime) -> WallTime {
+    fn busy_since(&self, protocol: ProtocolKey, submitted_at: WallTime) -> WallTime {
         let live = self
             .paid
             .get(&protocol)
-            .and_then(|jobs| self.jobs.get(&jobs.first()?.1));
+            .and_then(|jobs| self.jobs.get(jobs.values().next()?));
         live.map_or(submitted_at, |oldest| oldest.submitted_at.min(submitted_at))
     }
 

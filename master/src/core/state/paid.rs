@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::Name;
+use ledger::{Name, ProtocolKey};
 use wire::event::LogEvent;
 use wire::job::{JobDemand, JobShape, JobSpec};
 use wire::resources::WHOLE;
@@ -65,11 +65,11 @@ impl State {
     /// order of their numbers.
     pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
         let Some(ledger) = &self.ledger else { return };
-        for ((owner, researcher), jobs) in &self.paid {
+        for (ProtocolKey { owner, researcher }, jobs) in &self.paid {
             // Skip jobs that have copies: only the copies run.
             let jobs = jobs
-                .iter()
-                .map(|(_, id)| &self.jobs[id])
+                .values()
+                .map(|id| &self.jobs[id])
                 .filter(|job| job.copies.is_empty());
             let before: Vec<_> = jobs
                 .map(|job| (job.job, job.dispatch_control(), self.covered_time(job)))
@@ -124,8 +124,9 @@ impl State {
     }
 
     /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of CPUs.
-    pub(super) fn admitted_for(&self, protocol: Option<(Name, Name)>) -> BTreeMap<NodeId, u64> {
-        let Some(((owner, researcher), ledger)) = protocol.zip(self.ledger.as_ref()) else {
+    pub(super) fn admitted_for(&self, protocol: Option<ProtocolKey>) -> BTreeMap<NodeId, u64> {
+        let Some((ProtocolKey { owner, researcher }, ledger)) = protocol.zip(self.ledger.as_ref())
+        else {
             return BTreeMap::new();
         };
         let admitted = ledger.admitted_nodes(owner, researcher).into_iter();
@@ -143,8 +144,7 @@ impl State {
         spec: &JobSpec,
         now: WallTime,
     ) -> bool {
-        let admitted =
-            self.admitted_for(payer.zip(spec.payment.map(|payment| Name::of(payment.researcher))));
+        let admitted = self.admitted_for(protocol_of(payer, spec));
         let shape = JobShape {
             placement: Some(admitted.keys().copied().collect()),
             ..demand.shape.clone()
@@ -226,4 +226,12 @@ impl State {
             self.report_placement(id, applied);
         }
     }
+}
+
+/// The protocol of `payer` that a new job names.
+pub(super) fn protocol_of(payer: Option<Name>, spec: &JobSpec) -> Option<ProtocolKey> {
+    Some(ProtocolKey {
+        owner: payer?,
+        researcher: Name::of(spec.payment?.researcher),
+    })
 }

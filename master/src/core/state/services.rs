@@ -304,13 +304,13 @@ fn frame_of(
 
 fn service_of(id: WorkloadId, container: &ReservedContainer, port: u32) -> Service {
     let volumes = container.volumes.iter().map(|volume| Volume {
-        workload: volume.id.1,
+        workload: volume.id.number,
         size: volume.size.saturating_mul(GIB),
         path: volume.path.clone().into_bytes(),
     });
     Service {
-        reservation: id.0,
-        workload: id.1,
+        reservation: id.reservation,
+        workload: id.number,
         port,
         until: WallTime(container.until_us),
         volumes: volumes.collect(),

@@ -158,7 +158,7 @@ impl State {
             self.paid
                 .entry(protocol)
                 .or_default()
-                .insert((number, submit.job));
+                .insert(number, submit.job);
         }
         job.project = self.project_of(&submit.spec);
         job.is_over_budget = self.usage.obstacle(&job).is_some();
