@@ -125,9 +125,9 @@ impl Core {
 
     /// Releases jobs whose start time has been reached.
     pub(super) fn consider_begins(&mut self, wall: WallTime) {
-        let due = self.state.begins.first().filter(|(at, _)| *at <= wall);
-        if let Some((_, job)) = due
-            .copied()
+        let due = self.state.begins.first().filter(|begin| begin.at <= wall);
+        if let Some(job) = due
+            .map(|begin| begin.job)
             .filter(|_| self.is_ready() && !self.is_disk_full)
         {
             let fixed = ChangeJob {

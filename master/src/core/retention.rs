@@ -80,7 +80,7 @@ impl RetentionClock {
         let has_old = state
             .jobs_ended
             .first()
-            .is_some_and(|(end, _)| *end <= expiry.jobs_before)
+            .is_some_and(|ended| ended.at <= expiry.jobs_before)
             || state
                 .jobs_with_remains(expiry.remains_before)
                 .next()
@@ -89,7 +89,7 @@ impl RetentionClock {
                 .files
                 .idle
                 .first()
-                .is_some_and(|(since, _)| *since <= expiry.files_before);
+                .is_some_and(|idle| idle.since <= expiry.files_before);
         (has_old || is_entry_due).then_some(expiry)
     }
 }

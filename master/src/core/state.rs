@@ -23,6 +23,8 @@ mod identity;
 mod job;
 mod job_settings;
 mod journal;
+#[cfg(test)]
+mod layout_tests;
 mod leaps;
 mod ledger;
 mod limits;
@@ -41,6 +43,7 @@ mod services;
 mod serving;
 mod snapshot;
 mod submit;
+mod timed_job;
 mod tries;
 mod unknown;
 mod usage;
@@ -82,6 +85,7 @@ pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use restore::UsedNumbers;
 pub use results::AcceptedResult;
 use secrets::SecretTable;
+use timed_job::TimedJob;
 pub use tries::Tries;
 pub use usage::{UsageKey, day_of};
 
@@ -157,10 +161,10 @@ pub struct State {
     pub jobs_live: BTreeSet<JobId>,
     /// Ended jobs, ordered by the time of their end.
     #[bilrost(ignore)]
-    pub(crate) jobs_ended: BTreeSet<(WallTime, JobId)>,
+    pub(crate) jobs_ended: BTreeSet<TimedJob>,
     /// Those of `jobs_ended` that have remains.
     #[bilrost(ignore)]
-    pub(crate) with_remains: BTreeSet<(WallTime, JobId)>,
+    pub(crate) with_remains: BTreeSet<TimedJob>,
     /// Live jobs that request redundancy.
     #[bilrost(ignore)]
     pub(crate) redundant: BTreeSet<JobId>,
@@ -171,7 +175,7 @@ pub struct State {
     pub(crate) dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     /// Live jobs with a delayed start, ordered by start time.
     #[bilrost(ignore)]
-    pub(crate) begins: BTreeSet<(WallTime, JobId)>,
+    pub(crate) begins: BTreeSet<TimedJob>,
     /// Live jobs that a protocol (a funding contract in the ledger) pays for, by job number.
     #[bilrost(ignore)]
     pub(crate) paid: BTreeMap<ProtocolKey, BTreeMap<u64, JobId>>,
@@ -270,8 +274,8 @@ impl State {
         if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
         }
-        if let Some((from, to)) = self.leaps.note(self.stamp, stamp) {
-            self.files.extend_pins(from, to);
+        if let Some(leap) = self.leaps.note(self.stamp, stamp) {
+            self.files.extend_pins(leap.from, leap.to);
         }
         self.stamp = self.stamp.max(stamp);
         self.follow_calendar(applied);
@@ -476,9 +480,10 @@ impl State {
         }
 
         if let Some(at) = before.begin_at {
-            self.begins.remove(&(at, id));
+            self.begins.remove(&TimedJob::new(at, id));
         }
-        self.begins.extend(control.begin_at.map(|at| (at, id)));
+        self.begins
+            .extend(control.begin_at.map(|at| TimedJob::new(at, id)));
         applied.events.push(LogEvent::JobChanged {
             job: id,
             control: job.dispatch_control(),
@@ -879,13 +884,13 @@ impl State {
             return;
         }
 
-        self.jobs_ended.insert((known.ended_at(), job));
+        self.jobs_ended.insert(TimedJob::new(known.ended_at(), job));
         self.tallies.end(known);
         self.meter.close(known);
         self.redundant.remove(&job);
         let inputs = known.input_files().to_vec();
         if let Some(at) = known.control.begin_at {
-            self.begins.remove(&(at, job));
+            self.begins.remove(&TimedJob::new(at, job));
         }
         if let Some(protocol) = known.protocol()
             && let Some(jobs) = self.paid.get_mut(&protocol)
@@ -967,11 +972,11 @@ impl State {
             .collect()
     }
 
-    pub(super) fn find_remains(&self) -> BTreeSet<(WallTime, JobId)> {
+    pub(super) fn find_remains(&self) -> BTreeSet<TimedJob> {
         self.jobs_ended
             .iter()
             .copied()
-            .filter(|(_, job)| !self.jobs[job].remains.is_empty())
+            .filter(|ended| !self.jobs[&ended.job].remains.is_empty())
             .collect()
     }
 
@@ -983,9 +988,9 @@ impl State {
             .collect()
     }
 
-    pub(super) fn find_begins(&self) -> BTreeSet<(WallTime, JobId)> {
+    pub(super) fn find_begins(&self) -> BTreeSet<TimedJob> {
         let live = self.jobs.values().filter(|job| job.is_live());
-        live.filter_map(|job| Some((job.control.begin_at?, job.job)))
+        live.filter_map(|job| Some(TimedJob::new(job.control.begin_at?, job.job)))
             .collect()
     }
 
@@ -1072,7 +1077,7 @@ impl State {
             .jobs
             .values()
             .filter(|job| !job.is_live())
-            .map(|job| (job.ended_at(), job.job));
+            .map(|job| TimedJob::new(job.ended_at(), job.job));
         assert_eq!(
             ended.collect::<BTreeSet<_>>(),
             self.jobs_ended,

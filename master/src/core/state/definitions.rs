@@ -16,14 +16,25 @@ const BYTES_MAX: usize = 256 << 20;
 /// The ended jobs with a definition in memory, ordered by end time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Definitions {
-    jobs: BTreeSet<(WallTime, JobId, usize)>,
+    jobs: BTreeSet<Definition>,
     large: BTreeSet<JobId>,
     bytes: usize,
 }
 
-fn entry(job: &AcceptedJob) -> Option<(WallTime, JobId, usize)> {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Definition {
+    ended_at: WallTime,
+    job: JobId,
+    bytes: usize,
+}
+
+fn entry(job: &AcceptedJob) -> Option<Definition> {
     let definition = job.definition().filter(|_| !job.is_live())?;
-    Some((job.finished_at?, job.job, definition.len()))
+    Some(Definition {
+        ended_at: job.finished_at?,
+        job: job.job,
+        bytes: definition.len(),
+    })
 }
 
 impl Definitions {
@@ -35,17 +46,17 @@ impl Definitions {
 
     pub fn insert(&mut self, job: &AcceptedJob) {
         if let Some(entry) = entry(job).filter(|entry| self.jobs.insert(*entry)) {
-            self.bytes += entry.2;
-            if entry.2 > SIZE_MAX {
-                self.large.insert(entry.1);
+            self.bytes += entry.bytes;
+            if entry.bytes > SIZE_MAX {
+                self.large.insert(entry.job);
             }
         }
     }
 
     pub fn remove(&mut self, job: &AcceptedJob) {
         if let Some(entry) = entry(job).filter(|entry| self.jobs.remove(entry)) {
-            self.bytes -= entry.2;
-            self.large.remove(&entry.1);
+            self.bytes -= entry.bytes;
+            self.large.remove(&entry.job);
         }
     }
 
@@ -55,7 +66,7 @@ impl Definitions {
             .jobs
             .first()
             .filter(|_| self.bytes > bytes_max)
-            .map(|(_, job, _)| *job);
+            .map(|oldest| oldest.job);
         self.large.first().copied().or(oldest)
     }
 
@@ -64,6 +75,6 @@ impl Definitions {
         self.jobs
             .first()
             .filter(|_| self.bytes > BYTES_MAX)
-            .map(|(_, job, _)| *job)
+            .map(|oldest| oldest.job)
     }
 }

@@ -175,9 +175,16 @@ pub struct FileTable {
     pub removed: BTreeSet<FileId>,
     /// Unreferenced files, by the time at which they became idle.
     #[bilrost(ignore)]
-    pub idle: BTreeSet<(WallTime, FileId)>,
+    pub idle: BTreeSet<IdleFile>,
     #[bilrost(ignore)]
     tallies: BTreeMap<AccountId, FileTally>,
+}
+
+/// A file without references.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct IdleFile {
+    pub since: WallTime,
+    pub id: FileId,
 }
 
 impl FileTable {
@@ -406,11 +413,8 @@ impl FileTable {
     /// Condemns files that have been unused since `before`, up to a limit. Returns their number.
     pub fn condemn_idle(&mut self, before: WallTime, stamp: WallTime) -> u64 {
         let mut condemned = 0;
-        while let Some((_, id)) = self
-            .idle
-            .first()
-            .copied()
-            .filter(|(since, _)| *since <= before)
+        while let Some(&IdleFile { since, id }) = self.idle.first()
+            && since <= before
             && condemned < CONDEMNED_AT_ONCE_MAX
         {
             self.condemn(id, stamp);
@@ -663,9 +667,9 @@ impl FileTable {
         }
         if let Some(since) = file.idle_since() {
             let _ = if is_added {
-                self.idle.insert((since, id))
+                self.idle.insert(IdleFile { since, id })
             } else {
-                self.idle.remove(&(since, id))
+                self.idle.remove(&IdleFile { since, id })
             };
         }
     }

@@ -12,6 +12,7 @@ use wire::{AccountId, DecodeError, FileClass, FileId, JobId, WallTime};
 use super::super::entry::Expiry;
 use super::consistency::require;
 use super::outcome::Changed;
+use super::timed_job::TimedJob;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
@@ -140,8 +141,8 @@ impl State {
         self.jobs_by_number.remove(&job.number);
         self.hide_files(id, job.references());
         self.definitions.remove(&job);
-        self.jobs_ended.remove(&(job.ended_at(), id));
-        self.with_remains.remove(&(job.ended_at(), id));
+        self.jobs_ended.remove(&TimedJob::new(job.ended_at(), id));
+        self.with_remains.remove(&TimedJob::new(job.ended_at(), id));
         self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
         job.references()
@@ -192,8 +193,9 @@ impl State {
         let old = self
             .jobs_ended
             .iter()
-            .take_while(|(ended_at, _)| *ended_at <= expiry.jobs_before);
-        let old = old.filter(|(_, job)| !used.contains(job) && !self.jobs[job].is_hidden);
+            .take_while(|ended| ended.at <= expiry.jobs_before);
+        let old =
+            old.filter(|TimedJob { job, .. }| !used.contains(job) && !self.jobs[job].is_hidden);
 
         let mut files = 0;
         let is_little = |job: &JobId| {
@@ -203,7 +205,7 @@ impl State {
         };
         let old: Vec<JobId> = old
             .take(EXPIRED_AT_ONCE_MAX)
-            .map(|(_, job)| *job)
+            .map(|ended| ended.job)
             .take_while(is_little)
             .collect();
 
@@ -218,14 +220,14 @@ impl State {
     pub fn jobs_with_remains(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
         self.with_remains
             .iter()
-            .take_while(move |(ended_at, _)| *ended_at <= before)
-            .map(|(_, job)| *job)
+            .take_while(move |ended| ended.at <= before)
+            .map(|ended| ended.job)
     }
 
     /// Updates `with_remains` after a job has ended, or its remains have changed.
     pub(super) fn note_remains(&mut self, id: JobId) {
         let job = &self.jobs[&id];
-        let Some(key) = job.finished_at.map(|ended_at| (ended_at, id)) else {
+        let Some(key) = job.finished_at.map(|ended_at| TimedJob::new(ended_at, id)) else {
             return;
         };
         let _ = if job.remains.is_empty() {

@@ -158,9 +158,17 @@ pub struct AcceptedJob {
     /// Numbers of the copies that were kept after its end.
     #[bilrost(tag(37), encoding(packed))]
     pub kept_copies: Vec<u64>,
-    /// The latest failed run of a reserved container, and the time at which it was recorded.
+    /// The latest failed run of a reserved container.
     #[bilrost(38)]
-    pub(super) last_failure: Option<(WallTime, ChunkResult)>,
+    pub(super) last_failure: Option<FailedRun>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(super) struct FailedRun {
+    #[bilrost(0)]
+    pub recorded_at: WallTime,
+    #[bilrost(1)]
+    pub result: ChunkResult,
 }
 
 /// A worker that no longer holds certain chunks, up to a given attempt.
@@ -203,16 +211,30 @@ pub struct JobChanges {
     pub holder: Option<ChunkHolder>,
     /// Chunks that this worker no longer holds. Some of them may not have ended.
     freed: Vec<ChunkRange>,
-    /// Chunks that wait for a retry, with the attempt number and the delay in milliseconds.
-    waiting: Vec<((u32, u64), ChunkRange)>,
+    /// Chunks that wait for a retry.
+    waiting: Vec<Retry>,
     /// The new settings, if they changed.
     control: Option<JobControl>,
     /// Ended chunks, by `TERMINAL` state.
     ended: [Vec<ChunkRange>; 4],
     /// Final state and time, if the last chunk ended.
-    job_ended: Option<(JobState, WallTime)>,
+    job_ended: Option<JobEnd>,
     /// Number of chunks whose state or attempt changed.
     pub changed: u64,
+}
+
+/// Chunks that start this attempt after a delay.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Retry {
+    range: ChunkRange,
+    attempt: u32,
+    wait_ms: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct JobEnd {
+    state: JobState,
+    at: WallTime,
 }
 
 impl JobChanges {
@@ -223,7 +245,7 @@ impl JobChanges {
 
     /// The final state of the job, if its last chunk ended.
     pub fn end_state(&self) -> Option<JobState> {
-        self.job_ended.map(|(state, _)| state)
+        self.job_ended.map(|end| end.state)
     }
 
     /// Appends the changes as events for watchers.
@@ -252,10 +274,12 @@ impl JobChanges {
         );
 
         let mut waiting = self.waiting;
-        waiting.sort_by_key(|(next, range)| (*next, range.first));
-        for same in waiting.chunk_by(|a, b| a.0 == b.0) {
-            let (attempt, wait_ms) = same[0].0;
-            for ranges in event_ranges(same.iter().map(|(_, range)| *range)) {
+        waiting.sort_by_key(|retry| (retry.attempt, retry.wait_ms, retry.range.first));
+        for same in waiting.chunk_by(|a, b| (a.attempt, a.wait_ms) == (b.attempt, b.wait_ms)) {
+            let Retry {
+                attempt, wait_ms, ..
+            } = same[0];
+            for ranges in event_ranges(same.iter().map(|retry| retry.range)) {
                 events.push(LogEvent::ChunksWaiting {
                     job,
                     attempt,
@@ -270,7 +294,7 @@ impl JobChanges {
                 events.push(LogEvent::ChunksEnded { job, state, ranges });
             }
         }
-        if let Some((state, at)) = self.job_ended {
+        if let Some(JobEnd { state, at }) = self.job_ended {
             events.push(LogEvent::JobEnded { job, state, at });
         }
     }
@@ -588,7 +612,10 @@ impl AcceptedJob {
                         bundle: None,
                         ..result
                     });
-                self.last_failure = last.map(|result| (stamp, result));
+                self.last_failure = last.map(|result| FailedRun {
+                    recorded_at: stamp,
+                    result,
+                });
             }
             for (piece, tries) in self.open_at(run.range(), attempt) {
                 self.grow(piece, tries, run, memory_max, &mut changes);
@@ -856,7 +883,11 @@ impl AcceptedJob {
         changes: &mut JobChanges,
     ) {
         self.tries.set(range, tries);
-        changes.waiting.push(((tries.attempt, wait_ms), range));
+        changes.waiting.push(Retry {
+            range,
+            attempt: tries.attempt,
+            wait_ms,
+        });
         changes.changed += u64::from(range.count);
     }
 
@@ -889,7 +920,10 @@ impl AcceptedJob {
 
         if changes.changed > 0 && self.open.is_empty() {
             self.finished_at = Some(stamp);
-            changes.job_ended = Some((self.counts().job_state(), stamp));
+            changes.job_ended = Some(JobEnd {
+                state: self.counts().job_state(),
+                at: stamp,
+            });
         }
     }
 

@@ -9,34 +9,43 @@ use super::{Changed, RequestOutcome, State};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct StoredJournal {
-    /// In order, each with the position of its end in the journal. They are never deleted.
+    /// In order. They are never deleted.
     #[bilrost(1)]
-    files: Vec<(FileId, u64)>,
+    files: Vec<JournalFile>,
     /// The bytes after the last file.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub tail: Vec<u8>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(super) struct JournalFile {
+    #[bilrost(0)]
+    pub file: FileId,
+    /// The position of its end in the journal, in bytes.
+    #[bilrost(1)]
+    pub end: u64,
+}
+
 impl StoredJournal {
     pub fn files(&self) -> impl Iterator<Item = FileId> {
-        self.files.iter().map(|(file, _)| *file)
+        self.files.iter().map(|part| part.file)
     }
 
     /// The position of the file with this index, or of the tail.
     fn start_of(&self, index: usize) -> u64 {
         index
             .checked_sub(1)
-            .map_or(0, |before| self.files[before].1)
+            .map_or(0, |before| self.files[before].end)
     }
 
     /// The part of the journal that begins at this byte.
     pub fn read(&self, position: u64) -> JournalPart {
-        let index = self.files.partition_point(|(_, end)| *end <= position);
+        let index = self.files.partition_point(|part| part.end <= position);
         let start = self.start_of(index);
-        if let Some((file, _)) = self.files.get(index) {
+        if let Some(part) = self.files.get(index) {
             return JournalPart {
                 bytes: Vec::new(),
-                file: Some((*file, start)),
+                file: Some((part.file, start)),
             };
         }
 
@@ -71,9 +80,10 @@ impl State {
         self.files.need(file.file);
 
         let start = self.journal.start_of(self.journal.files.len());
-        self.journal
-            .files
-            .push((file.file, start.saturating_add(file.length)));
+        self.journal.files.push(JournalFile {
+            file: file.file,
+            end: start.saturating_add(file.length),
+        });
         self.journal.tail.drain(..file.length as usize);
         Ok(1)
     }

@@ -9,32 +9,40 @@ use wire::WallTime;
 const GAP_MAX_US: u64 = 86_400_000_000;
 const LEAPS_MAX: usize = 64;
 
-/// The periods that do not count, oldest first: when each begins and ends.
+/// A period that does not count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(super) struct Leap {
+    #[bilrost(0)]
+    pub from: WallTime,
+    #[bilrost(1)]
+    pub to: WallTime,
+}
+
+/// The leaps, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct Leaps(#[bilrost(1)] Vec<(WallTime, WallTime)>);
+pub struct Leaps(#[bilrost(1)] Vec<Leap>);
 
 impl Leaps {
     /// Records the stamps of two neighbouring entries. Returns the leap between them, if there is one.
-    pub(super) fn note(
-        &mut self,
-        before: WallTime,
-        after: WallTime,
-    ) -> Option<(WallTime, WallTime)> {
-        let leap = (WallTime(before.0.saturating_add(GAP_MAX_US)), after);
-        if before == WallTime(0) || leap.0 >= leap.1 {
+    pub(super) fn note(&mut self, before: WallTime, after: WallTime) -> Option<Leap> {
+        let leap = Leap {
+            from: WallTime(before.0.saturating_add(GAP_MAX_US)),
+            to: after,
+        };
+        if before == WallTime(0) || leap.from >= leap.to {
             return None;
         }
         self.0.push(leap);
         if self.0.len() > LEAPS_MAX {
             // The time between the two oldest no longer counts, which can only delay a deletion.
-            self.0[0].1 = self.0.remove(1).1;
+            self.0[0].to = self.0.remove(1).to;
         }
         Some(leap)
     }
 
     /// The time on this clock, in microseconds, of a stamp in the log.
     pub fn counted(&self, stamp: WallTime) -> u64 {
-        self.0.iter().fold(stamp.0, |time, (from, to)| {
+        self.0.iter().fold(stamp.0, |time, Leap { from, to }| {
             time.saturating_sub(to.0.min(stamp.0).saturating_sub(from.0))
         })
     }
@@ -46,13 +54,12 @@ impl Leaps {
 
     /// The earliest stamp with this time on the clock.
     pub fn stamp(&self, counted: u64) -> WallTime {
-        let skip = |time: u64, (from, to): &(WallTime, WallTime)| {
+        let mut time = counted;
+        for Leap { from, to } in &self.0 {
             if time > from.0 {
-                time.saturating_add(to.0.saturating_sub(from.0))
-            } else {
-                time
+                time = time.saturating_add(to.0.saturating_sub(from.0));
             }
-        };
-        WallTime(self.0.iter().fold(counted, skip))
+        }
+        WallTime(time)
     }
 }

@@ -14,6 +14,7 @@ use wire::usage::{HOUR_US, MeteredUse};
 use wire::{AccountId, ChunkRange, ChunkSet, JobId, NodeId, StatusState, WallTime};
 
 use super::super::entry::{MeterReport, ResultBatch, RunProgress};
+use super::timed_job::TimedJob;
 use super::usage::UsageKey;
 use super::{AcceptedJob, AppliedEntry, State};
 
@@ -34,7 +35,7 @@ pub struct Meter {
     #[bilrost(1)]
     jobs: BTreeMap<JobId, JobMeter>,
     #[bilrost(2)]
-    ended: BTreeSet<(WallTime, JobId)>,
+    ended: BTreeSet<TimedJob>,
 }
 
 /// Who is charged for the runs of a job, and which of them were counted.
@@ -65,15 +66,15 @@ struct JobMeter {
     is_exclusive: bool,
     /// The chunks whose results were counted, by worker and attempt.
     #[bilrost(11)]
-    recent: BTreeMap<(NodeId, u32), ChunkSet>,
+    recent: BTreeMap<WorkerAttempt, ChunkSet>,
     #[bilrost(12)]
     recent_count: u32,
     /// Those counted earlier, by attempt. They take little room, because the chunks of all workers join.
     #[bilrost(13)]
     earlier: BTreeMap<u32, ChunkSet>,
-    /// For runs that have not ended, by worker, attempt and chunk: their counted wall time and CPU time in microseconds.
+    /// What was counted of the runs that have not ended.
     #[bilrost(14)]
-    marks: BTreeMap<(NodeId, u32, u32), (u64, u64)>,
+    marks: BTreeMap<RunKey, RunTimes>,
     /// True if it has ended while chunks may have been running.
     #[bilrost(15)]
     was_stopped: bool,
@@ -104,6 +105,44 @@ impl StoredProtocol {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub(super) struct WorkerAttempt {
+    #[bilrost(0)]
+    pub worker: NodeId,
+    #[bilrost(1)]
+    pub attempt: u32,
+}
+
+/// Identifies a run within its job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub(super) struct RunKey {
+    #[bilrost(0)]
+    pub worker: NodeId,
+    #[bilrost(1)]
+    pub attempt: u32,
+    #[bilrost(2)]
+    pub chunk: u32,
+}
+
+impl RunKey {
+    fn new(worker: NodeId, attempt: u32, chunk: u32) -> Self {
+        Self {
+            worker,
+            attempt,
+            chunk,
+        }
+    }
+}
+
+/// The wall time and the CPU time of a run, in microseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub(super) struct RunTimes {
+    #[bilrost(0)]
+    pub wall_us: u64,
+    #[bilrost(1)]
+    pub cpu_us: u64,
+}
+
 /// Sums over some runs of one job on one worker.
 #[derive(Clone, Copy, Default)]
 struct RunSums {
@@ -116,7 +155,7 @@ struct RunSums {
 
 impl RunSums {
     /// Adds `count` runs that have used `memory` bytes.
-    fn add(&mut self, count: u64, (wall_us, cpu_us): (u64, u64), memory: u64) {
+    fn add(&mut self, count: u64, wall_us: u64, cpu_us: u64, memory: u64) {
         let wall_us = wall_us.saturating_mul(count);
         self.wall_us = self.wall_us.saturating_add(wall_us);
         self.cpu_us = self.cpu_us.saturating_add(cpu_us.saturating_mul(count));
@@ -142,7 +181,7 @@ impl JobMeter {
     fn uncounted(&self, worker: NodeId, attempt: u32, range: ChunkRange) -> ChunkSet {
         let mut chunks: ChunkSet = [range].into_iter().collect();
         for counted in [
-            self.recent.get(&(worker, attempt)),
+            self.recent.get(&WorkerAttempt { worker, attempt }),
             self.earlier.get(&attempt),
         ]
         .into_iter()
@@ -170,25 +209,23 @@ impl JobMeter {
                     result.duration_us.min(wall_max_us),
                     result.max_rss_kib.saturating_mul(1024),
                 );
-                let marks =
-                    (worker, attempt, part.first)..=(worker, attempt, (part.end() - 1) as u32);
+                let marks = RunKey::new(worker, attempt, part.first)
+                    ..=RunKey::new(worker, attempt, (part.end() - 1) as u32);
                 let mut unmarked = u64::from(part.count);
-                for (_, (counted_us, cpu_us)) in self.marks.extract_if(marks, |_, _| true) {
+                for (_, counted) in self.marks.extract_if(marks, |_, _| true) {
                     sums.add(
                         1,
-                        (
-                            wall_us.saturating_sub(counted_us),
-                            result.cpu_us.saturating_sub(cpu_us),
-                        ),
+                        wall_us.saturating_sub(counted.wall_us),
+                        result.cpu_us.saturating_sub(counted.cpu_us),
                         memory,
                     );
                     unmarked -= 1;
                 }
-                sums.add(unmarked, (wall_us, result.cpu_us), memory);
+                sums.add(unmarked, wall_us, result.cpu_us, memory);
             }
 
             self.recent
-                .entry((worker, attempt))
+                .entry(WorkerAttempt { worker, attempt })
                 .or_default()
                 .insert(range);
             self.recent_count += 1;
@@ -196,7 +233,7 @@ impl JobMeter {
 
         if self.recent_count >= RECENT_MAX {
             self.recent_count = 0;
-            for ((_, attempt), chunks) in std::mem::take(&mut self.recent) {
+            for (WorkerAttempt { attempt, .. }, chunks) in std::mem::take(&mut self.recent) {
                 self.earlier.entry(attempt).or_default().union_with(&chunks);
             }
         }
@@ -204,7 +241,10 @@ impl JobMeter {
 
     /// Counts a run up to its age, unless its result was counted.
     fn count_progress(&mut self, run: &RunProgress, wall_max_us: u64) -> RunSums {
-        let (key, mut sums) = ((run.worker, run.attempt, run.chunk), RunSums::default());
+        let (key, mut sums) = (
+            RunKey::new(run.worker, run.attempt, run.chunk),
+            RunSums::default(),
+        );
         let has_room = self.marks.len() < MARKS_MAX || self.marks.contains_key(&key);
         if has_room
             && !self
@@ -213,11 +253,11 @@ impl JobMeter {
         {
             let mark = self.marks.entry(key).or_default();
             let (wall_us, cpu_us) = (
-                run.age_us.min(wall_max_us).max(mark.0),
-                run.cpu_us.max(mark.1),
+                run.age_us.min(wall_max_us).max(mark.wall_us),
+                run.cpu_us.max(mark.cpu_us),
             );
-            sums.add(1, (wall_us - mark.0, cpu_us - mark.1), run.memory);
-            *mark = (wall_us, cpu_us);
+            sums.add(1, wall_us - mark.wall_us, cpu_us - mark.cpu_us, run.memory);
+            *mark = RunTimes { wall_us, cpu_us };
         }
         sums
     }
@@ -265,16 +305,13 @@ impl Meter {
         };
         let counts = job.counts();
         meter.was_stopped = counts.canceled + counts.aborted > 0;
-        self.ended.insert((job.ended_at(), job.job));
+        self.ended.insert(TimedJob::new(job.ended_at(), job.job));
     }
 
     /// Forgets the jobs that ended long before `now`.
     pub(super) fn expire(&mut self, now: WallTime) {
-        while let Some((_, job)) = self
-            .ended
-            .first()
-            .copied()
-            .filter(|(at, _)| at.0.saturating_add(LATE_MAX_US) < now.0)
+        while let Some(&TimedJob { at, job }) = self.ended.first()
+            && at.0.saturating_add(LATE_MAX_US) < now.0
         {
             self.ended.pop_first();
             self.jobs.remove(&job);
@@ -297,16 +334,16 @@ impl Meter {
     pub fn counted_us(&self, job: JobId, worker: NodeId, attempt: u32, chunk: u32) -> u64 {
         self.jobs
             .get(&job)
-            .and_then(|meter| meter.marks.get(&(worker, attempt, chunk)))
-            .map_or(0, |mark| mark.0)
+            .and_then(|meter| meter.marks.get(&RunKey::new(worker, attempt, chunk)))
+            .map_or(0, |mark| mark.wall_us)
     }
 
     /// The number of a job of this protocol whose runs may still be stopping.
     pub(super) fn stopping_job(&self, protocol: ProtocolKey, now: WallTime) -> Option<u64> {
         let lately = self
             .ended
-            .range((WallTime(now.0.saturating_sub(STOPPING_US)), JobId::NIL)..);
-        let mut meters = lately.filter_map(|(_, job)| self.jobs.get(job));
+            .range(TimedJob::new(WallTime(now.0.saturating_sub(STOPPING_US)), JobId::NIL)..);
+        let mut meters = lately.filter_map(|ended| self.jobs.get(&ended.job));
         meters
             .find(|meter| {
                 meter.was_stopped && meter.protocol == Some(StoredProtocol::new(protocol))
@@ -369,7 +406,7 @@ impl State {
             let mut sums = RunSums::default();
             for run in same.iter().filter(|run| run.chunk < u32::MAX) {
                 let more = meter.count_progress(run, clock.since_max(meter.submitted_at));
-                sums.add(1, (more.wall_us, more.cpu_us), run.memory);
+                sums.add(1, more.wall_us, more.cpu_us, run.memory);
             }
             self.charge(same[0].job, same[0].worker, sums, applied);
         }

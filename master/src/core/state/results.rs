@@ -32,7 +32,7 @@ pub struct ResultRuns {
     /// The files that contain bundles (the packed outputs of a chunk), each with its number of bundles. Results refer
     /// to a file by its key in this map.
     #[bilrost(3)]
-    files: BTreeMap<u32, (FileId, u32)>,
+    files: BTreeMap<u32, BundleFile>,
     /// Total size of all columns.
     #[bilrost(ignore)]
     column_bytes: u64,
@@ -51,6 +51,16 @@ struct PackedRun {
     base: WallTime,
     #[bilrost(tag(5), encoding(plainbytes))]
     columns: Vec<u8>,
+}
+
+/// A file that contains bundles.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(super) struct BundleFile {
+    #[bilrost(0)]
+    pub file: FileId,
+    /// Number of results that refer to it.
+    #[bilrost(1)]
+    pub bundles: u32,
 }
 
 /// The accepted result of a chunk.
@@ -136,7 +146,7 @@ impl ResultRuns {
             while !from.is_empty() && at < range.end() {
                 let Alike { count, mut result } = unpack(run.base, &mut from);
                 if let Some(bundle) = &mut result.bundle {
-                    (bundle.file, _) = self.files[&bundle.file_index];
+                    bundle.file = self.files[&bundle.file_index].file;
                 }
                 let part = ChunkRange::new(at as u32, count).within(range);
                 let chunks = part.into_iter().flat_map(ChunkRange::chunks);
@@ -204,12 +214,12 @@ impl ResultRuns {
 
     /// Lowers a file's count of bundles, and removes the file when the count reaches zero.
     fn release(&mut self, number: u32, bundles: u32) {
-        let (_, left) = self
+        let known = self
             .files
             .get_mut(&number)
             .expect("bundles refer to known files");
-        *left -= bundles;
-        if *left == 0 {
+        known.bundles -= bundles;
+        if known.bundles == 0 {
             self.files.remove(&number);
         }
     }
@@ -239,11 +249,11 @@ impl ResultRuns {
 
     /// The files that contain bundles.
     pub fn files(&self) -> impl Iterator<Item = FileId> + '_ {
-        self.files.values().map(|(file, _)| *file)
+        self.files.values().map(|known| known.file)
     }
 
     pub fn has_file(&self, file: FileId) -> bool {
-        self.files.values().rev().any(|(known, _)| *known == file)
+        self.files.values().rev().any(|known| known.file == file)
     }
 
     /// Approximate memory in bytes.
@@ -292,7 +302,7 @@ impl ResultRuns {
         let listed = self
             .files
             .iter()
-            .map(|(number, (_, count))| (*number, *count));
+            .map(|(number, known)| (*number, known.bundles));
         require(
             listed.eq(bundles),
             "the files of a job do not match its bundles",
@@ -314,17 +324,13 @@ pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
 
 /// Returns the file's key in `files`, inserting the file if necessary, and adds `bundles` to its count. Searches from
 /// the end, like `position`.
-fn number(files: &mut BTreeMap<u32, (FileId, u32)>, file: FileId, bundles: u32) -> u32 {
-    if let Some((number, (_, known))) = files
-        .iter_mut()
-        .rev()
-        .find(|(_, (known, _))| *known == file)
-    {
-        *known += bundles;
+fn number(files: &mut BTreeMap<u32, BundleFile>, file: FileId, bundles: u32) -> u32 {
+    if let Some((number, known)) = files.iter_mut().rev().find(|(_, known)| known.file == file) {
+        known.bundles += bundles;
         return *number;
     }
     let number = files.last_key_value().map_or(0, |(last, _)| last + 1);
-    files.insert(number, (file, bundles));
+    files.insert(number, BundleFile { file, bundles });
     number
 }
 

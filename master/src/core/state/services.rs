@@ -16,7 +16,7 @@ use wire::{
 };
 
 use super::super::entry::submit_of;
-use super::job::JobPlacement;
+use super::job::{FailedRun, JobPlacement};
 use super::{AppliedEntry, State};
 
 /// The lowest port for containers. The operating system picks ephemeral ports from a higher range.
@@ -125,12 +125,12 @@ impl State {
         let host = self.host_of(node);
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
 
-        let failure = job
-            .last_failure
-            .filter(|(at, _)| self.stamp.0 < at.0 + FAILING_US && job.tries.of(0).failures() > 1);
+        let failure = job.last_failure.filter(|last| {
+            self.stamp.0 < last.recorded_at.0 + FAILING_US && job.tries.of(0).failures() > 1
+        });
         let (state, message) = match failure {
             _ if !liveness.nodes.contains(&node) => (ResultState::Error, "its node is down".into()),
-            Some((_, result)) => {
+            Some(FailedRun { result, .. }) => {
                 let how = match (result.cause, result.exit_code) {
                     (Cause::Exit, Some(code)) => format!("exit code {code}"),
                     (cause, _) => format!("the cause '{cause}'"),

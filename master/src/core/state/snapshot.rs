@@ -10,6 +10,7 @@ use super::consistency::require;
 use super::definitions::Definitions;
 use super::limits::JobTallies;
 use super::node_index::NodeIndex;
+use super::timed_job::TimedJob;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
@@ -123,7 +124,7 @@ impl State {
             self.record_bytes += job.record_bytes();
             match job.finished_at {
                 None => self.jobs_live.insert(*id),
-                Some(at) => self.jobs_ended.insert((at, *id)),
+                Some(at) => self.jobs_ended.insert(TimedJob::new(at, *id)),
             };
 
             let is_new = self.jobs_by_number.insert(job.number, *id).is_none();

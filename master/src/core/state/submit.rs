@@ -9,6 +9,7 @@ use wire::{AccountId, DependencyKind, JobId, bytes_text};
 
 use super::super::entry::Submit;
 use super::job::EndedChunks;
+use super::timed_job::TimedJob;
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
 impl State {
@@ -200,7 +201,7 @@ impl State {
 
         let known = &self.jobs[&job];
         self.begins
-            .extend(known.control.begin_at.map(|at| (at, job)));
+            .extend(known.control.begin_at.map(|at| TimedJob::new(at, job)));
         for parent in known.dependencies.jobs().collect::<BTreeSet<JobId>>() {
             self.dependents.entry(parent).or_default().insert(job);
             let ended = EndedChunks::of(&self.jobs[&parent]);

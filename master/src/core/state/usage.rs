@@ -47,7 +47,22 @@ pub struct UsageTable {
     folded_until: u32,
     /// Invariant: `used_us` is the sum of the holder's rows in the current period.
     #[bilrost(4)]
-    budgets: BTreeMap<(AccountId, BudgetUnit), BudgetRecord>,
+    budgets: BTreeMap<BudgetKey, BudgetRecord>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub(super) struct BudgetKey {
+    /// An account or a project.
+    #[bilrost(0)]
+    pub holder: AccountId,
+    #[bilrost(1)]
+    pub unit: BudgetUnit,
+}
+
+impl BudgetKey {
+    fn new(holder: AccountId, unit: BudgetUnit) -> Self {
+        Self { holder, unit }
+    }
 }
 
 /// The day that contains this time. The calendar ends in the year 9999.
@@ -97,7 +112,7 @@ impl UsageTable {
         let mut has_run_out = false;
         for holder in [key.account].into_iter().chain(key.project) {
             for unit in BudgetUnit::ALL {
-                let Some(record) = self.budgets.get_mut(&(holder, *unit)) else {
+                let Some(record) = self.budgets.get_mut(&BudgetKey::new(holder, *unit)) else {
                     continue;
                 };
                 let was_used_up = record.is_used_up();
@@ -137,7 +152,7 @@ impl UsageTable {
     }
 
     /// The budgets, with what the rows say that they have used.
-    fn recounted(&self) -> BTreeMap<(AccountId, BudgetUnit), BudgetRecord> {
+    fn recounted(&self) -> BTreeMap<BudgetKey, BudgetRecord> {
         let mut budgets = self.budgets.clone();
         budgets.values_mut().for_each(|record| record.used_us = 0);
         let first_days: BTreeMap<_, _> = BudgetPeriod::ALL
@@ -148,7 +163,7 @@ impl UsageTable {
         for (key, used) in self.rows.iter().filter(|_| !self.budgets.is_empty()) {
             for holder in [key.account].into_iter().chain(key.project) {
                 for unit in BudgetUnit::ALL {
-                    let Some(record) = budgets.get_mut(&(holder, *unit)) else {
+                    let Some(record) = budgets.get_mut(&BudgetKey::new(holder, *unit)) else {
                         continue;
                     };
                     if key.day >= first_days[&record.budget.period] {
@@ -165,7 +180,7 @@ impl UsageTable {
     }
 
     pub(super) fn remove_budgets(&mut self, holder: AccountId) {
-        self.budgets.retain(|(known, _), _| *known != holder);
+        self.budgets.retain(|key, _| key.holder != holder);
     }
 
     /// The budget that keeps a job from starting chunks. Reserved containers are paid in advance, so they have none.
@@ -181,7 +196,7 @@ impl UsageTable {
         let mut budgets = holders.flat_map(|holder| {
             units
                 .clone()
-                .filter_map(move |unit| self.budgets.get(&(holder, *unit)))
+                .filter_map(move |unit| self.budgets.get(&BudgetKey::new(holder, *unit)))
         });
         budgets.find(|record| record.is_used_up()).copied()
     }
@@ -265,7 +280,7 @@ impl State {
 
         let before = match budget {
             Some(budget) => self.usage.budgets.insert(
-                (holder, unit),
+                BudgetKey::new(holder, unit),
                 BudgetRecord {
                     holder,
                     unit,
@@ -273,7 +288,7 @@ impl State {
                     used_us: 0,
                 },
             ),
-            None => self.usage.budgets.remove(&(holder, unit)),
+            None => self.usage.budgets.remove(&BudgetKey::new(holder, unit)),
         };
 
         self.usage.budgets = self.usage.recounted();
