@@ -5,27 +5,24 @@
 //! lost. Conditions that depend on other requests are checked again when the entry is applied; checking them here only
 //! avoids useless entries.
 
+mod jobs;
+mod nodes;
+
 use content::SealedRange;
 use ledger::{Admission, Mailbox};
-use wire::Duration;
-use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
-use wire::quota::LimitKind;
-use wire::record::{NodeRecord, Receipt, StoredFile};
+use wire::record::{Receipt, StoredFile};
 use wire::{
-    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, StatusState,
-    ToMaster, WallTime, bytes_text,
+    AccountId, ChunkSet, ClientKey, ErrorCode, Kind, Lost, StatusState, ToMaster, WallTime,
 };
 
-use wire::change::{AccessChange, JobStep, MasterStep, NodeStep};
+use wire::change::AccessChange;
 
 use super::backlog::{PendingReply, ReplyKind, RequestKey};
 use super::entry::{
-    CANCEL_RUNNING_MAX, Cancel, JobChange, LogRequest, MasterChange, NodeChange, RecordedFile,
-    ResultBatch, Submit, SubmittedGraph, from_account,
+    CANCEL_RUNNING_MAX, Cancel, LogRequest, RecordedFile, ResultBatch, from_account,
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
-use super::raft::raft_id;
-use super::state::{Caller, Membership, RequestOutcome, access};
+use super::state::{Caller, RequestOutcome, access};
 use super::{Core, task};
 
 /// The result of checking a request. `Ok(None)` means that the request needs a log entry. `Ok(Some(outcome))` answers
@@ -338,212 +335,6 @@ impl Core {
         self.backlog.push(reply, frame);
     }
 
-    fn check_submit(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
-        match self.state.known_job(submit.job, submit.frame) {
-            Some(outcome) => Ok(Some(outcome)),
-            None => self.check_job(submit, owner, turn),
-        }
-    }
-
-    fn check_graph(&self, graph: &SubmittedGraph<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
-        if let Some(outcome) = self.state.known_graph(graph) {
-            return Ok(Some(outcome));
-        }
-        for submit in graph.submits() {
-            self.check_job(&submit, owner, turn).map_err(|error| {
-                let detail = format!("job '{}': {}", bytes_text(&submit.spec.name), error.detail);
-                ErrorReply { detail, ..error }
-            })?;
-        }
-        PROPOSE
-    }
-
-    /// Checks a new job.
-    fn check_job(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
-        if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
-            let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
-            return refuse(
-                ErrorCode::TooLarge,
-                format!("the job takes {size} bytes, the limit is {max}"),
-            );
-        }
-
-        for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
-            let is_held = self.state.may_read(*id, owner);
-            let is_known = self
-                .state
-                .files
-                .get(*id)
-                .filter(|_| is_held)
-                .is_some_and(|file| {
-                    file.length == input.file_length
-                        && (input.hash.is_nil() || file.hash == input.hash)
-                });
-            if !is_known {
-                let path = bytes_text(&input.path);
-                let detail = format!(
-                    "input '{path}': no file {id} of {} bytes is stored",
-                    input.file_length
-                );
-                return refuse(ErrorCode::FileUnknown, detail);
-            }
-        }
-
-        let payer = match self.state.payer(&submit.spec) {
-            Ok(payer) => payer,
-            Err(refused) => return Ok(Some(refused)),
-        };
-
-        let time_limit = self
-            .state
-            .time_limit_for(submit, owner)
-            .map(Duration::from_millis);
-        let demand = JobDemand {
-            shape: &JobShape::of(&submit.spec),
-            owner,
-            time_limit,
-            pools: &self.state.quotas.pools,
-        };
-        self.check_gpu_and_cpu_limits(demand)?;
-
-        let may_wait = || {
-            submit.spec.start.waits_for_workers
-                || self
-                    .state
-                    .fits_admitted(demand, payer, &submit.spec, turn.wall)
-        };
-        match self.refusal(demand, turn).filter(|_| !may_wait()) {
-            Some(why) => refuse(ErrorCode::Impossible, format!("{why}{WAIT_HINT}")),
-            None => PROPOSE,
-        }
-    }
-
-    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
-    fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
-        let (owner, need) = (demand.owner, demand.shape.resources());
-        for (kind, need) in [
-            (LimitKind::Cpus, need.cpus_milli),
-            (LimitKind::Gpus, need.gpus_milli),
-        ] {
-            if let Some(limit) = self
-                .state
-                .quotas
-                .limit(owner, kind)
-                .filter(|limit| *limit < need)
-            {
-                let (limit, need) = (kind.text(limit), kind.text(need));
-                let remedy = "ask for less, or ask an operator (zg user limit)";
-                let detail = format!(
-                    "the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
-                );
-                return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
-            }
-        }
-        Ok(())
-    }
-
-    /// Explains why no worker can run a job, whether connected or planned by an allocator.
-    fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
-        let is_alive = |node| {
-            self.presence
-                .is_alive(node, turn.now, self.config.timings.grace_ms)
-        };
-        self.refusal_among(is_alive, demand, turn)?;
-        // The worker that fits may be the last to find a new leader.
-        self.refusal_among(
-            |node| is_alive(node) || self.awaits_contact(node, turn.now),
-            demand,
-            turn,
-        )
-    }
-
-    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if that one is excluded
-    /// or ends too early.
-    fn refusal_among(
-        &self,
-        counts: impl Fn(NodeId) -> bool,
-        demand: JobDemand<'_>,
-        turn: &Turn<'_>,
-    ) -> Option<String> {
-        let is_up = |node: &NodeRecord| !node.has_left && counts(node.node);
-        let names = &demand.shape.requirements.nodes;
-        let named = names
-            .iter()
-            .flat_map(|name| self.state.workers_named(name))
-            .filter(|(_, node)| is_up(node));
-
-        let is_settled =
-            |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
-        let samples = self.state.worker_kinds().flat_map(|(kind, workers)| {
-            let count = if is_settled(kind) { 1 } else { usize::MAX };
-            workers
-                .filter(|node| is_up(node))
-                .take(count)
-                .map(move |node| (kind, node))
-        });
-
-        let allocators = self
-            .state
-            .directory
-            .allocators
-            .serving(demand.owner, turn.wall);
-        let planned: Vec<_> = allocators
-            .map(|allocator| (allocator, allocator.kind()))
-            .collect();
-
-        let connected = named
-            .chain(samples)
-            .map(|(kind, node)| node.facts(kind, turn.wall));
-        demand.refusal(
-            connected.chain(
-                planned
-                    .iter()
-                    .map(|(allocator, kind)| allocator.facts(kind)),
-            ),
-        )
-    }
-
-    fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {
-        let Some(job) = self.state.jobs.get(&change.job) else {
-            return Ok(Some(RequestOutcome::UnknownJob { job: change.job }));
-        };
-        match change.step {
-            JobStep::SetMemory(memory) => {
-                let shape = &JobShape {
-                    memory: Some(memory),
-                    ..job.shape()
-                };
-                let demand = JobDemand {
-                    shape,
-                    owner: job.owner,
-                    time_limit: None,
-                    pools: &self.state.quotas.pools,
-                };
-                // A job that waits for a worker anyway may be changed.
-                let fits_now = || {
-                    self.refusal(
-                        JobDemand {
-                            shape: &job.shape(),
-                            ..demand
-                        },
-                        turn,
-                    )
-                    .is_none()
-                };
-                self.refusal(demand, turn)
-                    .filter(|_| fits_now())
-                    .map_or(PROPOSE, |why| refuse(ErrorCode::Impossible, why))
-            }
-            JobStep::Hold
-            | JobStep::Release
-            | JobStep::SetPriority(_)
-            | JobStep::SetRunningMax(_)
-            | JobStep::BeginAt(_)
-            | JobStep::SetUrgent(_)
-            | JobStep::SetTimeLimit(_) => PROPOSE,
-        }
-    }
-
     fn check_cancel(&self, cancel: &Cancel) -> Check {
         match self.state.jobs.get(&cancel.job) {
             None => Ok(Some(RequestOutcome::UnknownJob { job: cancel.job })),
@@ -663,36 +454,6 @@ impl Core {
         PROPOSE
     }
 
-    fn check_node_change(&self, change: NodeChange, now: Instant) -> Check {
-        self.state.check_node_change(change)?;
-        let Some(record) = self.state.nodes.get(&change.node) else {
-            return PROPOSE;
-        };
-        if !matches!(change.step, NodeStep::Forget { .. }) {
-            return PROPOSE;
-        }
-
-        // A running node would register again at once.
-        let grace = self.config.timings.grace_ms;
-        if self.presence.is_alive(change.node, now, grace) {
-            return refuse(
-                ErrorCode::InvalidRequest,
-                format!("{} is running: stop it first", record.name),
-            );
-        }
-        if self
-            .leading_since
-            .is_none_or(|since| now.since(since) < grace)
-        {
-            let detail = format!(
-                "this master has just become leader, so {} may be running: try again",
-                record.name
-            );
-            return refuse(ErrorCode::NotReady, detail);
-        }
-        PROPOSE
-    }
-
     /// Answers ledger commands that need no log entry.
     fn check_command(&mut self, command: &[u8]) -> Check {
         match &self.state.ledger {
@@ -718,122 +479,5 @@ impl Core {
             }
             None => Err(ErrorReply::no_ledger()),
         }
-    }
-
-    fn check_registration(&self, record: &NodeRecord) -> Check {
-        let record = &self.state.as_known(record.clone());
-        match self.state.nodes.get(&record.node) {
-            // If a newer boot is registered, the reply reports it.
-            Some(known) if known.boot > record.boot || known == record => UNCHANGED,
-            None if self.state.nodes.len() >= self.config.limits.nodes_max => refuse(
-                ErrorCode::Busy,
-                format!(
-                    "{} nodes are registered, which is the limit",
-                    self.state.nodes.len()
-                ),
-            ),
-            Some(_) | None => PROPOSE,
-        }
-    }
-
-    fn check_master_change(&mut self, change: &MasterChange) -> Check {
-        let MasterChange { node, step } = change;
-        if matches!(step, MasterStep::Promote) {
-            return refuse(ErrorCode::NotAllowed, "only the leader promotes masters");
-        }
-        self.state.check_change(*node, step)?;
-
-        let is_member = self.state.members.contains_key(node);
-        if is_member == matches!(step, MasterStep::Add(_)) {
-            return UNCHANGED;
-        }
-
-        if self.backlog.contains(RequestKey::MasterChange) || self.raft.is_changing() {
-            return Err(ErrorReply::change_in_progress());
-        }
-        if self.is_disk_full {
-            return Err(ErrorReply::disk_full());
-        }
-
-        if is_member {
-            return self.check_removal(*node);
-        }
-        if self.config.raft_endpoint.is_empty() {
-            let detail = format!(
-                "{} cannot be reached by other masters: set raft_bind (and raft_endpoint) in its settings and restart it",
-                self.config.name
-            );
-            return refuse(ErrorCode::InvalidRequest, detail);
-        }
-        PROPOSE
-    }
-
-    /// Checks that a majority of the remaining voters is up.
-    fn check_removal(&mut self, node: NodeId) -> Check {
-        if node == self.config.node {
-            self.raft.transfer_leader(|_| true);
-            return refuse(
-                ErrorCode::NotReady,
-                "this master must transfer leadership first: try again",
-            );
-        }
-
-        let is_remaining = |(member, membership): &(&NodeId, &Membership)| {
-            **membership == Membership::Voter && **member != node
-        };
-        let remaining: Vec<NodeId> = self
-            .state
-            .members
-            .iter()
-            .filter(is_remaining)
-            .map(|(member, _)| *member)
-            .collect();
-
-        let is_up =
-            |voter: &&NodeId| **voter == self.config.node || self.raft.is_active(raft_id(**voter));
-        let up = remaining.iter().filter(is_up).count();
-        if up * 2 <= remaining.len() {
-            let detail = format!(
-                "only {up} of the {} remaining masters are up, which is not a majority: start another one first",
-                remaining.len()
-            );
-            return refuse(ErrorCode::InvalidRequest, detail);
-        }
-        PROPOSE
-    }
-
-    fn check_lost(&self, lost: &Lost, now: Instant) -> Check {
-        if let Err(outcome) = self.state.epoch.check_sender(lost) {
-            return Ok(Some(outcome));
-        }
-
-        let worker = lost.worker_uuid;
-        let registered = self
-            .state
-            .nodes
-            .get(&worker)
-            .map_or(BootNonce::NONE, |record| record.boot);
-        let newest = self.presence.boot(worker);
-        if registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped {
-            return PROPOSE;
-        }
-
-        let grace = self.config.timings.grace_ms;
-        let leading_since = self.leading_since.expect("only a leader checks requests");
-        // The worker must be silent towards this master too. Otherwise a load balancer that is cut off from the workers
-        // would make all running jobs fail.
-        let contact = self
-            .presence
-            .last_contact(worker)
-            .filter(|_| newest == lost.worker_boot);
-        let silence = now.since(contact.unwrap_or(leading_since).max(leading_since));
-        if silence < grace {
-            let detail = format!(
-                "the worker may be alive: it has been silent for only {} ms",
-                silence.as_millis()
-            );
-            return refuse(ErrorCode::Busy, detail);
-        }
-        PROPOSE
     }
 }

@@ -9,6 +9,7 @@ mod admin_events;
 mod adoption;
 mod allocators;
 mod archive;
+mod billing_clock;
 mod canceled;
 mod checks;
 mod consistency;
@@ -20,7 +21,10 @@ mod files;
 mod forget;
 mod graphs;
 mod identity;
+mod indexes;
 mod job;
+mod job_change;
+mod job_end;
 mod job_settings;
 mod journal;
 #[cfg(test)]
@@ -35,6 +39,7 @@ mod nodes;
 mod outcome;
 mod paid;
 mod projects;
+mod reports;
 mod restore;
 mod results;
 mod reuse;
@@ -48,26 +53,18 @@ mod tries;
 mod unknown;
 mod usage;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::ledger::ProtocolKey;
 use wire::event::{JobOwner, LogEvent};
 use wire::quota::Quotas;
-use wire::record::{ChunkItem, NodeRecord, Totals};
-use wire::run::Alike;
-use wire::{
-    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId,
-    StatusState, WallTime, log,
-};
+use wire::record::{NodeRecord, Totals};
+use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime, log};
 
-use wire::change::Sharing;
-
-use super::entry::{
-    ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest,
-    ResultBatch, split_account,
-};
+use super::entry::{EpochGrant, LogRequest, split_account};
 
 pub use admin_events::{AdminEvents, describe};
+use billing_clock::BillingClock;
 pub use canceled::CanceledRun;
 pub use copies::placed_event;
 use definitions::Definitions;
@@ -76,7 +73,6 @@ pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AcceptedJob, JobPlacement, event_ranges};
-use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
 pub use job_settings::JobSettings;
 use limits::JobTallies;
 use node_index::NodeIndex;
@@ -88,9 +84,6 @@ use secrets::SecretTable;
 use timed_job::TimedJob;
 pub use tries::Tries;
 pub use usage::{UsageKey, day_of};
-
-/// Maximum number of accounts with which a job can be shared.
-const SHARES_MAX: usize = 100;
 
 /// Everything that all masters agree on.
 ///
@@ -426,330 +419,11 @@ impl State {
         }
     }
 
-    /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if this aborts chunks.
-    fn settle(
-        &mut self,
-        job: JobId,
-        parent: JobId,
-        ended: &EndedChunks,
-        applied: &mut AppliedEntry<'_>,
-    ) -> Option<JobChanges> {
-        let (number, stamp) = (self.jobs[&parent].number, self.stamp);
-        let (released, changes) = self
-            .change(job, |job| job.settle(parent, number, ended, stamp))
-            .ok()?;
-
-        applied.events.extend(
-            event_ranges(released)
-                .into_iter()
-                .map(|ranges| LogEvent::ChunksReleased { job, ranges }),
-        );
-
-        if self.jobs[&job]
-            .dependencies
-            .jobs()
-            .all(|other| other != parent)
-        {
-            self.forget_dependent(parent, job);
-        }
-        (changes.changed > 0).then_some(changes)
-    }
-
-    fn forget_dependent(&mut self, parent: JobId, job: JobId) {
-        if let Some(dependents) = self.dependents.get_mut(&parent) {
-            dependents.remove(&job);
-            if dependents.is_empty() {
-                self.dependents.remove(&parent);
-            }
-        }
-    }
-
-    /// Changes how the chunks of a job are started.
-    fn change_job(&mut self, change: JobChange, applied: &mut AppliedEntry<'_>) -> Changed<bool> {
-        let id = change.job;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let (before, is_live) = (job.control, job.is_live());
-        change.step.apply(&mut job.control);
-        let control = job.control;
-        if !is_live || control == before {
-            job.control = before;
-            return Ok(false);
-        }
-
-        if let Some(at) = before.begin_at {
-            self.begins.remove(&TimedJob::new(at, id));
-        }
-        self.begins
-            .extend(control.begin_at.map(|at| TimedJob::new(at, id)));
-        applied.events.push(LogEvent::JobChanged {
-            job: id,
-            control: job.dispatch_control(),
-        });
-
-        for copy in job.copies.clone() {
-            self.change_job(
-                JobChange {
-                    job: copy,
-                    step: change.step,
-                },
-                applied,
-            )?;
-        }
-        Ok(true)
-    }
-
     /// The owner of a job, with the Unix user that runs it.
     pub fn owner_of(&self, job: &AcceptedJob) -> JobOwner {
         self.directory
             .owner(job.owner)
             .of_job(job.settings.uses_machine)
-    }
-
-    fn cancel(&mut self, cancel: &Cancel, applied: &mut AppliedEntry<'_>) -> Changed {
-        let stamp = self.stamp;
-        let changes = self.change(cancel.job, |job| {
-            job.cancel(cancel.range, &cancel.running, stamp)
-        })?;
-        Ok(self.finish_changes(cancel.job, changes, applied))
-    }
-
-    /// Cancels what is left of a job, if it exists.
-    fn cancel_whole(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        // A job that ends deletes its copies.
-        if let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) {
-            self.cancel(
-                &Cancel {
-                    job,
-                    range,
-                    running: Vec::new(),
-                },
-                applied,
-            )
-            .expect("the job exists");
-        }
-    }
-
-    fn share(&mut self, share: JobShare) -> Changed<bool> {
-        let JobShare {
-            job: id,
-            sharing: Sharing { with, is_shared },
-        } = share;
-        if let Audience::Account(account) = with
-            && !self.directory.has(account)
-        {
-            return Err(RequestOutcome::refused(format!(
-                "no account {account}: see zg user list"
-            )));
-        }
-
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let is_another =
-            is_shared && with != Audience::Everybody && !job.shared_with.contains(&with);
-        if is_another && job.shared_with.len() >= SHARES_MAX {
-            return Err(RequestOutcome::refused(format!(
-                "a job can be shared with {SHARES_MAX} accounts, or with all"
-            )));
-        }
-
-        let has_changed = if is_shared {
-            job.shared_with.insert(with)
-        } else {
-            job.shared_with.remove(&with)
-        };
-
-        let files = job.references();
-        if job.shared_with.is_empty() {
-            self.hide_files(id, files)
-        } else {
-            self.show_files(id, files)
-        }
-        Ok(has_changed)
-    }
-
-    fn results(&mut self, results: &ResultBatch, applied: &mut AppliedEntry<'_>) -> Changed {
-        let ResultBatch {
-            job: id,
-            worker,
-            boot,
-            attempt,
-            state,
-            ref runs,
-            ..
-        } = *results;
-        let Some(job) = self.jobs.get(&id).filter(|job| !job.has_dismissed(worker)) else {
-            self.meter_results(results, 0, applied);
-            return if self.jobs.contains_key(&id) {
-                Ok(0)
-            } else {
-                Err(RequestOutcome::UnknownJob { job: id })
-            };
-        };
-        job.check_runs(runs)?;
-        self.check_reused(job, results)?;
-
-        let stamp = self.stamp;
-        let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
-        let memory_max = if state == StatusState::Failed {
-            self.memory_max(job.owner)
-        } else {
-            0
-        };
-        if is_copy && results.changes_chunks() {
-            self.jobs
-                .get_mut(&id)
-                .expect("found above")
-                .keep_digests(runs);
-        }
-
-        let mut changes = self.change(id, |job| {
-            if is_success {
-                job.succeed(worker, attempt, runs, stamp)
-            } else if results.changes_chunks() {
-                job.fail(worker, attempt, runs, memory_max, stamp)
-            } else {
-                JobChanges::default()
-            }
-        })?;
-        changes.holder = (state == StatusState::Failed).then_some(ChunkHolder {
-            worker,
-            boot,
-            attempt_max: attempt,
-        });
-
-        // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
-        // can replace existing remains.
-        let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
-        let may_remain = !is_success || changes.changed < all;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .filter(|job| may_remain || !job.remains.is_empty());
-        let (remains, unused) = job
-            .map(|job| job.keep_remains(worker, attempt, is_success, runs))
-            .unwrap_or_default();
-
-        self.meter_results(results, changes.changed, applied);
-        if changes.changed > 0 {
-            self.count_attempts(id, results);
-        }
-
-        self.keep_result_files(results, changes.changed > 0, remains > 0);
-        self.release_files(id, &unused);
-        self.note_remains(id);
-
-        Ok(self.finish_changes(id, changes, applied) + remains)
-    }
-
-    /// Records the files of a batch, and keeps those that hold accepted results or remains.
-    fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
-        let id = results.job;
-        for file in &results.files {
-            // If two files have the same uuid but different content, the first one stays.
-            if self.files.store(file, &[], self.stamp).is_err() {
-                continue;
-            }
-            let job = &self.jobs[&id];
-            self.files.hold(file.file, job.owner);
-
-            // Keep the file for the job's lifetime only if it holds an accepted result, not just
-            // retried failures.
-            if has_changed && job.results.has_file(file.file) {
-                self.keep_for(id, file.file);
-            }
-
-            let job = self.jobs.get_mut(&id).expect("the caller has found it");
-            if has_remains && job.remains.files.insert(file.file) {
-                self.files.need(file.file);
-                self.show_files(id, [file.file]);
-            }
-        }
-
-        for file in &results.references {
-            if has_changed && self.jobs[&id].results.has_file(*file) {
-                self.keep_for(id, *file);
-            }
-        }
-    }
-
-    /// Adds attempts of a job to the totals.
-    fn count_attempts(&mut self, job: JobId, results: &ResultBatch) {
-        let submitted_at = self.jobs[&job].submitted_at.0;
-        for Alike { count, result } in results.runs.iter().flat_map(|run| &run.results) {
-            let count = u64::from(*count);
-            self.totals.ran.add(result.duration_us, count);
-            self.totals.cpu_us = self
-                .totals
-                .cpu_us
-                .saturating_add(result.cpu_us.saturating_mul(count));
-            if let Some(started_at) = result.started_at.filter(|_| results.attempt == 1) {
-                self.totals
-                    .waited
-                    .add(started_at.0.saturating_sub(submitted_at), count);
-            }
-        }
-
-        let bytes = results
-            .files
-            .iter()
-            .map(|file| file.length)
-            .fold(0, u64::saturating_add);
-        self.totals.output_bytes = self.totals.output_bytes.saturating_add(bytes);
-    }
-
-    /// Memory of the largest worker that runs jobs of this account, in bytes.
-    fn memory_max(&self, account: AccountId) -> u64 {
-        let kinds = self
-            .worker_kinds()
-            .filter(|(kind, _)| kind.account.is_none_or(|only| only == account));
-        kinds.map(|(kind, _)| kind.total.memory).max().unwrap_or(0)
-    }
-
-    fn lost(
-        &mut self,
-        lost: &Lost,
-        items: &[ChunkItem],
-        applied: &mut AppliedEntry<'_>,
-    ) -> Changed {
-        self.epoch.check_sender(lost)?;
-        // This boot has ended, so it no longer holds any chunk at any attempt.
-        let holder = ChunkHolder {
-            worker: lost.worker_uuid,
-            boot: lost.worker_boot,
-            attempt_max: u32::MAX,
-        };
-        let is_crash = !lost.was_stopped;
-
-        let mut changed = 0;
-        for item in items {
-            let stamp = self.stamp;
-            // A load balancer that lags may name a deleted job.
-            let change =
-                |job: &mut AcceptedJob| job.lose(item.range(), item.attempt, is_crash, stamp);
-            let Ok(mut changes) = self.change(item.job(), change) else {
-                continue;
-            };
-            changes.holder = Some(holder);
-            changed += self.finish_changes(item.job(), changes, applied);
-        }
-        Ok(changed)
-    }
-
-    /// Stops counting the crashes that these runs have survived. Returns their number.
-    fn forgive(&mut self, items: &[ChunkItem]) -> u64 {
-        let mut count = 0;
-        for item in items {
-            let forgiven = self.change(item.job(), |job| {
-                job.forgive(item.range().first, item.attempt)
-            });
-            count += u64::from(forgiven.unwrap_or(false));
-        }
-        count
     }
 
     fn grant_epoch(&mut self, grant: EpochGrant, applied: &mut AppliedEntry<'_>) -> Changed {
@@ -777,38 +451,6 @@ impl State {
         Ok(1)
     }
 
-    /// Replaces the records of a segment with a reference to the stored file, if its content matches this state.
-    fn archive(&mut self, archived: &ArchivedSegment) -> Changed {
-        let ArchivedSegment {
-            job: id,
-            range,
-            ref file,
-        } = *archived;
-        let job = self
-            .jobs
-            .get(&id)
-            .ok_or(RequestOutcome::UnknownJob { job: id })?;
-        if job.segments.with(range.first) == Some((range, file.file)) {
-            return Ok(0);
-        }
-
-        let bytes = job
-            .segment(range)
-            .map_err(RequestOutcome::refused)?
-            .encode();
-        if (content::hash_bytes(&bytes), bytes.len() as u64) != (file.hash, file.length) {
-            let detail = format!("file {} is not {range:?} of job {}", file.file, job.number);
-            return Err(RequestOutcome::refused(detail));
-        }
-
-        self.files.store(file, &[], self.stamp)?;
-        self.files.set_class(file.file, FileClass::Segment);
-        self.files.hold(file.file, self.jobs[&id].owner);
-        self.change(id, |job| job.archive(range, file.file))?;
-        self.keep_for(id, file.file);
-        Ok(1)
-    }
-
     /// Changes a job, if it exists, and updates `record_bytes`.
     fn change<T>(&mut self, id: JobId, change: impl FnOnce(&mut AcceptedJob) -> T) -> Changed<T> {
         let job = self
@@ -819,292 +461,5 @@ impl State {
         let changed = change(job);
         self.record_bytes = self.record_bytes - before + job.record_bytes();
         Ok(changed)
-    }
-
-    /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does the same for
-    /// dependent jobs that these changes have aborted. Returns the number of changed chunks of the first job.
-    fn finish_changes(
-        &mut self,
-        job: JobId,
-        changes: JobChanges,
-        applied: &mut AppliedEntry<'_>,
-    ) -> u64 {
-        let changed = changes.changed;
-        let mut open = VecDeque::from([(job, changes)]);
-        let mut compared = BTreeSet::new();
-        while let Some((job, changes)) = open.pop_front() {
-            open.extend(self.follow_copies(job, &changes, applied));
-            if !self.jobs[&job].copies.is_empty() {
-                compared.insert(job);
-            }
-
-            let dependents = self.dependents.get(&job).cloned().unwrap_or_default();
-            let ended = (!dependents.is_empty())
-                .then(|| EndedChunks::in_change(&self.jobs[&job], &changes));
-            self.count_ended(&changes);
-
-            changes.events(job, &mut applied.events);
-            self.end_job(job);
-            for (dependent, ended) in dependents.into_iter().zip(ended.iter().cycle()) {
-                open.extend(
-                    self.settle(dependent, job, ended, applied)
-                        .map(|changes| (dependent, changes)),
-                );
-            }
-        }
-
-        for job in compared {
-            let known = self.jobs.get_mut(&job).expect("found above");
-            if !known.is_live() {
-                let copies = std::mem::take(&mut known.copies);
-                self.forget_copies(job, &copies, applied);
-            }
-        }
-        changed
-    }
-
-    /// Adds ended chunks to the totals.
-    fn count_ended(&mut self, changes: &JobChanges) {
-        let [finished, failed, canceled, aborted] = changes.ended().each_ref().map(|ranges| {
-            ranges
-                .iter()
-                .map(|range| u64::from(range.count))
-                .sum::<u64>()
-        });
-        self.totals.finished += finished;
-        self.totals.failed += failed;
-        self.totals.canceled += canceled;
-        self.totals.aborted += aborted;
-    }
-
-    /// If the job has ended, releases the resources that only live jobs need.
-    fn end_job(&mut self, job: JobId) {
-        let known = &self.jobs[&job];
-        if known.is_live() || !self.jobs_live.remove(&job) {
-            return;
-        }
-
-        self.jobs_ended.insert(TimedJob::new(known.ended_at(), job));
-        self.tallies.end(known);
-        self.meter.close(known);
-        self.redundant.remove(&job);
-        let inputs = known.input_files().to_vec();
-        if let Some(at) = known.control.begin_at {
-            self.begins.remove(&TimedJob::new(at, job));
-        }
-        if let Some(protocol) = known.protocol()
-            && let Some(jobs) = self.paid.get_mut(&protocol)
-        {
-            jobs.remove(&known.number);
-            if jobs.is_empty() {
-                self.paid.remove(&protocol);
-            }
-        }
-        for parent in known.dependencies.jobs().collect::<Vec<JobId>>() {
-            self.forget_dependent(parent, job);
-        }
-
-        self.release_files(job, &inputs);
-        self.note_remains(job);
-        let ended = self.jobs.get_mut(&job).expect("the job exists");
-        ended.close();
-        self.definitions.insert(ended);
-        while let Some(oldest) = self.definitions.lost() {
-            self.drop_definition(oldest);
-        }
-    }
-
-    fn drop_definition(&mut self, job: JobId) {
-        let job = self.jobs.get_mut(&job).expect("it is in the state");
-        self.definitions.remove(job);
-        self.tallies.remove(job);
-        job.drop_definition();
-        self.tallies.add(job);
-    }
-
-    /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
-    fn archive_definition(&mut self, archived: &ArchivedDefinition) -> Changed {
-        let ArchivedDefinition { job: id, ref file } = *archived;
-        let job = self
-            .jobs
-            .get(&id)
-            .ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let Some(definition) = job.definition().filter(|_| !job.is_live()) else {
-            return Ok(0);
-        };
-
-        if (content::hash_bytes(definition), definition.len() as u64) != (file.hash, file.length) {
-            let detail = format!(
-                "file {} is not the definition of job {}",
-                file.file, job.number
-            );
-            return Err(RequestOutcome::refused(detail));
-        }
-
-        self.files.store(file, &[], self.stamp)?;
-        self.files.set_class(file.file, FileClass::Segment);
-        self.files.hold(file.file, self.jobs[&id].owner);
-
-        self.drop_definition(id);
-        self.jobs
-            .get_mut(&id)
-            .expect("it was found above")
-            .definition_file = Some(file.file);
-        self.keep_for(id, file.file);
-        Ok(1)
-    }
-
-    /// For each job, the jobs that wait for its end.
-    pub(super) fn find_dependents(&self) -> BTreeMap<JobId, BTreeSet<JobId>> {
-        let mut dependents = BTreeMap::<JobId, BTreeSet<JobId>>::new();
-        for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {
-            for parent in job.dependencies.jobs() {
-                dependents.entry(parent).or_default().insert(*id);
-            }
-        }
-        dependents
-    }
-
-    pub(super) fn find_graph_numbers(&self) -> BTreeMap<u64, JobId> {
-        self.graphs
-            .values()
-            .map(|graph| (graph.number, graph.graph))
-            .collect()
-    }
-
-    pub(super) fn find_remains(&self) -> BTreeSet<TimedJob> {
-        self.jobs_ended
-            .iter()
-            .copied()
-            .filter(|ended| !self.jobs[&ended.job].remains.is_empty())
-            .collect()
-    }
-
-    pub(super) fn find_redundant(&self) -> BTreeSet<JobId> {
-        self.jobs_live
-            .iter()
-            .copied()
-            .filter(|job| self.jobs[job].settings.redundancy.is_some())
-            .collect()
-    }
-
-    pub(super) fn find_begins(&self) -> BTreeSet<TimedJob> {
-        let live = self.jobs.values().filter(|job| job.is_live());
-        live.filter_map(|job| Some(TimedJob::new(job.control.begin_at?, job.job)))
-            .collect()
-    }
-
-    pub(super) fn find_paid(&self) -> BTreeMap<ProtocolKey, BTreeMap<u64, JobId>> {
-        let mut paid = BTreeMap::<_, BTreeMap<u64, JobId>>::new();
-        for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {
-            let Some(protocol) = job.protocol() else {
-                continue;
-            };
-            paid.entry(protocol).or_default().insert(job.number, *id);
-        }
-        paid
-    }
-
-    pub(super) fn find_shared_files(&self) -> BTreeMap<FileId, BTreeSet<JobId>> {
-        let mut found = BTreeMap::<FileId, BTreeSet<JobId>>::new();
-        for (id, job) in self
-            .jobs
-            .iter()
-            .filter(|(_, job)| !job.shared_with.is_empty())
-        {
-            for file in job.references() {
-                found.entry(file).or_default().insert(*id);
-            }
-        }
-        found
-    }
-
-    /// Panics if the state is inconsistent.
-    pub fn check_invariants(&self) {
-        self.check_job_lists();
-        self.check_indexes();
-
-        let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());
-        assert!(
-            segments.all(|(_, file)| self.files.get(file).is_some()),
-            "the file of every segment exists"
-        );
-        let needs = self.jobs.values().flat_map(AcceptedJob::references);
-        self.files
-            .check_invariants(needs.chain(self.files_of_ledger()));
-
-        if let Some(ledger) = &self.ledger {
-            ledger.check_invariants();
-        }
-        self.usage.check_invariants();
-        assert!(
-            self.removed
-                .keys()
-                .all(|node| !self.members.contains_key(node)),
-            "removed masters are not members"
-        );
-    }
-
-    fn check_job_lists(&self) {
-        for (id, job) in &self.jobs {
-            assert!(job.is_consistent(), "{job:?}");
-            assert_eq!(
-                self.jobs_by_number.get(&job.number),
-                Some(id),
-                "job {id} is listed under its number"
-            );
-            assert_eq!(
-                self.jobs_live.contains(id),
-                job.is_live(),
-                "job {id} is live exactly while it has open chunks"
-            );
-        }
-
-        let numbered = self.jobs.len() + self.graphs.len();
-        assert_eq!(
-            numbered,
-            self.jobs_by_number.len(),
-            "every job and every graph has its own number"
-        );
-        assert!(
-            self.graphs
-                .values()
-                .all(|graph| self.jobs_of(graph).next().is_some()),
-            "graphs have jobs"
-        );
-
-        let ended = self
-            .jobs
-            .values()
-            .filter(|job| !job.is_live())
-            .map(|job| TimedJob::new(job.ended_at(), job.job));
-        assert_eq!(
-            ended.collect::<BTreeSet<_>>(),
-            self.jobs_ended,
-            "jobs_ended contains exactly the ended jobs"
-        );
-        assert!(
-            self.jobs.keys().all(|job| !self.forgotten.names(*job)),
-            "deleted jobs are not in the state"
-        );
-    }
-
-    fn check_indexes(&self) {
-        assert_eq!(self.graph_numbers, self.find_graph_numbers());
-        assert_eq!(self.dependents, self.find_dependents());
-        assert_eq!(self.begins, self.find_begins());
-        assert_eq!(self.shared_files, self.find_shared_files());
-        assert_eq!(self.paid, self.find_paid());
-        assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
-        assert_eq!(self.with_remains, self.find_remains());
-        assert_eq!(self.redundant, self.find_redundant());
-        assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
-        assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));
-
-        let record_bytes: u64 = self.jobs.values().map(AcceptedJob::record_bytes).sum();
-        assert_eq!(
-            self.record_bytes, record_bytes,
-            "record_bytes is the sum over all jobs"
-        );
     }
 }

@@ -20,3 +20,4 @@ mod retention;
 mod shards;
 pub(crate) mod tasks;
 mod tokens;
+mod workloads;

@@ -133,7 +133,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a leader answers queries without confirming that it still leads",
         39,
         &[edit(
-            "master/src/core/mod.rs",
+            "master/src/core/receive.rs",
             "ToMaster::Query(..) =>",
             "ToMaster::Query(fixed, body) if BUG => self.on_query(from, by, &fixed, body, turn),
             ToMaster::Query(..) =>",
@@ -219,7 +219,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a worker is declared lost although the leader receives its heartbeats",
         39,
-        &[edit("master/src/core/accept.rs", "if silence < grace {", "if silence < grace && !BUG {")],
+        &[edit("master/src/core/accept/nodes.rs", "if silence < grace {", "if silence < grace && !BUG {")],
     ),
     mutant(
         "a restarted load balancer continues the epoch of its earlier process",

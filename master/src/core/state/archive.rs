@@ -1,5 +1,5 @@
 //! Builds a job's segments (files with the records of ended chunks), and replaces the records in memory with references
-//! to these files.
+//! to these files. The definition of an ended job moves to a file in the same way.
 //!
 //! The record of an ended chunk never changes, so it can move to a file. The leader chooses which neighbouring chunks
 //! form a segment. Each master compares the file's hash with the segment that its own state produces.
@@ -8,12 +8,14 @@ use wire::limit::SEGMENT_CHUNKS_MAX;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, ChunkResult};
 use wire::segment::Segment;
-use wire::{Cause, ChunkRange, ChunkState, Executor, FileId, SandboxLevel};
+use wire::{Cause, ChunkRange, ChunkState, Executor, FileClass, FileId, SandboxLevel};
 
+use super::super::entry::{ArchivedDefinition, ArchivedSegment};
 use super::canceled::CanceledRun;
 use super::job::AcceptedJob;
 use super::results::AcceptedResult;
 use super::tries::Tries;
+use super::{Changed, RequestOutcome, State};
 
 impl AcceptedJob {
     /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err` contains the reason.
@@ -158,3 +160,69 @@ const WORKER_LOST: ChunkResult = ChunkResult {
     bundle: None,
     cache: None,
 };
+
+impl State {
+    /// Replaces the records of a segment with a reference to the stored file, if its content matches this state.
+    pub(super) fn archive(&mut self, archived: &ArchivedSegment) -> Changed {
+        let ArchivedSegment {
+            job: id,
+            range,
+            ref file,
+        } = *archived;
+        let job = self
+            .jobs
+            .get(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
+        if job.segments.with(range.first) == Some((range, file.file)) {
+            return Ok(0);
+        }
+
+        let bytes = job
+            .segment(range)
+            .map_err(RequestOutcome::refused)?
+            .encode();
+        if (content::hash_bytes(&bytes), bytes.len() as u64) != (file.hash, file.length) {
+            let detail = format!("file {} is not {range:?} of job {}", file.file, job.number);
+            return Err(RequestOutcome::refused(detail));
+        }
+
+        self.files.store(file, &[], self.stamp)?;
+        self.files.set_class(file.file, FileClass::Segment);
+        self.files.hold(file.file, self.jobs[&id].owner);
+        self.change(id, |job| job.archive(range, file.file))?;
+        self.keep_for(id, file.file);
+        Ok(1)
+    }
+
+    /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
+    pub(super) fn archive_definition(&mut self, archived: &ArchivedDefinition) -> Changed {
+        let ArchivedDefinition { job: id, ref file } = *archived;
+        let job = self
+            .jobs
+            .get(&id)
+            .ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let Some(definition) = job.definition().filter(|_| !job.is_live()) else {
+            return Ok(0);
+        };
+
+        if (content::hash_bytes(definition), definition.len() as u64) != (file.hash, file.length) {
+            let detail = format!(
+                "file {} is not the definition of job {}",
+                file.file, job.number
+            );
+            return Err(RequestOutcome::refused(detail));
+        }
+
+        self.files.store(file, &[], self.stamp)?;
+        self.files.set_class(file.file, FileClass::Segment);
+        self.files.hold(file.file, self.jobs[&id].owner);
+
+        self.drop_definition(id);
+        self.jobs
+            .get_mut(&id)
+            .expect("it was found above")
+            .definition_file = Some(file.file);
+        self.keep_for(id, file.file);
+        Ok(1)
+    }
+}

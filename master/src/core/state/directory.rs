@@ -4,6 +4,8 @@
 //! certificate directory. All others join by invitation. An invitation is itself a key, which its holder can use only
 //! to register a permanent key.
 
+mod admission;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Name;
@@ -11,16 +13,13 @@ use wire::event::{JobOwner, USER_ID_FIRST};
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
 use wire::{AccountId, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
-use wire::change::{NamedUser, NewInvitation, NewToken};
+use wire::change::NamedUser;
 
 use super::allocators::Allocators;
 use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
 const GATEWAYS_MAX: usize = 8;
-const KEYS_PER_ACCOUNT_MAX: usize = 100;
-/// The keys of guest workers and the invitations of allocations have a limit of their own.
-const GUEST_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
 /// Number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
@@ -274,298 +273,13 @@ impl AccountDirectory {
         self.accounts.contains_key(&account)
     }
 
-    /// True if any of the keys to import is unknown.
-    pub fn lacks(&self, seeds: &[AdmittedKey]) -> bool {
-        self.keys.len() < KEYS_MAX && seeds.iter().any(|seed| !self.keys.contains_key(&seed.key))
-    }
-
-    /// Imports the keys of the first nodes and operators. Known keys do not change.
-    pub(super) fn import(&mut self, seeds: &[AdmittedKey], stamp: WallTime) -> u64 {
-        let before = self.keys.len();
-        for seed in seeds {
-            let Some(role) = Role::from_number(seed.role).filter(|_| self.keys.len() < KEYS_MAX)
-            else {
-                continue;
-            };
-            let account = if role == Role::Gateway {
-                self.open_for_gateways(stamp)
-            } else {
-                AccountId::Operators
-            };
-            let key = ListedKey::new(
-                account,
-                role,
-                KeyUse::Holder { node: seed.node },
-                None,
-                stamp,
-            );
-            self.keys.entry(seed.key).or_insert(key);
-        }
-        self.changed((self.keys.len() - before) as u64)
-    }
-
-    /// Returns the account of the gateways, and creates it if there is none.
-    fn open_for_gateways(&mut self, stamp: WallTime) -> AccountId {
-        let (account, number) = (gateway_account(), self.next_number());
-        self.accounts.entry(account).or_insert(DirectoryAccount {
-            number,
-            created_at: stamp,
-            unix_user: None,
-        });
-        account
-    }
-
     fn changed(&mut self, count: u64) -> u64 {
         self.version += u64::from(count > 0);
         count
     }
 
-    /// Creates an invitation, and the account if it is new.
-    pub(super) fn invite(
-        &mut self,
-        invited: &NewInvitation,
-        made_by: Option<ClientKey>,
-        stamp: WallTime,
-    ) -> Changed {
-        let NewInvitation {
-            account,
-            key,
-            role,
-            uses,
-            seconds,
-            ref allocation,
-        } = *invited;
-
-        if let Some(known) = self.keys.get(&key) {
-            let is_same = (known.account, known.role) == (account, role);
-            let is_invitation = matches!(known.usage, KeyUse::Invitation { .. });
-            return if is_same && is_invitation {
-                Ok(0)
-            } else {
-                refuse("this key is in use")
-            };
-        }
-
-        let is_guest = allocation.is_some();
-        self.make_room(account, is_guest, stamp)?;
-        self.open(account, stamp)?;
-
-        let usage = KeyUse::Invitation {
-            ends_at: after(stamp, seconds),
-            uses_left: uses,
-        };
-        let listed = ListedKey::new(account, role, usage, made_by, stamp);
-        self.keys.insert(
-            key,
-            ListedKey {
-                is_guest,
-                allocation: allocation.clone(),
-                ..listed
-            },
-        );
-        Ok(self.changed(1))
-    }
-
-    /// Creates an access token, and the account if it is new.
-    pub(super) fn add_token(
-        &mut self,
-        token: NewToken,
-        made_by: Option<ClientKey>,
-        stamp: WallTime,
-    ) -> Changed {
-        let NewToken {
-            account,
-            key,
-            scope,
-            seconds,
-            note,
-        } = token;
-
-        if let Some(known) = self.keys.get(&key) {
-            let is_repeated =
-                known.account == account && matches!(known.usage, KeyUse::Token { .. });
-            return if is_repeated {
-                Ok(0)
-            } else {
-                refuse("this key is in use")
-            };
-        }
-
-        self.make_room(account, false, stamp)?;
-        self.open(account, stamp)?;
-
-        let ends_at = seconds.map(|seconds| after(stamp, seconds));
-        let usage = KeyUse::Token {
-            scope,
-            ends_at,
-            note,
-        };
-        self.keys.insert(
-            key,
-            ListedKey::new(account, Role::Client, usage, made_by, stamp),
-        );
-        Ok(self.changed(1))
-    }
-
     fn next_number(&self) -> u32 {
         (self.accounts.len() + self.removed.len()) as u32 + 1
-    }
-
-    /// Creates an account if none has this name.
-    fn open(&mut self, account: AccountId, stamp: WallTime) -> Changed<()> {
-        if RESERVED.iter().any(|name| account.name() == Some(name)) {
-            return refuse(format!(
-                "'{account}' is reserved for the cluster: choose another name"
-            ));
-        }
-        if self.removed.contains(&account) {
-            return refuse("this name belonged to a removed account: choose another name");
-        }
-
-        if !account.is_operators() && !self.has(account) {
-            let id = Name::of(account);
-            if let Some(other) = self
-                .accounts
-                .keys()
-                .chain(&self.removed)
-                .find(|other| Name::of(**other) == id)
-            {
-                return refuse(format!(
-                    "'{account}' has the same id in the ledger as '{other}': choose another name"
-                ));
-            }
-
-            let number = self.next_number();
-            if number > ACCOUNTS_MAX {
-                return refuse(format!(
-                    "the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"
-                ));
-            }
-            self.accounts.insert(
-                account,
-                DirectoryAccount {
-                    number,
-                    created_at: stamp,
-                    unix_user: None,
-                },
-            );
-        }
-        Ok(())
-    }
-
-    /// Fails if the account cannot have another key. Drops keys that are no longer usable.
-    fn make_room(&mut self, account: AccountId, is_guest: bool, stamp: WallTime) -> Changed<()> {
-        self.drop_keys(|_, key| match key.usage {
-            KeyUse::Token { ends_at, .. } => has_ended(ends_at, stamp),
-            KeyUse::Invitation { ends_at, .. } => ends_at <= stamp,
-            KeyUse::Holder { .. } | KeyUse::Revoked => false,
-        });
-
-        if self.keys.len() >= KEYS_MAX {
-            // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
-            let is_seed =
-                |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation.is_none();
-            self.drop_keys(|_, key| !is_seed(key) && !key.is_usable());
-        }
-        if self.keys.len() >= KEYS_MAX {
-            return refuse(format!(
-                "the cluster has {KEYS_MAX} keys, which is the limit: revoke some"
-            ));
-        }
-
-        let is_counted = |key: &&ListedKey| {
-            key.account == account && key.is_usable() && key.is_guest == is_guest
-        };
-        let (max, what, remedy) = match is_guest {
-            true => (
-                GUEST_KEYS_PER_ACCOUNT_MAX,
-                "guest workers and queued allocations",
-                "wait until some have ended",
-            ),
-            false => (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some"),
-        };
-        if account.is_operators() || self.keys.values().filter(is_counted).count() < max {
-            return Ok(());
-        }
-        refuse(format!(
-            "this account has {max} {what}, which is the limit: {remedy}"
-        ))
-    }
-
-    /// Registers the key of an invited person, or of an invited node. A repeated request changes nothing.
-    pub(super) fn join(
-        &mut self,
-        invitation: ClientKey,
-        key: ClientKey,
-        node: NodeId,
-        is_guest: bool,
-        stamp: WallTime,
-    ) -> Changed {
-        let Some(known) = self.keys.get(&invitation).cloned() else {
-            return refuse("this key is not an invitation");
-        };
-        let KeyUse::Invitation { ends_at, uses_left } = known.usage else {
-            return refuse("this key is not an invitation");
-        };
-
-        if let Some(other) = self.keys.get(&key) {
-            let is_repeated = other.invitation == Some(invitation)
-                && matches!(other.usage, KeyUse::Holder { .. });
-            return if is_repeated {
-                Ok(0)
-            } else {
-                refuse("this key is in use")
-            };
-        }
-
-        if ends_at <= stamp {
-            return refuse("this invitation has expired: ask for another one");
-        }
-        let Some(uses_left) = uses_left.checked_sub(1) else {
-            return refuse("this invitation was used already: ask for another one");
-        };
-        if node.is_nil() || self.holds(node) {
-            return refuse("the uuid of the invited node is missing, or belongs to another node");
-        }
-        if is_guest && known.role != Role::Worker {
-            return refuse("only workers can be guests");
-        }
-        if known.is_guest && !is_guest {
-            return refuse("this invitation is for a guest worker: add --guest");
-        }
-
-        let account = if known.role == Role::Gateway {
-            self.open_for_gateways(stamp)
-        } else {
-            known.account
-        };
-        self.make_room(account, is_guest, stamp)?;
-
-        let holder = ListedKey::new(
-            account,
-            known.role,
-            KeyUse::Holder { node },
-            Some(invitation),
-            stamp,
-        );
-        self.keys.insert(
-            key,
-            ListedKey {
-                invitation: Some(invitation),
-                is_guest,
-                ..holder
-            },
-        );
-
-        let usage = KeyUse::Invitation { ends_at, uses_left };
-        self.keys.insert(invitation, ListedKey { usage, ..known });
-        Ok(self.changed(1))
-    }
-
-    fn holds(&self, node: NodeId) -> bool {
-        self.keys
-            .values()
-            .any(|key| key.usage == KeyUse::Holder { node })
     }
 
     /// The guest workers that have keys. Some may not have registered yet.
@@ -889,10 +603,6 @@ impl ListedKey {
             KeyUse::Invitation { .. } | KeyUse::Revoked => None,
         }
     }
-}
-
-fn after(stamp: WallTime, seconds: u64) -> WallTime {
-    WallTime(stamp.0.saturating_add(seconds.saturating_mul(1_000_000)))
 }
 
 /// True if a token with this expiry time has expired.

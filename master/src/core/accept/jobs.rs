@@ -1,0 +1,232 @@
+//! Checks that a job's inputs exist, and that some worker can run it.
+
+use wire::Duration;
+use wire::change::JobStep;
+use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
+use wire::quota::LimitKind;
+use wire::record::NodeRecord;
+use wire::{AccountId, ErrorCode, NodeId, bytes_text};
+
+use super::super::Core;
+use super::super::entry::{JobChange, Submit, SubmittedGraph};
+use super::super::event::{ErrorReply, Turn};
+use super::super::state::RequestOutcome;
+use super::{Check, PROPOSE, refuse};
+
+impl Core {
+    pub(super) fn check_submit(
+        &self,
+        submit: &Submit<'_>,
+        owner: AccountId,
+        turn: &Turn<'_>,
+    ) -> Check {
+        match self.state.known_job(submit.job, submit.frame) {
+            Some(outcome) => Ok(Some(outcome)),
+            None => self.check_job(submit, owner, turn),
+        }
+    }
+
+    pub(super) fn check_graph(
+        &self,
+        graph: &SubmittedGraph<'_>,
+        owner: AccountId,
+        turn: &Turn<'_>,
+    ) -> Check {
+        if let Some(outcome) = self.state.known_graph(graph) {
+            return Ok(Some(outcome));
+        }
+        for submit in graph.submits() {
+            self.check_job(&submit, owner, turn).map_err(|error| {
+                let detail = format!("job '{}': {}", bytes_text(&submit.spec.name), error.detail);
+                ErrorReply { detail, ..error }
+            })?;
+        }
+        PROPOSE
+    }
+
+    /// Checks a new job.
+    fn check_job(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
+        if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
+            let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
+            return refuse(
+                ErrorCode::TooLarge,
+                format!("the job takes {size} bytes, the limit is {max}"),
+            );
+        }
+
+        for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
+            let is_held = self.state.may_read(*id, owner);
+            let is_known = self
+                .state
+                .files
+                .get(*id)
+                .filter(|_| is_held)
+                .is_some_and(|file| {
+                    file.length == input.file_length
+                        && (input.hash.is_nil() || file.hash == input.hash)
+                });
+            if !is_known {
+                let path = bytes_text(&input.path);
+                let detail = format!(
+                    "input '{path}': no file {id} of {} bytes is stored",
+                    input.file_length
+                );
+                return refuse(ErrorCode::FileUnknown, detail);
+            }
+        }
+
+        let payer = match self.state.payer(&submit.spec) {
+            Ok(payer) => payer,
+            Err(refused) => return Ok(Some(refused)),
+        };
+
+        let time_limit = self
+            .state
+            .time_limit_for(submit, owner)
+            .map(Duration::from_millis);
+        let demand = JobDemand {
+            shape: &JobShape::of(&submit.spec),
+            owner,
+            time_limit,
+            pools: &self.state.quotas.pools,
+        };
+        self.check_gpu_and_cpu_limits(demand)?;
+
+        let may_wait = || {
+            submit.spec.start.waits_for_workers
+                || self
+                    .state
+                    .fits_admitted(demand, payer, &submit.spec, turn.wall)
+        };
+        match self.refusal(demand, turn).filter(|_| !may_wait()) {
+            Some(why) => refuse(ErrorCode::Impossible, format!("{why}{WAIT_HINT}")),
+            None => PROPOSE,
+        }
+    }
+
+    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
+    fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
+        let (owner, need) = (demand.owner, demand.shape.resources());
+        for (kind, need) in [
+            (LimitKind::Cpus, need.cpus_milli),
+            (LimitKind::Gpus, need.gpus_milli),
+        ] {
+            if let Some(limit) = self
+                .state
+                .quotas
+                .limit(owner, kind)
+                .filter(|limit| *limit < need)
+            {
+                let (limit, need) = (kind.text(limit), kind.text(need));
+                let remedy = "ask for less, or ask an operator (zg user limit)";
+                let detail = format!(
+                    "the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
+                );
+                return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Explains why no worker can run a job, whether connected or planned by an allocator.
+    fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
+        let is_alive = |node| {
+            self.presence
+                .is_alive(node, turn.now, self.config.timings.grace_ms)
+        };
+        self.refusal_among(is_alive, demand, turn)?;
+        // The worker that fits may be the last to find a new leader.
+        self.refusal_among(
+            |node| is_alive(node) || self.awaits_contact(node, turn.now),
+            demand,
+            turn,
+        )
+    }
+
+    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if that one is excluded
+    /// or ends too early.
+    fn refusal_among(
+        &self,
+        counts: impl Fn(NodeId) -> bool,
+        demand: JobDemand<'_>,
+        turn: &Turn<'_>,
+    ) -> Option<String> {
+        let is_up = |node: &NodeRecord| !node.has_left && counts(node.node);
+        let names = &demand.shape.requirements.nodes;
+        let named = names
+            .iter()
+            .flat_map(|name| self.state.workers_named(name))
+            .filter(|(_, node)| is_up(node));
+
+        let is_settled =
+            |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
+        let samples = self.state.worker_kinds().flat_map(|(kind, workers)| {
+            let count = if is_settled(kind) { 1 } else { usize::MAX };
+            workers
+                .filter(|node| is_up(node))
+                .take(count)
+                .map(move |node| (kind, node))
+        });
+
+        let allocators = self
+            .state
+            .directory
+            .allocators
+            .serving(demand.owner, turn.wall);
+        let planned: Vec<_> = allocators
+            .map(|allocator| (allocator, allocator.kind()))
+            .collect();
+
+        let connected = named
+            .chain(samples)
+            .map(|(kind, node)| node.facts(kind, turn.wall));
+        demand.refusal(
+            connected.chain(
+                planned
+                    .iter()
+                    .map(|(allocator, kind)| allocator.facts(kind)),
+            ),
+        )
+    }
+
+    pub(super) fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {
+        let Some(job) = self.state.jobs.get(&change.job) else {
+            return Ok(Some(RequestOutcome::UnknownJob { job: change.job }));
+        };
+        match change.step {
+            JobStep::SetMemory(memory) => {
+                let shape = &JobShape {
+                    memory: Some(memory),
+                    ..job.shape()
+                };
+                let demand = JobDemand {
+                    shape,
+                    owner: job.owner,
+                    time_limit: None,
+                    pools: &self.state.quotas.pools,
+                };
+                // A job that waits for a worker anyway may be changed.
+                let fits_now = || {
+                    self.refusal(
+                        JobDemand {
+                            shape: &job.shape(),
+                            ..demand
+                        },
+                        turn,
+                    )
+                    .is_none()
+                };
+                self.refusal(demand, turn)
+                    .filter(|_| fits_now())
+                    .map_or(PROPOSE, |why| refuse(ErrorCode::Impossible, why))
+            }
+            JobStep::Hold
+            | JobStep::Release
+            | JobStep::SetPriority(_)
+            | JobStep::SetRunningMax(_)
+            | JobStep::BeginAt(_)
+            | JobStep::SetUrgent(_)
+            | JobStep::SetTimeLimit(_) => PROPOSE,
+        }
+    }
+}

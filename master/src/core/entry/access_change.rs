@@ -1,0 +1,110 @@
+//! The rules that a `change_access` must meet whatever the state is.
+
+use wire::change::{AccessChange, NamedUser, NewInvitation};
+use wire::quota::QuotaChange;
+use wire::{AccountId, ClientKey, Role};
+
+/// Maximum number of keys that one invitation can register.
+const USES_MAX: u32 = 1_000_000_000;
+/// Maximum size of an access token's note, in bytes.
+const NOTE_SIZE_MAX: usize = 100;
+/// Maximum size of the address of a gateway, in bytes.
+const URL_SIZE_MAX: usize = 512;
+/// Unix users with smaller ids belong to the system.
+const USER_ID_MIN: u32 = 1_000;
+
+/// Returns the rule that the change breaks, if any.
+pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
+    let key = match change {
+        AccessChange::Invite(invited) => {
+            check_invitation(invited)?;
+            invited.key
+        }
+        AccessChange::AddToken(token) => {
+            if token.note.len() > NOTE_SIZE_MAX {
+                return Err(format!(
+                    "the note has {} bytes, the limit is {NOTE_SIZE_MAX}",
+                    token.note.len()
+                ));
+            }
+            token.key
+        }
+        AccessChange::AddGateway { url } => {
+            let is_plain =
+                url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
+            return if is_plain && url.starts_with("http") {
+                Ok(())
+            } else {
+                Err("the address is not a URL".into())
+            };
+        }
+        AccessChange::SetQuotas { changes } => {
+            return changes.iter().try_for_each(QuotaChange::check);
+        }
+        AccessChange::SetAllocator(plan) => return plan.check(),
+        AccessChange::SetSecret(secret) => return secret.check(),
+        AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
+        AccessChange::RemoveAllocator { .. }
+        | AccessChange::ResumeDeletion
+        | AccessChange::NoteBackup => return Ok(()),
+        AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
+        AccessChange::Remove { account, .. }
+        | AccessChange::SetUnixUser { account, .. }
+        | AccessChange::SetBudget {
+            holder: account, ..
+        }
+        | AccessChange::ChangeProject { name: account, .. }
+            if account.is_operators() =>
+        {
+            return Err("the name of the account is missing".into());
+        }
+        AccessChange::SetUnixUser {
+            user: Some(user), ..
+        } => return check_unix_user(user),
+        AccessChange::Remove { .. }
+        | AccessChange::SetUnixUser { user: None, .. }
+        | AccessChange::SetBudget { .. }
+        | AccessChange::ChangeProject { .. } => return Ok(()),
+    };
+
+    if key == ClientKey::default() {
+        Err("the key is missing".into())
+    } else {
+        Ok(())
+    }
+}
+
+fn check_invitation(invited: &NewInvitation) -> Result<(), String> {
+    if let Some(name) = &invited.allocation {
+        wire::resources::check_word("the name of an allocation", name)?;
+        if invited.role != Role::Worker {
+            return Err(format!(
+                "an allocation runs a worker, not a {}",
+                invited.role
+            ));
+        }
+    }
+
+    if !(1..=USES_MAX).contains(&invited.uses) {
+        return Err(format!(
+            "an invitation must allow 1 to {USES_MAX} uses, not {}",
+            invited.uses
+        ));
+    }
+    Ok(())
+}
+
+fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
+    if name.parse::<AccountId>().is_err() {
+        return Err(format!(
+            "'{}' is not the name of a Unix user",
+            wire::bytes_text(name.as_bytes())
+        ));
+    }
+    if *id < USER_ID_MIN {
+        return Err(format!(
+            "Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,325 @@
+//! Compares the outputs of a job's copies, and decides its chunks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::result::ChunkResult;
+use wire::run::Run;
+use wire::{Cause, ChunkRange, ChunkSet, ChunkState, FileId, Hash, JobId, NodeId, WallTime};
+
+use super::super::job::{JobChanges, JobPlacement};
+use super::super::{AcceptedJob, AcceptedResult, AppliedEntry, State};
+use super::{NodeOwner, REDUNDANCY_MAX};
+
+/// The outcome of a chunk in one copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct CopyOutput {
+    exit_code: Option<u8>,
+    signal: Option<u8>,
+    cause: Cause,
+    digest: Hash,
+}
+
+/// The result of a chunk in one copy.
+#[derive(Clone, Copy, Debug)]
+struct Vote {
+    copy: JobId,
+    output: CopyOutput,
+    accepted: AcceptedResult,
+}
+
+/// How a chunk ends.
+#[derive(Clone, Copy, Debug)]
+enum Verdict {
+    Accepted(AcceptedResult),
+    Lost(u32),
+    /// No output has a majority.
+    Disputed(AcceptedResult),
+    /// Every copy was canceled.
+    Canceled(u32),
+}
+
+/// The outcome of comparing some chunks across the copies of a job.
+#[derive(Default)]
+struct Tally {
+    /// The chunks that have a majority.
+    verdicts: Vec<Verdict>,
+    /// The copies that were outvoted.
+    differing: BTreeSet<JobId>,
+    /// The chunks that have ended in all copies without a majority, with their votes.
+    disputed: Vec<(u32, Vec<Vote>)>,
+}
+
+impl Tally {
+    fn of(copies: &[&AcceptedJob], chunks: &ChunkSet, requested: usize) -> Self {
+        let mut tally = Self::default();
+        for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(copies, range)) {
+            let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
+            if let Some(right) = ledger::majority(&outputs, requested) {
+                let outvoted = votes.iter().filter(|vote| vote.output != *right);
+                tally.differing.extend(outvoted.map(|vote| vote.copy));
+                if let Some(vote) = votes.iter().find(|vote| vote.output == *right) {
+                    tally.verdicts.push(Verdict::Accepted(vote.accepted));
+                }
+            } else if copies.iter().all(|copy| !copy.open.contains(chunk)) {
+                tally.disputed.push((chunk, votes));
+            }
+        }
+        tally
+    }
+}
+
+impl AcceptedJob {
+    /// True if this copy of it was added for chunks without a majority.
+    fn has_added(&self, copy: &AcceptedJob) -> bool {
+        copy.settings
+            .copy
+            .as_ref()
+            .is_some_and(|copy| copy.number > self.requested_copies)
+    }
+
+    /// True if the chunk has finished or failed in this job.
+    fn has_tried(&self, chunk: u32) -> bool {
+        matches!(
+            self.ended_state(chunk),
+            Some(ChunkState::Finished | ChunkState::Failed)
+        )
+    }
+
+    fn conclude(&mut self, verdicts: &[Verdict], stamp: WallTime) -> JobChanges {
+        let mut changes = JobChanges::default();
+        for verdict in verdicts {
+            let (chunk, state) = match *verdict {
+                Verdict::Accepted(AcceptedResult {
+                    chunk,
+                    attempt,
+                    worker,
+                    result,
+                }) => {
+                    self.accept(
+                        worker,
+                        attempt,
+                        ChunkRange::one(chunk),
+                        &Run::new(chunk, [result]),
+                    );
+                    (
+                        chunk,
+                        if result.cause == Cause::None {
+                            ChunkState::Finished
+                        } else {
+                            ChunkState::Failed
+                        },
+                    )
+                }
+                Verdict::Disputed(AcceptedResult {
+                    chunk,
+                    attempt,
+                    worker,
+                    result,
+                }) => {
+                    let result = ChunkResult {
+                        cause: Cause::Policy,
+                        bundle: None,
+                        ..result
+                    };
+                    self.accept(
+                        worker,
+                        attempt,
+                        ChunkRange::one(chunk),
+                        &Run::new(chunk, [result]),
+                    );
+                    (chunk, ChunkState::Failed)
+                }
+                Verdict::Lost(chunk) => {
+                    self.lost.insert(ChunkRange::one(chunk));
+                    (chunk, ChunkState::Failed)
+                }
+                Verdict::Canceled(chunk) => (chunk, ChunkState::Canceled),
+            };
+            self.end(ChunkRange::one(chunk), state, &mut changes);
+        }
+
+        self.finish(stamp, &mut changes);
+        changes
+    }
+}
+
+impl State {
+    /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer get one.
+    pub(super) fn compare(
+        &mut self,
+        original: JobId,
+        ended: &[ChunkRange],
+        applied: &mut AppliedEntry<'_>,
+    ) -> Option<JobChanges> {
+        let job = &self.jobs[&original];
+        let copies: Vec<&AcceptedJob> = job.copies.iter().map(|copy| &self.jobs[copy]).collect();
+        let requested = job.requested_copies as usize;
+        // While an added copy runs, other chunks without a majority wait for the next one.
+        let is_adding = copies
+            .iter()
+            .any(|copy| copy.is_live() && job.has_added(copy));
+        let mut chunks: ChunkSet = ended
+            .iter()
+            .flat_map(|range| job.open.ranges_in(*range))
+            .collect();
+        if !is_adding && copies.len() > requested {
+            let mut waiting = job.open.clone();
+            copies.iter().for_each(|copy| waiting.subtract(&copy.open));
+            chunks.union_with(&waiting);
+        }
+
+        let Tally {
+            mut verdicts,
+            mut differing,
+            disputed,
+        } = Tally::of(&copies, &chunks, requested);
+
+        // A disputed chunk runs once more, on the worker of a further owner, or else it fails.
+        let mut further: Option<(BTreeSet<NodeId>, ChunkSet)> = None;
+        let admitted = self.admitted_hosts(job);
+        let may_add =
+            job.settings.redundancy.is_some() && copies.len() < requested + REDUNDANCY_MAX as usize;
+        let owners = if may_add && !disputed.is_empty() {
+            self.worker_owners(job.owner, &admitted)
+        } else {
+            BTreeMap::new()
+        };
+
+        for (chunk, votes) in disputed {
+            let nodes = self.nodes_without_vote(&owners, &votes);
+            let was_added = copies
+                .iter()
+                .any(|copy| job.has_added(copy) && copy.has_tried(chunk));
+
+            if nodes.is_empty() || was_added || votes.is_empty() {
+                differing.extend(votes.iter().map(|vote| vote.copy));
+                verdicts.push(match votes.first() {
+                    Some(vote) => Verdict::Disputed(vote.accepted),
+                    None if copies.iter().any(|copy| copy.lost.contains(chunk)) => {
+                        Verdict::Lost(chunk)
+                    }
+                    None => Verdict::Canceled(chunk),
+                });
+            } else if !is_adding {
+                let (chosen, chunks) =
+                    further.get_or_insert_with(|| (nodes.clone(), ChunkSet::new()));
+                if chosen.is_subset(&nodes) {
+                    chunks.insert(ChunkRange::one(chunk));
+                }
+            }
+        }
+
+        let changes = (!verdicts.is_empty()).then(|| self.decide(original, &verdicts, differing));
+        if let Some((nodes, chunks)) = further.filter(|_| self.jobs[&original].is_live()) {
+            let admitted = admitted
+                .into_iter()
+                .filter(|(node, _)| nodes.contains(node))
+                .collect();
+            let placement = JobPlacement {
+                nodes,
+                admitted,
+                ..JobPlacement::default()
+            };
+            self.add_copy(original, None, placement, Some(&chunks), applied);
+        }
+        changes
+    }
+
+    /// The nodes of those owners who have cast none of these votes.
+    fn nodes_without_vote(
+        &self,
+        owners: &BTreeMap<NodeOwner, BTreeSet<NodeId>>,
+        votes: &[Vote],
+    ) -> BTreeSet<NodeId> {
+        let voters: BTreeSet<NodeOwner> = votes
+            .iter()
+            .map(|vote| self.node_owner(vote.accepted.worker))
+            .collect();
+        let others = owners.iter().filter(|(owner, _)| !voters.contains(owner));
+        others
+            .flat_map(|(_, nodes)| nodes.iter().copied())
+            .collect()
+    }
+
+    /// Ends chunks of a job. The `differing` copies are kept for inspection.
+    fn decide(
+        &mut self,
+        original: JobId,
+        verdicts: &[Verdict],
+        differing: BTreeSet<JobId>,
+    ) -> JobChanges {
+        let stamp = self.stamp;
+        let changes = self
+            .change(original, |job| job.conclude(verdicts, stamp))
+            .expect("the job exists");
+
+        let file_of = |verdict: &Verdict| match verdict {
+            Verdict::Accepted(accepted) => accepted.result.bundle.map(|bundle| bundle.file),
+            Verdict::Disputed(_) | Verdict::Lost(_) | Verdict::Canceled(_) => None,
+        };
+        for file in verdicts
+            .iter()
+            .filter_map(file_of)
+            .collect::<BTreeSet<FileId>>()
+        {
+            self.keep_for(original, file);
+        }
+
+        let AcceptedJob { number, copies, .. } = &self.jobs[&original];
+        let number = *number;
+        for id in copies.clone() {
+            let copy = self.jobs.get_mut(&id).expect("the copy exists");
+            for range in changes.ended().iter().flatten() {
+                copy.digests.remove(*range);
+            }
+            if differing.contains(&id) && !std::mem::replace(&mut copy.has_differed, true) {
+                let detail = format!(
+                    "outputs of job {} differ from those of other copies of job {number}",
+                    copy.number
+                );
+                self.admin_events.push(stamp, copy.owner, detail);
+            }
+        }
+        changes
+    }
+}
+
+/// Each chunk of `range`, with its results in the copies that have one.
+fn votes_in<'a>(
+    copies: &'a [&AcceptedJob],
+    range: ChunkRange,
+) -> impl Iterator<Item = (u32, Vec<Vote>)> + 'a {
+    let mut results: Vec<_> = copies
+        .iter()
+        .map(|copy| copy.results.read(range).into_iter().peekable())
+        .collect();
+    range.chunks().map(move |chunk| {
+        let votes = copies
+            .iter()
+            .zip(&mut results)
+            .filter_map(|(copy, results)| {
+                let accepted = results.next_if(|accepted| accepted.chunk == chunk)?;
+                let ChunkResult {
+                    exit_code,
+                    signal,
+                    cause,
+                    ..
+                } = accepted.result;
+                let digest = copy
+                    .digests
+                    .with(chunk)
+                    .map_or(Hash::NIL, |(_, digest)| digest);
+                Some(Vote {
+                    copy: copy.job,
+                    output: CopyOutput {
+                        exit_code,
+                        signal,
+                        cause,
+                        digest,
+                    },
+                    accepted,
+                })
+            });
+        (chunk, votes.collect())
+    })
+}

@@ -1,0 +1,196 @@
+//! Applies what workers and load balancers report: results, lost workers, and runs that have
+//! survived a loss.
+
+use wire::record::ChunkItem;
+use wire::run::Alike;
+use wire::{AccountId, JobId, Lost, StatusState};
+
+use super::super::entry::ResultBatch;
+use super::job::{ChunkHolder, JobChanges};
+use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
+
+impl State {
+    pub(super) fn results(
+        &mut self,
+        results: &ResultBatch,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
+        let ResultBatch {
+            job: id,
+            worker,
+            boot,
+            attempt,
+            state,
+            ref runs,
+            ..
+        } = *results;
+        let Some(job) = self.jobs.get(&id).filter(|job| !job.has_dismissed(worker)) else {
+            self.meter_results(results, 0, applied);
+            return if self.jobs.contains_key(&id) {
+                Ok(0)
+            } else {
+                Err(RequestOutcome::UnknownJob { job: id })
+            };
+        };
+        job.check_runs(runs)?;
+        self.check_reused(job, results)?;
+
+        let stamp = self.stamp;
+        let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
+        let memory_max = if state == StatusState::Failed {
+            self.memory_max(job.owner)
+        } else {
+            0
+        };
+        if is_copy && results.changes_chunks() {
+            self.jobs
+                .get_mut(&id)
+                .expect("found above")
+                .keep_digests(runs);
+        }
+
+        let mut changes = self.change(id, |job| {
+            if is_success {
+                job.succeed(worker, attempt, runs, stamp)
+            } else if results.changes_chunks() {
+                job.fail(worker, attempt, runs, memory_max, stamp)
+            } else {
+                JobChanges::default()
+            }
+        })?;
+        changes.holder = (state == StatusState::Failed).then_some(ChunkHolder {
+            worker,
+            boot,
+            attempt_max: attempt,
+        });
+
+        // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
+        // can replace existing remains.
+        let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
+        let may_remain = !is_success || changes.changed < all;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .filter(|job| may_remain || !job.remains.is_empty());
+        let (remains, unused) = job
+            .map(|job| job.keep_remains(worker, attempt, is_success, runs))
+            .unwrap_or_default();
+
+        self.meter_results(results, changes.changed, applied);
+        if changes.changed > 0 {
+            self.count_attempts(id, results);
+        }
+
+        self.keep_result_files(results, changes.changed > 0, remains > 0);
+        self.release_files(id, &unused);
+        self.note_remains(id);
+
+        Ok(self.finish_changes(id, changes, applied) + remains)
+    }
+
+    /// Records the files of a batch, and keeps those that hold accepted results or remains.
+    fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
+        let id = results.job;
+        for file in &results.files {
+            // If two files have the same uuid but different content, the first one stays.
+            if self.files.store(file, &[], self.stamp).is_err() {
+                continue;
+            }
+            let job = &self.jobs[&id];
+            self.files.hold(file.file, job.owner);
+
+            // Keep the file for the job's lifetime only if it holds an accepted result, not just
+            // retried failures.
+            if has_changed && job.results.has_file(file.file) {
+                self.keep_for(id, file.file);
+            }
+
+            let job = self.jobs.get_mut(&id).expect("the caller has found it");
+            if has_remains && job.remains.files.insert(file.file) {
+                self.files.need(file.file);
+                self.show_files(id, [file.file]);
+            }
+        }
+
+        for file in &results.references {
+            if has_changed && self.jobs[&id].results.has_file(*file) {
+                self.keep_for(id, *file);
+            }
+        }
+    }
+
+    /// Adds attempts of a job to the totals.
+    fn count_attempts(&mut self, job: JobId, results: &ResultBatch) {
+        let submitted_at = self.jobs[&job].submitted_at.0;
+        for Alike { count, result } in results.runs.iter().flat_map(|run| &run.results) {
+            let count = u64::from(*count);
+            self.totals.ran.add(result.duration_us, count);
+            self.totals.cpu_us = self
+                .totals
+                .cpu_us
+                .saturating_add(result.cpu_us.saturating_mul(count));
+            if let Some(started_at) = result.started_at.filter(|_| results.attempt == 1) {
+                self.totals
+                    .waited
+                    .add(started_at.0.saturating_sub(submitted_at), count);
+            }
+        }
+
+        let bytes = results
+            .files
+            .iter()
+            .map(|file| file.length)
+            .fold(0, u64::saturating_add);
+        self.totals.output_bytes = self.totals.output_bytes.saturating_add(bytes);
+    }
+
+    /// Memory of the largest worker that runs jobs of this account, in bytes.
+    fn memory_max(&self, account: AccountId) -> u64 {
+        let kinds = self
+            .worker_kinds()
+            .filter(|(kind, _)| kind.account.is_none_or(|only| only == account));
+        kinds.map(|(kind, _)| kind.total.memory).max().unwrap_or(0)
+    }
+
+    pub(super) fn lost(
+        &mut self,
+        lost: &Lost,
+        items: &[ChunkItem],
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
+        self.epoch.check_sender(lost)?;
+        // This boot has ended, so it no longer holds any chunk at any attempt.
+        let holder = ChunkHolder {
+            worker: lost.worker_uuid,
+            boot: lost.worker_boot,
+            attempt_max: u32::MAX,
+        };
+        let is_crash = !lost.was_stopped;
+
+        let mut changed = 0;
+        for item in items {
+            let stamp = self.stamp;
+            // A load balancer that lags may name a deleted job.
+            let change =
+                |job: &mut AcceptedJob| job.lose(item.range(), item.attempt, is_crash, stamp);
+            let Ok(mut changes) = self.change(item.job(), change) else {
+                continue;
+            };
+            changes.holder = Some(holder);
+            changed += self.finish_changes(item.job(), changes, applied);
+        }
+        Ok(changed)
+    }
+
+    /// Stops counting the crashes that these runs have survived. Returns their number.
+    pub(super) fn forgive(&mut self, items: &[ChunkItem]) -> u64 {
+        let mut count = 0;
+        for item in items {
+            let forgiven = self.change(item.job(), |job| {
+                job.forgive(item.range().first, item.attempt)
+            });
+            count += u64::from(forgiven.unwrap_or(false));
+        }
+        count
+    }
+}
