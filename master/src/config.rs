@@ -172,7 +172,8 @@ fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>,
             .collect::<Result<Vec<_>, _>>()
             .map_err(wrong)
     };
-    let (operators, gateways) = (accounts(&table.operators)?, accounts(&table.gateways)?);
+    let operators = accounts(&table.operators)?;
+    let gateways = accounts(&table.gateways)?;
     let usual = Genesis::new(operators);
     let genesis = Genesis {
         gateways,

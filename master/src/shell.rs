@@ -63,7 +63,8 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
     let receipt_key = content::load_receipt_key(&config.receipt_key)
         .map_err(|error| format!("receipt key {}: {error}", config.receipt_key.display()))?;
 
-    let (public_key, own_certificate) = (certificate.public, certificate.clone());
+    let public_key = certificate.public;
+    let own_certificate = certificate.clone();
     let secret_key = certificate
         .secret
         .ok_or("the certificate of this master has no secret key")?;
@@ -102,10 +103,8 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
 
     // Mark the directory as initialized only after its log exists.
     dir.mark_initialized()?;
-    let (entries, snapshot_bytes) = (
-        recovered.entries.len(),
-        recovered.snapshot.as_ref().map_or(0, Vec::len),
-    );
+    let entries = recovered.entries.len();
+    let snapshot_bytes = recovered.snapshot.as_ref().map_or(0, Vec::len);
     let build = programs::own_build().clone();
     tracing::info!(node = %dir.identity.node, %build, entries, snapshot_bytes, dir = %config.dir.display(), "starting");
 

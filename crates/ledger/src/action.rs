@@ -48,7 +48,8 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
         reject!("field_unknown", "unknown argument '{unknown}'");
     }
 
-    let (mut body, mut needed) = (Vec::new(), 0);
+    let mut body = Vec::new();
+    let mut needed = 0;
     for (place, (name, of)) in fields.iter().enumerate() {
         let value = arguments.remove(*name).or_else(|| of.default());
         let value = require!(value, "field_invalid", "'{name}' is missing");
@@ -185,10 +186,8 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Result<T> {
         .as_str()
         .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.map_or_else(|| value.as_u64(), |digits| digits.parse().ok());
-    let (number, bits) = (
-        number.and_then(|number| T::try_from(number).ok()),
-        8 * size_of::<T>(),
-    );
+    let number = number.and_then(|number| T::try_from(number).ok());
+    let bits = 8 * size_of::<T>();
     Ok(require!(
         number,
         "field_invalid",

@@ -134,7 +134,8 @@ impl Ledger {
             body,
             ..
         } = command;
-        let (digest, outcome) = (command.digest(), self.perform(&command, key, machine));
+        let digest = command.digest();
+        let outcome = self.perform(&command, key, machine);
 
         let input = match machine {
             _ if command.kind == Kind::RunTask as u16 => {

@@ -155,7 +155,8 @@ impl<'a> ArgumentReader<'a> {
     }
 
     pub(crate) fn asset(&mut self) -> Asset {
-        let (amount, symbol) = (i64::from_le_bytes(self.array()), self.u64());
+        let amount = i64::from_le_bytes(self.array());
+        let symbol = self.u64();
         let placeholder = Asset {
             amount: 0,
             symbol: Symbol::new(0x4100).expect("A is a symbol"),

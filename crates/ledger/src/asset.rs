@@ -139,10 +139,8 @@ impl fmt::Display for Asset {
             width = precision + 1
         );
         let (whole, fraction) = digits.split_at(digits.len() - precision);
-        let (sign, point) = (
-            if self.amount < 0 { "-" } else { "" },
-            if precision > 0 { "." } else { "" },
-        );
+        let sign = if self.amount < 0 { "-" } else { "" };
+        let point = if precision > 0 { "." } else { "" };
         write!(
             to,
             "{sign}{whole}{point}{fraction} {}",

@@ -19,7 +19,9 @@ pub type SignatureBytes = [u8; 64];
 pub(crate) fn sha256(parts: &[&[u8]]) -> Digest {
     use sha2::Digest as _;
     let mut hasher = sha2::Sha256::new();
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts.iter() {
+        hasher.update(part);
+    }
     hasher.finalize().into()
 }
 

@@ -91,7 +91,8 @@ impl Genesis {
             .iter()
             .chain(&self.gateways)
             .map(|(name, key)| (*name, Some(*key)));
-        let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut keys = BTreeSet::new();
         for (name, key) in people.chain([self.jobs_contract, self.registry_contract]) {
             ensure!(
                 name.0 != 0,

@@ -126,7 +126,8 @@ impl Audit {
 
     /// Checks the next record. Errors of the replay are reported by `ledger`.
     pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
-        let (number, expected) = (record.number, self.number + 1);
+        let number = record.number;
+        let expected = self.number + 1;
         if number != expected {
             return Err(JournalError::OutOfPlace {
                 expected,
@@ -137,7 +138,8 @@ impl Audit {
             return Err(JournalError::Unchained { number });
         }
 
-        (self.number, self.hash) = (number, record.hash);
+        self.number = number;
+        self.hash = record.hash;
         let change = matches!(record.input, LedgerInput::RulesChanged(_)).then(|| record.clone());
         if self.failure.is_none() {
             self.failure = self.replay.take(record).err();

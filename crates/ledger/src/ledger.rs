@@ -274,7 +274,9 @@ impl Ledger {
         fields: impl IntoIterator<Item = (&'static str, EventValue)>,
     ) {
         self.seq += 1;
-        let (seq, height, epoch) = (self.seq, self.height, self.epoch());
+        let seq = self.seq;
+        let height = self.height;
+        let epoch = self.epoch();
         let fields = fields
             .into_iter()
             .map(|(name, value)| (name.into(), value))

@@ -115,7 +115,8 @@ impl Mailbox {
         }
         self.check_room(from, to, ledger.height())?;
 
-        let (expires, payload) = (ledger.height() + u64::from(ttl), payload.to_vec());
+        let expires = ledger.height() + u64::from(ttl);
+        let payload = payload.to_vec();
         self.letters.insert(
             (to, id),
             Letter {

@@ -229,7 +229,9 @@ struct ViewPage {
 impl ViewPage {
     /// Takes rows, each with its key, until the page is full.
     fn fill(self, rows: impl IntoIterator<Item = (String, Value)>) -> View {
-        let (mut body, mut size, mut last) = (Vec::new(), 0, None);
+        let mut body = Vec::new();
+        let mut size = 0;
+        let mut last = None;
         for (key, row) in rows {
             size += row.to_string().len();
             // Include the first row even if it exceeds the size limit, so that paging makes progress.

@@ -52,7 +52,8 @@ impl Core {
             ..
         } = received;
         let sender = received.sender(&self.state, turn.wall);
-        let (kind, request) = (message.kind(), message.request());
+        let kind = message.kind();
+        let request = message.request();
         let key = RequestKey::Numbered {
             from,
             kind,
@@ -138,7 +139,8 @@ impl Core {
             }
             LogRequest::RecordFile(recorded) => self.check_file(recorded, by.account()),
             LogRequest::Results(results) => {
-                (reply.job, reply.reply) = (results.job, ReplyKind::ResultConfirmed);
+                reply.job = results.job;
+                reply.reply = ReplyKind::ResultConfirmed;
                 reply.key = RequestKey::Batch {
                     worker: results.worker,
                     boot: results.boot,
@@ -181,10 +183,13 @@ impl Core {
             }
             LogRequest::ChangeNode(_) if matches!(by, Caller::Worker(_)) => PROPOSE,
             LogRequest::ChangeNode(change) => self.check_node_change(*change, turn.now),
-            LogRequest::Share(share) => match self.state.jobs.contains_key(&share.job) {
-                true => PROPOSE,
-                false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
-            },
+            LogRequest::Share(share) => {
+                if self.state.jobs.contains_key(&share.job) {
+                    PROPOSE
+                } else {
+                    Ok(Some(RequestOutcome::UnknownJob { job: share.job }))
+                }
+            }
             LogRequest::ChangeJob(change) => self.check_job_change(*change, turn),
             LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => {
                 *replacement = Some(self.encrypt_secret(by.account(), secret)?);
@@ -313,12 +318,13 @@ impl Core {
         // When disk space is low, requests that end or delete something are accepted, because they may free space.
         if self.is_disk_full || (self.is_disk_low && is_new) {
             // `NotReady` makes the client ask again, until it finds the next leader.
-            let error = match self.raft.is_handing_over() {
-                true => ErrorReply::new(
+            let error = if self.raft.is_handing_over() {
+                ErrorReply::new(
                     ErrorCode::NotReady,
                     "the disk of the master is full: another master takes over",
-                ),
-                false => ErrorReply::disk_full(),
+                )
+            } else {
+                ErrorReply::disk_full()
             };
             return self.refuse(&reply, error, turn);
         }

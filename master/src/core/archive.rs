@@ -92,9 +92,9 @@ impl Archiver {
                 let Some(job) = state.jobs.get(job) else {
                     continue;
                 };
-                ranges
-                    .iter()
-                    .for_each(|range| self.examine(job, *range, segment_chunks));
+                for range in ranges.iter() {
+                    self.examine(job, *range, segment_chunks);
+                }
             }
             // The outputs of a copy that has ended are no longer hidden.
             if let LogEvent::JobChanged { job, .. } = event

@@ -220,7 +220,9 @@ impl Backlog {
     /// Removes the requests of the entry at `index`, in their order in the entry.
     pub(super) fn take_applied(&mut self, index: u64) -> Vec<PendingReply> {
         let replies = self.proposed.remove(&index).unwrap_or_default();
-        replies.iter().for_each(|reply| self.remove(reply));
+        for reply in replies.iter() {
+            self.remove(reply);
+        }
         replies
     }
 

@@ -229,9 +229,10 @@ impl Core {
         let is_full = self.is_full_of_records();
         if self.is_ready() && self.archiver.is_full != is_full {
             self.archiver.is_full = is_full;
-            let (level, effect) = match is_full {
-                true => (LogLevel::Warn, "refusing results until some are archived"),
-                false => (LogLevel::Info, "accepting results again"),
+            let (level, effect) = if is_full {
+                (LogLevel::Warn, "refusing results until some are archived")
+            } else {
+                (LogLevel::Info, "accepting results again")
             };
             turn.log(
                 level,

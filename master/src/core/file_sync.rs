@@ -32,7 +32,8 @@ pub(super) struct FileSync {
 }
 
 fn empty_page(state: &State) -> ReconcileFiles {
-    let (generation, keeps_all) = (state.generation(), state.recovery.is_deletion_paused);
+    let generation = state.generation();
+    let keeps_all = state.recovery.is_deletion_paused;
     ReconcileFiles {
         group: state.group,
         generation,
@@ -106,7 +107,8 @@ impl FileSync {
         };
         let after = self.copied.get(&node).copied().unwrap_or(FileId::NIL);
         // If no file follows `after`, `last` stays nil, which starts the next pass.
-        let (mut files, mut last) = (Vec::new(), FileId::NIL);
+        let mut files = Vec::new();
+        let mut last = FileId::NIL;
         for file in state
             .files
             .short
@@ -157,7 +159,8 @@ impl FileSync {
     /// The next page of the files that `node` has according to the log.
     fn next_page(&mut self, master: NodeId, node: NodeId, state: &State) -> Vec<u8> {
         let after = self.listed.get(&node).copied().unwrap_or(FileId::NIL);
-        let (mut files, mut are_condemned) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut are_condemned = Vec::new();
         let mut last = LAST;
         for (position, (id, file)) in state.files.all_after(after).enumerate() {
             if file.copies.contains(&node) {

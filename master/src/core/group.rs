@@ -99,7 +99,8 @@ impl Core {
         fixed: &RaftMessage,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let (boot, known) = (fixed.boot, self.newest_boot(from));
+        let boot = fixed.boot;
+        let known = self.newest_boot(from);
         let own_group = self.state.group;
         let is_other_group = own_group != 0 && fixed.group != 0 && fixed.group != own_group;
         // A master without a group may only request a snapshot from the group that it joins.
@@ -161,7 +162,8 @@ impl Core {
             LogLevel::Warn,
             format!("excluded boot {} of master {node}", boot.start_counter()),
         );
-        let (code, kind) = (ErrorCode::Excluded, Some(Kind::RaftMessage));
+        let code = ErrorCode::Excluded;
+        let kind = Some(Kind::RaftMessage);
         let frame = wire::error_frame(turn.node, code, kind, boot.0, JobId::NIL, detail);
         // Reply on the sender's connection: `Action::ToMaster` could reach the legitimate process instead.
         turn.actions.push(Action::Send { to: peer, frame });
@@ -244,7 +246,9 @@ impl Core {
     /// Rejects entries and requests a snapshot in which this master is a member. A joining master cannot start from the
     /// entries alone, because no entry lists the founders of the group.
     fn request_first_snapshot(&self, to: NodeId, step: &Message, turn: &mut Turn<'_>) {
-        let (index, reject, request_snapshot) = (step.index, true, 1);
+        let index = step.index;
+        let reject = true;
+        let request_snapshot = 1;
         let answer = self.message(MessageType::MsgAppendResponse, step.from, step.term);
         let answer = Message {
             index,
@@ -444,7 +448,8 @@ impl Core {
         self.mailbox = Default::default();
         self.due_reports = Default::default();
 
-        let (term, index) = (self.raft.term(), self.state.index);
+        let term = self.raft.term();
+        let index = self.state.index;
         turn.log(
             LogLevel::Info,
             format!("no longer leading: term {term}, index {index}"),

@@ -101,7 +101,8 @@ impl Core {
     }
 
     fn upkeep(&self) -> Upkeep {
-        let (state, limits) = (&self.state, &self.config.limits);
+        let state = &self.state;
+        let limits = &self.config.limits;
         let [keys, accounts] = state.directory.fill();
         let tables = [
             ("keys and tokens", keys, "zg key revoke, zg token revoke"),

@@ -23,7 +23,8 @@ impl Core {
         body: &[u8],
         turn: &mut Turn<'_>,
     ) {
-        let (node, boot) = (fixed.header.sender(), fixed.boot);
+        let node = fixed.header.sender();
+        let boot = fixed.boot;
         if let Some(running) = self.note_heartbeat(fixed, body, turn) {
             self.outputs.on_contact(node, from);
             self.forgive_survivors(node, &running);
@@ -38,9 +39,9 @@ impl Core {
         let messages = self
             .file_sync
             .messages(turn.node, node, &self.state, is_alive);
-        messages
-            .into_iter()
-            .for_each(|frame| turn.send(from, frame));
+        for frame in messages {
+            turn.send(from, frame);
+        }
     }
 
     /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells nothing about the
@@ -51,7 +52,8 @@ impl Core {
         body: &[u8],
         turn: &Turn<'_>,
     ) -> Option<Vec<RunningChunk>> {
-        let (node, boot) = (fixed.header.sender(), fixed.boot);
+        let node = fixed.header.sender();
+        let boot = fixed.boot;
         let record = self.state.nodes.get(&node)?;
         self.presence.on_contact(&self.state, node, boot, turn.now);
         // The status of a single chunk is for load balancers. Here it only shows that the worker is alive.
@@ -150,9 +152,9 @@ impl Core {
     /// Notifies all connected nodes that the node list has changed. This cannot wait for their next
     /// heartbeats: all masters that a node knows may have been replaced by then.
     pub(super) fn announce_nodes(&self, turn: &mut Turn<'_>) {
-        self.outputs
-            .peers()
-            .for_each(|(node, peer)| self.send_heartbeat(node, peer, turn));
+        for (node, peer) in self.outputs.peers() {
+            self.send_heartbeat(node, peer, turn);
+        }
     }
 
     /// Notifies the load balancers and storage nodes that the keys have changed.

@@ -19,10 +19,8 @@ use super::state::RequestOutcome;
 impl Core {
     /// When to propose the next entry.
     pub(super) fn flush_deadline(&self, now: Instant) -> Option<Instant> {
-        let (entry_bytes_max, interval) = (
-            self.config.limits.entry_bytes_max,
-            self.config.timings.results_interval_ms,
-        );
+        let entry_bytes_max = self.config.limits.entry_bytes_max;
+        let interval = self.config.timings.results_interval_ms;
         let deadline =
             self.backlog
                 .next_deadline(now, self.raft.is_persisting(), entry_bytes_max, interval);
@@ -98,7 +96,10 @@ impl Core {
         let request = reply.request;
         let error = match outcome {
             RequestOutcome::Accepted { job, number, index } => {
-                let (job_uuid, number, term, index) = (*job, *number, self.term_of(*index), *index);
+                let job_uuid = *job;
+                let number = *number;
+                let term = self.term_of(*index);
+                let index = *index;
                 let fixed = JobAccepted {
                     request,
                     job_uuid,
@@ -159,7 +160,9 @@ impl Core {
         let node = self.config.node;
         Ok(match reply.reply {
             ReplyKind::ResultConfirmed => {
-                let (batch, job_uuid, index) = (reply.request, reply.job, self.state.index);
+                let batch = reply.request;
+                let job_uuid = reply.job;
+                let index = self.state.index;
                 ResultConfirmed {
                     batch,
                     job_uuid,
@@ -170,7 +173,8 @@ impl Core {
             }
             ReplyKind::NodeWelcome { node, boot } => self.welcome(reply.request, node, boot)?,
             ReplyKind::Committed => {
-                let (request, term) = (reply.request, self.term_of(index));
+                let request = reply.request;
+                let term = self.term_of(index);
                 Committed {
                     request,
                     term,

@@ -65,10 +65,8 @@ impl Core {
             if u128::from(uncounted_us) >= interval.as_micros()
                 && self.due_reports.runs.len() < DUE_MAX
             {
-                let (cpu_us, memory) = (
-                    self.presence.cpu_us(worker, id, chunk),
-                    load.map_or(0, |load| load.memory),
-                );
+                let cpu_us = self.presence.cpu_us(worker, id, chunk);
+                let memory = load.map_or(0, |load| load.memory);
                 let progress = RunProgress {
                     job: id,
                     chunk,

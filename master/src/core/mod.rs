@@ -190,7 +190,8 @@ impl Core {
         }
         timers.set(Timer::Tick, now + config.timings.tick_ms);
 
-        let (index, term) = (state.index, log.term_of(state.index).unwrap_or(0));
+        let index = state.index;
+        let term = log.term_of(state.index).unwrap_or(0);
         let mut core = Self {
             index_at_start: log.last(),
             raft: Raft::new(config.node, log, config.seed),
@@ -542,8 +543,10 @@ impl Core {
 
     /// Starts the work of a leader.
     fn lead(&mut self, turn: &mut Turn<'_>) {
-        let (term, index) = (self.raft.term(), self.state.index);
-        (self.leading_since, self.leading_term) = (Some(turn.now), term);
+        let term = self.raft.term();
+        let index = self.state.index;
+        self.leading_since = Some(turn.now);
+        self.leading_term = term;
         self.archiver = Archiver::new(&self.state, self.config.limits.segment_chunks);
         self.retention = RetentionClock::new(&self.state, turn.now);
 
@@ -563,7 +566,8 @@ impl Core {
 
         let members =
             (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
-        let (nodes_version, keys_version) = (self.state.nodes_version, self.state.keys_version);
+        let nodes_version = self.state.nodes_version;
+        let keys_version = self.state.keys_version;
         let applied = self.state.apply(index, data);
         if let Some(before) = members {
             self.on_members_changed(&before, turn);

@@ -30,10 +30,12 @@ impl Core {
             return;
         }
         self.peers.notice_at = Some(turn.now);
-        let (boot, group, generation) =
-            (self.config.boot, self.state.group, self.state.generation());
+        let boot = self.config.boot;
+        let group = self.state.group;
+        let generation = self.state.generation();
         let disk = self.disk_state(turn.now);
-        let (is_full, is_stalled) = (disk == DiskState::Full, disk == DiskState::Stalled);
+        let is_full = disk == DiskState::Full;
+        let is_stalled = disk == DiskState::Stalled;
         let frame = MasterNotice {
             boot,
             group,

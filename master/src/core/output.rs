@@ -201,7 +201,8 @@ impl OutputRelay {
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
         let invalid = |detail: String| Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
-        let (id, chunk) = (request.job(), request.chunk());
+        let id = request.job();
+        let chunk = request.chunk();
         let job = state
             .jobs
             .get(&id)
@@ -241,7 +242,8 @@ impl OutputRelay {
             turn.send(from, request.not_running(turn.node));
             return Ok(());
         };
-        let (kind, deadline) = (request.kind(), turn.now + WORKER_TIMEOUT);
+        let kind = request.kind();
+        let deadline = turn.now + WORKER_TIMEOUT;
         let read = ForwardedRead {
             from,
             kind,
@@ -281,7 +283,8 @@ impl OutputRelay {
         let to = to.ok_or_else(|| {
             ErrorReply::new(ErrorCode::NotReady, "no primary load balancer is connected")
         })?;
-        let (kind, deadline) = (Kind::ExplainJob, turn.now + WORKER_TIMEOUT);
+        let kind = Kind::ExplainJob;
+        let deadline = turn.now + WORKER_TIMEOUT;
         let request = self.keep(ForwardedRead {
             from,
             kind,

@@ -30,7 +30,8 @@ pub(super) struct MasterPeers {
 
 impl MasterPeers {
     pub(super) fn new(nodes: impl IntoIterator<Item = NodeId>, no_vote_until: Instant) -> Self {
-        let (boots, connected) = (BTreeMap::new(), BTreeMap::new());
+        let boots = BTreeMap::new();
+        let connected = BTreeMap::new();
         let mut peers = Self {
             names: BTreeMap::new(),
             boots,

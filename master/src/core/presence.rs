@@ -253,7 +253,8 @@ impl Presence {
         body: &[u8],
         now: Instant,
     ) -> Result<bool, DecodeError> {
-        let (node, boot) = (fixed.header.sender(), fixed.boot);
+        let node = fixed.header.sender();
+        let boot = fixed.boot;
         let suspects = Reader::new(body)
             .slice::<NodeId>(fixed.num_suspects as usize)?
             .iter()
@@ -265,7 +266,9 @@ impl Presence {
             .get(&node)
             .is_some_and(|known| known.role == Role::LoadBalancer && known.boot == boot);
         if is_registered {
-            let (epoch, index, workers_seen) = (fixed.epoch, fixed.index, fixed.workers_seen);
+            let epoch = fixed.epoch;
+            let index = fixed.index;
+            let workers_seen = fixed.workers_seen;
             self.load_balancers.insert(
                 node,
                 BalancerView {

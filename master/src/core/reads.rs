@@ -91,7 +91,8 @@ impl PendingReads {
             round.index.is_some() || now.since(round.started_at) < tick * ROUND_TICKS
         };
         if !self.queue.is_empty() && !self.round.is_some_and(is_in_progress) {
-            let (number, served) = (raft.read_index(), self.queue.len());
+            let number = raft.read_index();
+            let served = self.queue.len();
             self.round = Some(Round {
                 number,
                 started_at: now,
@@ -118,9 +119,9 @@ impl PendingReads {
             }) if index <= applied => {
                 self.round = None;
                 let confirmed: Vec<PendingRead> = self.queue.drain(..served).collect();
-                confirmed
-                    .iter()
-                    .for_each(|read| self.shares.give_back(read.owner, 1));
+                for read in confirmed.iter() {
+                    self.shares.give_back(read.owner, 1);
+                }
                 confirmed
             }
             Some(_) | None => Vec::new(),
@@ -129,7 +130,8 @@ impl PendingReads {
 
     /// Removes all requests, because this master no longer leads.
     pub(super) fn take_all(&mut self) -> Vec<PendingRead> {
-        (self.round, self.shares) = (None, Shares::default());
+        self.round = None;
+        self.shares = Shares::default();
         self.queue.drain(..).collect()
     }
 

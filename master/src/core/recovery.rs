@@ -116,7 +116,8 @@ impl SnapshotHeader {
                 what: "unsupported snapshot version",
             });
         }
-        let (index, term) = (from.varint()?, from.varint()?);
+        let index = from.varint()?;
+        let term = from.varint()?;
         let mut name = || {
             BuildName::from_bytes(from.string()?).ok_or(DecodeError::Body {
                 what: "invalid name of a build",
@@ -161,10 +162,8 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, SnapshotHeader), DecodeEr
 
 fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
     let mut from = Reader::new(bytes);
-    let (header, state) = (
-        SnapshotHeader::read(&mut from)?,
-        decompress(&mut from, u64::MAX)?,
-    );
+    let header = SnapshotHeader::read(&mut from)?;
+    let state = decompress(&mut from, u64::MAX)?;
     from.end()?;
     Ok((header, state))
 }

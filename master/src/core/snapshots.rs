@@ -149,7 +149,9 @@ impl Snapshots {
             members: state.conf_state(),
             bytes: kept,
         });
-        (self.index, self.log_bytes, self.has_new_members) = (index, 0, false);
+        self.index = index;
+        self.log_bytes = 0;
+        self.has_new_members = false;
         turn.log(
             LogLevel::Debug,
             format!("snapshot at index {index}, {} bytes", bytes.len()),
@@ -234,7 +236,8 @@ impl Snapshots {
             offered.index, index,
             "raft-rs accepts the last fetched snapshot"
         );
-        (self.index, self.log_bytes) = (index, 0);
+        self.index = index;
+        self.log_bytes = 0;
         self.joins_with = None;
         decode_snapshot(&offered.bytes)
             .expect("the snapshot was decoded when it arrived")

@@ -65,7 +65,9 @@ impl StateHashes {
         .frame(turn.node, b"");
         let node = turn.node;
         let others = state.members.keys().filter(|member| **member != node);
-        others.for_each(|to| turn.send_to_master(*to, frame.clone()));
+        for to in others {
+            turn.send_to_master(*to, frame.clone());
+        }
     }
 
     /// Handles the hash of another master.

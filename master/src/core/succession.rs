@@ -53,7 +53,8 @@ impl Succession {
         leading_since: Instant,
         now: Instant,
     ) -> Option<EpochGrant> {
-        let (timings, release) = (&config.timings, config.build.release());
+        let timings = &config.timings;
+        let release = config.build.release();
         let Epoch {
             number,
             load_balancer: primary,

@@ -111,7 +111,9 @@ impl Core {
         }
 
         let snapshot = encode_snapshot(self.raft.term(), &after, &self.config.build, build);
-        let (ticket, build, reply) = (turn.next_ticket(), build.clone(), *reply);
+        let ticket = turn.next_ticket();
+        let build = build.clone();
+        let reply = *reply;
         turn.log(
             LogLevel::Info,
             format!("checking whether build {build} can load the state"),
@@ -193,10 +195,8 @@ impl Core {
             LogLevel::Info,
             format!("switching to build {build} at index {index}"),
         );
-        let (ticket, bytes) = (
-            turn.next_ticket(),
-            encode_snapshot(term, &self.state, &self.config.build, &build),
-        );
+        let ticket = turn.next_ticket();
+        let bytes = encode_snapshot(term, &self.state, &self.config.build, &build);
         turn.actions.push(Action::KeepBackup {
             index,
             bytes: self.backup_of(bytes.clone()).encode(),

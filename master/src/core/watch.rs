@@ -128,7 +128,8 @@ impl Watchers {
     /// Discards all events, because a snapshot at `index` replaced the state.
     pub(super) fn restart(&mut self, index: u64) {
         self.past.clear();
-        (self.start, self.size) = (index, 0);
+        self.start = index;
+        self.size = 0;
     }
 
     /// Removes all waiting watches. Returns their connection, request number and job.
@@ -360,7 +361,8 @@ impl WatchSource<'_> {
         };
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         let events: Vec<&[u8]> = events.iter().map(|event| &*event.bytes).collect();
-        let (request, index) = (watch.request, self.state.index);
+        let request = watch.request;
+        let index = self.state.index;
         let batch = WatchBatch {
             request,
             after: index,
@@ -386,7 +388,8 @@ impl WatchSource<'_> {
     fn send_parts(&self, to: PeerId, batch: WatchBatch, events: &[&[u8]], turn: &mut Turn<'_>) {
         let all = parts(events);
         for (part, events) in (0..).zip(&all) {
-            let (num_events, parts) = (events.len() as u32, all.len() as u16);
+            let num_events = events.len() as u32;
+            let parts = all.len() as u16;
             let fixed = WatchBatch {
                 term: self.term,
                 num_events,
@@ -401,11 +404,14 @@ impl WatchSource<'_> {
 
 /// Splits events into lists of at most 1 MiB, or of a single event.
 fn parts<'a>(events: &'a [&'a [u8]]) -> Vec<&'a [&'a [u8]]> {
-    let (mut parts, mut start, mut size) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut size = 0;
     for (position, event) in events.iter().enumerate() {
         if position > start && size + event.len() > BLOCK_SIZE {
             parts.push(&events[start..position]);
-            (start, size) = (position, 0);
+            start = position;
+            size = 0;
         }
         size += event.len();
     }
@@ -447,7 +453,9 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
 /// The current state of a job.
 fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<LogEvent<'a>> {
     let owner = state.owner_of(job);
-    let (id, number, submitted_at) = (job.job, state.number_for_programs(job), job.submitted_at);
+    let id = job.job;
+    let number = state.number_for_programs(job);
+    let submitted_at = job.submitted_at;
     let ended: Vec<_> = job
         .ended_sets()
         .map(|(state, set)| (state, set.clone()))
@@ -457,7 +465,8 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         .iter()
         .map(|(range, tries)| (range, tries.attempt))
         .collect();
-    let (control, blocked) = (job.dispatch_control(), job.dependencies.blocked());
+    let control = job.dispatch_control();
+    let blocked = job.dependencies.blocked();
     let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
         number,
         submitted_at,

@@ -59,7 +59,9 @@ impl ProgramReport {
 
 /// Keeps a copy of this program, and replaces the process if the log belongs to another build.
 pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn Error>> {
-    let (dir, own, installed) = (&config.dir, own_build(), programs::installed_build());
+    let dir = &config.dir;
+    let own = own_build();
+    let installed = programs::installed_build();
     founders_of(dir)?;
     let _lock = node::identity::lock(dir)?;
     if installed == *own
@@ -116,7 +118,8 @@ impl BuildChecks {
     }
 
     pub(super) fn start(&self, ticket: Ticket, build: BuildName, snapshot: Vec<u8>) {
-        let (dir, outbox) = (self.dir.clone(), self.outbox.clone());
+        let dir = self.dir.clone();
+        let outbox = self.outbox.clone();
         thread::spawn(move || {
             let failed = |error| {
                 format!(

@@ -61,7 +61,8 @@ pub(super) struct DataDir {
 impl DataDir {
     /// Opens the directory. Nothing is created in a directory without a master, unless it contains `FOUNDERS`.
     pub(super) fn open(dir: &Path, node: Option<NodeId>) -> Result<Self, DataDirError> {
-        let (members_path, founders_path) = (dir.join(MEMBERS), dir.join(FOUNDERS));
+        let members_path = dir.join(MEMBERS);
+        let founders_path = dir.join(FOUNDERS);
         let known = read(&members_path)?;
         let text = match &known {
             Some(_) => known.clone(),

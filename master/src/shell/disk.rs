@@ -135,7 +135,8 @@ impl DiskThreads {
         };
         let snapshot_thread = spawn("master-snapshot", move || saver.run(&save_rx))?;
         let threads = [log_thread, snapshot_thread];
-        let (waiting, waiting_saves) = (VecDeque::new(), VecDeque::new());
+        let waiting = VecDeque::new();
+        let waiting_saves = VecDeque::new();
         let disk = Self {
             commands,
             waiting,
@@ -259,7 +260,8 @@ impl OpenedDisk {
                 }
             }
         })?;
-        let (last_write, compacted) = (number(&engine, WRITE), number(&engine, COMPACTED));
+        let last_write = number(&engine, WRITE);
+        let compacted = number(&engine, COMPACTED);
         let mark = SyncMark::open(dir, last_write == 0)?;
         if last_write < mark.synced {
             let what = format!(
@@ -433,7 +435,8 @@ impl LogThread {
         let free = free_bytes(&self.dir);
         let is_low = free < self.free_bytes_min;
         if is_low != self.is_low {
-            let (dir, free_bytes_min) = (self.dir.display(), self.free_bytes_min);
+            let dir = self.dir.display();
+            let free_bytes_min = self.free_bytes_min;
             if is_low {
                 tracing::error!(%dir, free, free_bytes_min, "the disk is almost full: refusing new jobs and files");
             } else {
@@ -489,7 +492,8 @@ impl LogThread {
         batch
             .put_message(GROUP, HARD_STATE.to_vec(), hard_state)
             .expect("a hard state can be encoded");
-        let (clock, began_at) = (Clock::new(), Clock::new().now());
+        let clock = Clock::new();
+        let began_at = Clock::new().now();
         self.last_write += 1;
         batch
             .put(

@@ -6,7 +6,8 @@ use node::metrics::{Histogram, labels};
 use crate::core::Core;
 
 pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to: &mut Metrics) {
-    let (status, state) = (core.status(now), core.state());
+    let status = core.status(now);
+    let state = core.state();
     let is_leader = core.is_ready();
     to.gauge(
         "master_is_leader",

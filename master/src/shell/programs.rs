@@ -40,7 +40,8 @@ const SUFFIX_MARK: &str = "\nbuild suffix: ";
 pub fn own_build() -> &'static BuildName {
     static OWN: LazyLock<BuildName> = LazyLock::new(|| {
         let suffixed = || {
-            let (file, mut tail) = (File::open(RUNNING).ok()?, [0; 64]);
+            let file = File::open(RUNNING).ok()?;
+            let mut tail = [0; 64];
             file.read_exact_at(&mut tail, file.metadata().ok()?.len().checked_sub(64)?)
                 .ok()?;
             format!(
@@ -87,7 +88,8 @@ pub fn program_path(dir: &Path, build: &BuildName) -> PathBuf {
 
 /// Copies the running program into the data directory, unless less than `free_bytes_min` would be left.
 pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
-    let (path, fresh) = (program_path(dir, own_build()), dir.join(DIR).join("new"));
+    let path = program_path(dir, own_build());
+    let fresh = dir.join(DIR).join("new");
     // The open file stays the same even if another program is installed meanwhile.
     let mut own = File::open(RUNNING)?;
     if File::open(&path)
@@ -122,14 +124,16 @@ pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
 }
 
 fn has_same_bytes(one: &File, other: &File) -> io::Result<bool> {
-    let (a, b) = (one.metadata()?, other.metadata()?);
+    let a = one.metadata()?;
+    let b = other.metadata()?;
     if a.len() != b.len() || (a.dev(), a.ino()) == (b.dev(), b.ino()) {
         return Ok(a.len() == b.len());
     }
     let [mut one, mut other] =
         [one, other].map(|file| BufReader::with_capacity(wire::limit::MIB, file));
     loop {
-        let (a, b) = (one.fill_buf()?, other.fill_buf()?);
+        let a = one.fill_buf()?;
+        let b = other.fill_buf()?;
         let length = a.len().min(b.len());
         if length == 0 || a[..length] != b[..length] {
             return Ok(a.is_empty() && b.is_empty());
@@ -192,7 +196,8 @@ impl KeptProgram {
 
     /// The command that runs a role. It works only while `self` exists.
     pub fn command(&self, role: Role) -> Command {
-        let (mut command, installed) = (Command::new(&self.path), installed_build());
+        let mut command = Command::new(&self.path);
+        let installed = installed_build();
         command
             .arg0(format!("zg-{role}"))
             .env_remove(KEPT_FOR_VARIABLE);

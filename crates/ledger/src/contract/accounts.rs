@@ -41,7 +41,8 @@ impl Ledger {
     /// Validates a registration, and returns the new account with its name.
     pub(crate) fn check_registration(&self, sender: Name, body: &[u8]) -> Result<(Name, Account)> {
         let (name, key, account) = unpack(body, |from| {
-            let (name, key) = (from.name(), from.array());
+            let name = from.name();
+            let key = from.array();
             let account = Account {
                 roles: from.u16(),
                 email: from.text(0..=128),

@@ -44,7 +44,8 @@ impl Ledger {
     }
 
     fn meets_price(&self, protocol: &Protocol, offer: &Offer) -> bool {
-        let (price, pay) = (offer.cpu_price().hourly(), protocol.pay.hourly());
+        let price = offer.cpu_price().hourly();
+        let pay = protocol.pay.hourly();
         price.amount == 0
             || self
                 .market
@@ -89,17 +90,17 @@ impl Ledger {
             return self.add_contributor(ContributorRole::Worker, worker, researcher);
         }
 
-        let (offer, protocol) = (
-            self.market.offer_of(worker, &node)?,
-            &self.registry.protocols[&key],
-        );
-        let (name, offered) = (&offer.machine.name, offer.machine.cpus);
+        let offer = self.market.offer_of(worker, &node)?;
+        let protocol = &self.registry.protocols[&key];
+        let name = &offer.machine.name;
+        let offered = offer.machine.cpus;
         ensure!(
             offer.serves(researcher),
             "not_offered",
             "'{worker}' has not offered {name} to '{researcher}'"
         );
-        let (price, pay) = (offer.cpu_price(), protocol.pay);
+        let price = offer.cpu_price();
+        let pay = protocol.pay;
         ensure!(
             self.meets_price(protocol, offer),
             "price_too_high",
@@ -173,7 +174,8 @@ impl Ledger {
         let has_protocol = self.registry.main_of(researcher).is_ok();
         let mut dismissed = 0;
         if has_protocol {
-            let (key, now) = (self.protocol_of_sender(sender, researcher)?, self.epoch_us);
+            let key = self.protocol_of_sender(sender, researcher)?;
+            let now = self.epoch_us;
             for (uuid, admitted) in &mut self
                 .registry
                 .protocols

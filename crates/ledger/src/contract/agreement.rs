@@ -83,7 +83,9 @@ impl Ledger {
         let height = self.height();
         let worker = self.expect_serving(address, sender)?;
         worker.acked_at.get_or_insert(height);
-        (worker.endpoint, worker.dtport, worker.port) = (endpoint, dtport, port);
+        worker.endpoint = endpoint;
+        worker.dtport = dtport;
+        worker.port = port;
         emit!(
             self,
             "market.acknowledged",
@@ -113,7 +115,8 @@ impl Ledger {
             "state_invalid",
             "'{sender}' has not acknowledged yet"
         );
-        (worker.dtport, worker.port) = (dtport, port);
+        worker.dtport = dtport;
+        worker.port = port;
         emit!(
             self,
             "market.ports_set",
@@ -209,7 +212,8 @@ impl Ledger {
     /// Handles missed acknowledgements, then draws new testers, then settles expired agreements. Each step processes
     /// the agreements in the order of purchase.
     pub(crate) fn tick_market(&mut self) {
-        let (height, rules) = (self.height(), self.market.rules.clone());
+        let height = self.height();
+        let rules = self.market.rules.clone();
         let open: Vec<Address> = self.market.open.values().copied().collect();
         for address in &open {
             let Agreement {
@@ -272,7 +276,8 @@ impl Ledger {
     /// Ends all leases of an agreement, and turns its reports into reputation.
     fn settle(&mut self, address: Address) {
         let mut agreement = self.market.agreements[&address].clone();
-        let (mut paid, mut refunded) = (0, 0);
+        let mut paid = 0;
+        let mut refunded = 0;
         for id in agreement.leases() {
             self.settle_lease(id);
             paid += self.leases.all[&id].paid;
@@ -318,7 +323,8 @@ impl Ledger {
             },
         );
         self.market.open.retain(|_, open| *open != address);
-        let (paid, refunded) = (self.market.money(paid), self.market.money(refunded));
+        let paid = self.market.money(paid);
+        let refunded = self.market.money(refunded);
         emit!(
             self,
             "market.settled",

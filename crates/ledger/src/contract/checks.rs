@@ -30,9 +30,10 @@ const BUILT_IN_CHECK: &str = r#"x=$CHECK_SEED; for i in $(seq 20); do x=$({ echo
 impl Ledger {
     /// The command of check jobs. It finds its input in `$CHECK_SEED`.
     pub fn check_command_line(&self) -> Vec<String> {
-        match self.market.check.is_empty() {
-            true => ["sh", "-c", BUILT_IN_CHECK].map(String::from).into(),
-            false => self.market.check.clone(),
+        if self.market.check.is_empty() {
+            ["sh", "-c", BUILT_IN_CHECK].map(String::from).into()
+        } else {
+            self.market.check.clone()
         }
     }
 
@@ -140,7 +141,9 @@ impl Ledger {
             },
         );
         self.leases.existing(lease).held_since = None;
-        let (account, node, since) = (offer.seller, offer.machine.uuid, self.height());
+        let account = offer.seller;
+        let node = offer.machine.uuid;
+        let since = self.height();
         self.market.agreement(address).testers.push(Tester {
             account,
             node,
@@ -171,10 +174,8 @@ impl Ledger {
             .collect();
         for tester in current {
             self.settle_lease(tester.lease);
-            let (agreement, lease) = (
-                &self.market.agreements[&address],
-                &self.leases.all[&tester.lease],
-            );
+            let agreement = &self.market.agreements[&address];
+            let lease = &self.leases.all[&tester.lease];
             let escrow = lease.escrow;
             let testers = self.current_testers(agreement).map(|tester| tester.account);
             let parties = agreement
@@ -273,10 +274,8 @@ impl Ledger {
             return self.unchanged(Ok(()));
         }
 
-        let (is_first, workers) = (
-            agreement.checks == 0,
-            agreement.serving().map(|it| it.account).collect::<Vec<_>>(),
-        );
+        let is_first = agreement.checks == 0;
+        let workers = agreement.serving().map(|it| it.account).collect::<Vec<_>>();
         self.advance_time(epoch_us);
         for (tester, result) in testers.iter().zip(of_testers) {
             self.note_report(address, tester, result, right);

@@ -177,7 +177,8 @@ impl Ledger {
         let Ok((_, workload)) = self.reservations.find_workload(at) else {
             return self.unchanged(Ok(()));
         };
-        let (category, nodes) = (workload.category, workload.nodes.clone());
+        let category = workload.category;
+        let nodes = workload.nodes.clone();
         let results = &self.reservations.existing(at.reservation).results;
         let is_known = |node: &String| {
             let known = results.get(&ResultKey::new(at.number, node));
@@ -191,7 +192,8 @@ impl Ledger {
         let epoch = self.epoch();
         let reservation = self.reservations.existing(at.reservation);
         for node in nodes {
-            let (message, data_json) = (message.to_owned(), data_json.to_owned());
+            let message = message.to_owned();
+            let data_json = data_json.to_owned();
             let result = WorkloadResult {
                 category,
                 state,

@@ -39,10 +39,8 @@ impl Ledger {
         &self,
         role: ContributorRole,
     ) -> impl Iterator<Item = (Name, Name, Contribution)> {
-        let (first, last) = (
-            ContributionKey::new(role, Name(0), Name(0)),
-            ContributionKey::new(role, Name(u64::MAX), Name(u64::MAX)),
-        );
+        let first = ContributionKey::new(role, Name(0), Name(0));
+        let last = ContributionKey::new(role, Name(u64::MAX), Name(u64::MAX));
         self.jobs
             .contributions
             .range(first..=last)
@@ -99,10 +97,8 @@ impl Ledger {
         contributor: Name,
         researcher: Name,
     ) -> Result<()> {
-        let (is_new, word) = (
-            self.contribution(role, contributor, researcher).is_none(),
-            role.word(),
-        );
+        let is_new = self.contribution(role, contributor, researcher).is_none();
+        let word = role.word();
         ensure!(
             is_new,
             "already_registered",
@@ -165,7 +161,9 @@ impl Ledger {
             unpack(body, |from| (from.name(), from.name(), from.u64()))?;
         self.expect_jobs_authority(sender)?;
         let protocol = self.registry.main_of(researcher)?;
-        let (role, contributor, job) = (ContributorRole::Worker, worker, 0);
+        let role = ContributorRole::Worker;
+        let contributor = worker;
+        let job = 0;
         self.add_job(
             JobRow {
                 worker,
@@ -232,7 +230,9 @@ impl Ledger {
             unpack(body, |from| (from.name(), from.name(), from.u64()))?;
         self.expect_jobs_authority(sender)?;
         let protocol = self.registry.main_of(researcher)?;
-        let (role, contributor, job) = (ContributorRole::Dispatcher, dispatcher, 0);
+        let role = ContributorRole::Dispatcher;
+        let contributor = dispatcher;
+        let job = 0;
         self.add_dispatched(
             Metered {
                 role,
@@ -246,7 +246,8 @@ impl Ledger {
 
     /// Credits a dispatcher with time.
     pub(crate) fn add_dispatched(&mut self, of: Metered, time: u64) -> Result<()> {
-        let (dispatcher, researcher) = (of.contributor, of.protocol.researcher);
+        let dispatcher = of.contributor;
+        let researcher = of.protocol.researcher;
         expect_time(time)?;
         let after = self
             .jobs

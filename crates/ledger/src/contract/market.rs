@@ -122,7 +122,8 @@ impl Ledger {
             "another key of '{client}' has bought an agreement with nonce {nonce}"
         );
 
-        let (cost, end) = (deal.cost + testing, deal.end);
+        let cost = deal.cost + testing;
+        let end = deal.end;
         self.create_agreement(address, pubkey, purchase, &deal);
         for tester in &testers {
             self.add_tester(address, tester);
@@ -282,7 +283,9 @@ impl Ledger {
                     escrow,
                 },
             );
-            let (account, node, pubkey) = (offer.seller, offer.machine.uuid, offer.pubkey);
+            let account = offer.seller;
+            let node = offer.machine.uuid;
+            let pubkey = offer.pubkey;
             workers.push(AgreementWorker {
                 account,
                 node,
@@ -297,7 +300,8 @@ impl Ledger {
                 .agreements += 1;
         }
 
-        let (start, end) = (self.height(), deal.end);
+        let start = self.height();
+        let end = deal.end;
         let agreement = Agreement {
             client,
             client_pubkey,
@@ -345,7 +349,8 @@ impl Ledger {
 
         let mut costs = Vec::new();
         for worker in agreement.serving() {
-            let (seller, price) = (worker.account, self.leases.all[&worker.lease].price);
+            let seller = worker.account;
+            let price = self.leases.all[&worker.lease].price;
             let offer = self.offer(worker.node).filter(|offer| offer.serves(sender));
             let offer = require!(
                 offer,

@@ -37,13 +37,11 @@ impl Ledger {
         }
 
         self.advance_time(epoch_us);
-        let (key, cluster) = (
-            ProtocolKey {
-                owner: work.owner,
-                researcher: work.researcher,
-            },
-            self.cluster_account(),
-        );
+        let key = ProtocolKey {
+            owner: work.owner,
+            researcher: work.researcher,
+        };
+        let cluster = self.cluster_account();
         let protocol = self
             .registry
             .protocols
@@ -146,7 +144,8 @@ impl Ledger {
     /// Records a worker's metered time as a row. A row's time is also its key. If that key is taken, the row gets the
     /// next free one; the worker is still credited with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
-        let (worker, researcher) = (of.contributor, of.protocol.researcher);
+        let worker = of.contributor;
+        let researcher = of.protocol.researcher;
         let key = (time..=TIME_MAX)
             .find(|key| !self.jobs.shards.has(worker, *key))
             .unwrap_or(TIME_MAX);

@@ -32,12 +32,11 @@ struct OfferTerms {
 
 impl OfferTerms {
     fn of_offer(from: &mut ArgumentReader<'_>) -> Self {
-        let (node, to) = (from.text(0..=256), from.list(8, |from| from.name()));
-        let (cpu, memory, disk) = (
-            from.rate().of(crate::Symbol::MONEY),
-            from.amount(),
-            from.amount(),
-        );
+        let node = from.text(0..=256);
+        let to = from.list(8, |from| from.name());
+        let cpu = from.rate().of(crate::Symbol::MONEY);
+        let memory = from.amount();
+        let disk = from.amount();
         Self {
             node,
             name: String::new(),

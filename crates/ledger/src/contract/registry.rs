@@ -97,7 +97,9 @@ impl Ledger {
 
     pub(crate) fn add_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (key, protocol) = unpack(body, |from| {
-            let (title, owner, researcher) = (from.text(1..=128), from.name(), from.name());
+            let title = from.text(1..=128);
+            let owner = from.name();
+            let researcher = from.name();
             let protocol = Protocol {
                 title,
                 datadir: from.text(0..=256),
@@ -140,10 +142,8 @@ impl Ledger {
         );
         self.check_fund_account(owner, &protocol)?;
 
-        let (dispatcher_pay, pay) = (
-            protocol.dispatcher_pay.of(fund.symbol)?,
-            protocol.pay.of(fund.symbol)?,
-        );
+        let dispatcher_pay = protocol.dispatcher_pay.of(fund.symbol)?;
+        let pay = protocol.pay.of(fund.symbol)?;
         self.tokens
             .expect_balance(tokencontract, fundaccount, fund)?;
 
@@ -317,10 +317,8 @@ impl Ledger {
             .protocols
             .get_mut(&key)
             .expect("the caller has found it");
-        let (rate, memo) = (
-            protocol.rate(role),
-            format!("payout {}: {}", role.word(), protocol.title),
-        );
+        let rate = protocol.rate(role);
+        let memo = format!("payout {}: {}", role.word(), protocol.title);
         let Protocol {
             fundaccount,
             tokencontract,
@@ -344,7 +342,9 @@ impl Ledger {
 
         if quantity.amount > 0 {
             self.tokens.unlock(tokencontract, contributor, quantity);
-            let (contract, from, to) = (tokencontract, fundaccount, contributor);
+            let contract = tokencontract;
+            let from = fundaccount;
+            let to = contributor;
             emit!(
                 self,
                 "token.transferred",

@@ -109,7 +109,8 @@ impl Ledger {
             "the signature of '{customer}' does not match the reservation"
         );
 
-        let (json, end) = (json.to_owned(), data.expiration_reservation);
+        let json = json.to_owned();
+        let end = data.expiration_reservation;
         let mut reservation = Reservation {
             json,
             data,
@@ -150,7 +151,8 @@ impl Ledger {
         }
 
         for request in [&data.provision, &data.delete] {
-            let (count, quorum) = (request.signers.len(), request.quorum_min);
+            let count = request.signers.len();
+            let quorum = request.quorum_min;
             ensure!(
                 quorum as usize <= count,
                 "quorum_invalid",
@@ -179,7 +181,9 @@ impl Ledger {
                     .farmers
                     .insert(self.accounts.by_name[&offer.seller].tid);
             }
-            let (uuid, seller, price) = (offer.machine.uuid, offer.seller, offer.price_of(needs));
+            let uuid = offer.machine.uuid;
+            let seller = offer.seller;
+            let price = offer.price_of(needs);
             reservation.nodes.insert(
                 node,
                 ReservedNode {
@@ -284,15 +288,11 @@ impl Ledger {
     /// Leases the nodes of an order that has passed `check_complete`.
     fn lease_nodes(&mut self, id: u32) {
         let reservation = &self.reservations.by_id[&id];
-        let (buyer, time) = (
-            self.customer_of(reservation),
-            microseconds(reservation.end - self.epoch()),
-        );
+        let buyer = self.customer_of(reservation);
+        let time = microseconds(reservation.end - self.epoch());
         for (node_id, ReservedNode { uuid, price, .. }) in reservation.nodes.clone() {
-            let (offer, escrow) = (
-                self.market.offers[&uuid].clone(),
-                price.cost(time).expect("it was checked"),
-            );
+            let offer = self.market.offers[&uuid].clone();
+            let escrow = price.cost(time).expect("it was checked");
             let lease = self.open_lease(
                 &offer,
                 NewLease {
@@ -573,8 +573,8 @@ impl Ledger {
 
     /// Moves a reservation through all steps that are complete.
     pub(super) fn advance(&mut self, id: u32, is_tick: bool) {
-        let (epoch, cancels_unprovisioned) =
-            (self.epoch(), self.reservations.cancels_unprovisioned);
+        let epoch = self.epoch();
+        let cancels_unprovisioned = self.reservations.cancels_unprovisioned;
         while let Some(reservation) = self.reservations.by_id.get_mut(&id)
             && let Some(next) = reservation.next(epoch, is_tick, cancels_unprovisioned)
         {

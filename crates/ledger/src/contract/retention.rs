@@ -14,7 +14,8 @@ impl Ledger {
         if self.epoch_us / DAY_US == before_us / DAY_US {
             return;
         }
-        let (epoch, leases) = (self.epoch(), &mut self.leases);
+        let epoch = self.epoch();
+        let leases = &mut self.leases;
         self.market.agreements.retain(|_, agreement| {
             agreement.days_over += u32::from(!agreement.is_open());
             let is_kept = agreement.days_over <= DAYS_KEPT

@@ -135,7 +135,8 @@ impl Ledger {
 
     /// Fails unless the command acts for the owner of the task or an operator.
     fn expect_owner(&self, id: u64, sender: Name, other: Option<Name>) -> Result<()> {
-        let (account, owner) = (self.acting_for(sender, other)?, self.task(id)?.owner);
+        let account = self.acting_for(sender, other)?;
+        let owner = self.task(id)?.owner;
         let may_change = owner == account || self.accounts.has_roles(account, OPERATOR);
         ensure!(
             may_change,
@@ -177,10 +178,13 @@ impl Ledger {
             return Ok(*id);
         }
         if let Some((id, task)) = find(&is_same) {
-            let (id, may_retry) = (*id, task.status == TaskStatus::Error && task.name == name);
+            let id = *id;
+            let may_retry = task.status == TaskStatus::Error && task.name == name;
             ensure!(may_retry, "repository_exists", "{repository} is task {id}");
             let task = self.tasks.tasks.get_mut(&id).expect("found above");
-            (task.status, task.error, task.updated) = (TaskStatus::Submitted, String::new(), now);
+            task.status = TaskStatus::Submitted;
+            task.error = String::new();
+            task.updated = now;
             task.imports += 1;
             emit!(
                 self,
@@ -227,9 +231,10 @@ impl Ledger {
             .iter()
             .filter(|(_, task)| gives_way(task))
             .min_by_key(|(_, task)| task.updated);
-        let detail = match has_many {
-            true => format!("'{sender}' has {TASKS_PER_ACCOUNT_MAX} tasks, which is the limit"),
-            false => format!("there are {TASKS_MAX} tasks, which is the limit"),
+        let detail = if has_many {
+            format!("'{sender}' has {TASKS_PER_ACCOUNT_MAX} tasks, which is the limit")
+        } else {
+            format!("there are {TASKS_MAX} tasks, which is the limit")
         };
         let id = *require!(
             oldest,
@@ -275,7 +280,9 @@ impl Ledger {
         if task.status == TaskStatus::Ready {
             task.previous = Some(previous);
         }
-        (task.status, task.error, task.updated) = (TaskStatus::Submitted, String::new(), updated);
+        task.status = TaskStatus::Submitted;
+        task.error = String::new();
+        task.updated = updated;
         task.imports += 1;
         emit!(
             self,
@@ -288,12 +295,11 @@ impl Ledger {
 
     pub(crate) fn set_task_status(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (id, next, digest, size, error, import) = unpack(body, |from| {
-            let (id, next) = (from.u64(), from.one_of(TaskStatus::ALL));
-            let (digest, size, error) = (
-                from.optional(|from| from.array()),
-                from.u64(),
-                from.text(0..=512),
-            );
+            let id = from.u64();
+            let next = from.one_of(TaskStatus::ALL);
+            let digest = from.optional(|from| from.array());
+            let size = from.u64();
+            let error = from.text(0..=512);
             (
                 id,
                 next,
@@ -329,16 +335,21 @@ impl Ledger {
         );
         let updated = self.epoch();
         let task = self.tasks.tasks.get_mut(&id).expect("found above");
-        (task.status, task.updated) = (next, updated);
+        task.status = next;
+        task.updated = updated;
         match next {
             TaskStatus::Ready => {
-                (task.digest, task.size, task.is_program) = (digest, size, error == PROGRAM);
+                task.digest = digest;
+                task.size = size;
+                task.is_program = error == PROGRAM;
                 task.is_private = error == PRIVATE;
-                (task.error, task.previous) = (String::new(), None);
+                task.error = String::new();
+                task.previous = None;
             }
             TaskStatus::Error => match task.previous.take() {
                 Some(previous) => {
-                    (task.status, task.repository) = (TaskStatus::Ready, previous);
+                    task.status = TaskStatus::Ready;
+                    task.repository = previous;
                     task.error =
                         format!("the refresh failed, and the previous image stays: {error}");
                 }
@@ -398,7 +409,8 @@ impl Ledger {
     /// Checks a request to run a task, and returns the run that it would add.
     pub fn check_run(&self, sender: Name, command_digest: &Digest, body: &[u8]) -> Result<TaskRun> {
         let (task, times, command, parameters, researcher, key) = unpack(body, |from| {
-            let (task, times) = (from.u64(), from.u64());
+            let task = from.u64();
+            let times = from.u64();
             let command = from.list(4, |from| from.any_text().to_owned());
             let parameters = from.list(8, |from| {
                 (from.any_text().to_owned(), from.any_text().to_owned())
@@ -423,7 +435,8 @@ impl Ledger {
         let texts = command
             .iter()
             .chain(parameters.iter().flat_map(|(name, value)| [name, value]));
-        let (size, max) = (texts.map(String::len).sum::<usize>(), COMMAND_SIZE_MAX);
+        let size = texts.map(String::len).sum::<usize>();
+        let max = COMMAND_SIZE_MAX;
         ensure!(
             size <= max,
             "command_invalid",
@@ -488,7 +501,8 @@ impl Ledger {
 /// The arguments of `task_create`: repository, name, idempotency key, and the account that it acts for.
 fn creation(body: &[u8]) -> Result<(String, String, String, Option<Name>)> {
     unpack(body, |from| {
-        let (repository, name) = (from.any_text().to_owned(), from.any_text().to_owned());
+        let repository = from.any_text().to_owned();
+        let name = from.any_text().to_owned();
         (
             repository,
             name,
@@ -537,7 +551,8 @@ fn check_parameter(name: &str) -> Result<()> {
 /// The arguments of a valid `task_run`, with an empty command line and no parameters.
 pub(crate) fn without_private_arguments(body: &[u8]) -> Vec<u8> {
     let public = unpack(body, |from| {
-        let (task, times) = (from.u64(), from.u64());
+        let task = from.u64();
+        let times = from.u64();
         from.list(4, |from| from.any_text());
         from.list(8, |from| (from.any_text(), from.any_text()));
         (

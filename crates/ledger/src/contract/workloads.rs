@@ -111,13 +111,14 @@ impl Ledger {
         self.reservations.expect_started()?;
         let at = parse_gwid_or_integer(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
-        let node = match node.is_empty() {
-            true => Self::node_of(sender, reservation, workload, ResultState::Deleted),
-            false => workload
+        let node = if node.is_empty() {
+            Self::node_of(sender, reservation, workload, ResultState::Deleted)
+        } else {
+            workload
                 .nodes
                 .iter()
                 .find(|of| *of == node && self.is_operator(sender))
-                .cloned(),
+                .cloned()
         };
         let node = require!(
             node,

@@ -275,7 +275,8 @@ impl ReservationData {
 /// The values of an order that must be names of secrets, each with the name of its field. The order may have any shape, because
 /// a password in a malformed one must not become public either.
 pub(crate) fn secret_fields(order: &Value) -> Vec<(String, String)> {
-    let (mut fields, mut open) = (Vec::new(), vec![("", order, false)]);
+    let mut fields = Vec::new();
+    let mut open = vec![("", order, false)];
     while let Some((field, value, is_secret)) = open.pop() {
         match value {
             Value::Array(items) => open.extend(items.iter().map(|item| (field, item, is_secret))),

@@ -233,7 +233,9 @@ impl Shards {
         if segments.is_empty() {
             self.segments.remove(&shard);
         }
-        rows.into_iter().for_each(|row| self.insert(row));
+        for row in rows {
+            self.insert(row);
+        }
         Ok(())
     }
 

@@ -107,7 +107,8 @@ impl Reservation {
 /// The resources that a workload needs on each node.
 fn needed(category: Category, content: &Value) -> NodeCapacity {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let (size, capacity) = (number(&content["size"]), &content["capacity"]);
+    let size = number(&content["size"]);
+    let capacity = &content["capacity"];
     match category {
         Category::Container => NodeCapacity {
             cpu: number(&capacity["cpu"]),

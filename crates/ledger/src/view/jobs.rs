@@ -59,7 +59,8 @@ impl Ledger {
             rows.filter_map(|(key, researcher)| Some((key.worker, key.time, (*researcher)?)));
         let rows = rows.filter(|(_, _, researcher)| is_wanted(wanted, *researcher));
         Ok(page.fill(rows.map(|(worker, time, researcher)| {
-            let (worker, researcher) = (worker.to_string(), researcher.to_string());
+            let worker = worker.to_string();
+            let researcher = researcher.to_string();
             let key = format!("{worker}-{time}");
             (
                 key,

@@ -19,18 +19,12 @@ const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 impl Ledger {
     /// Lists offers. The filters match workers in the same way as a purchase does.
     pub(super) fn market_workers_page(&self, mut query: ViewParameters) -> Result<View> {
-        let (length, price) = (
-            query.take("min_length", value::<u64>)?,
-            query.take("max_price", Asset::money_units)?,
-        );
-        let (app_type, is_idle) = (
-            query.take("app_type", value::<String>)?,
-            query.take("idle", value::<bool>)?,
-        );
-        let (seller, buyer) = (
-            query.take("account", str::parse::<Name>)?,
-            query.take("to", str::parse::<Name>)?,
-        );
+        let length = query.take("min_length", value::<u64>)?;
+        let price = query.take("max_price", Asset::money_units)?;
+        let app_type = query.take("app_type", value::<String>)?;
+        let is_idle = query.take("idle", value::<bool>)?;
+        let seller = query.take("account", str::parse::<Name>)?;
+        let buyer = query.take("to", str::parse::<Name>)?;
         let (after, page) = query.page(value::<u32>)?;
         let is_shown = |offer: &&Offer| {
             Some(offer.index) > after

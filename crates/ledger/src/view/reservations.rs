@@ -17,10 +17,8 @@ impl Ledger {
     pub(super) fn reservations_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
         let states = query.take("state", |text| words(text, &NextAction::WORDS))?;
-        let (epoch, cursor) = (
-            query.take("epoch", value::<u64>)?,
-            query.take("cursor", value::<u32>)?,
-        );
+        let epoch = query.take("epoch", value::<u64>)?;
+        let cursor = query.take("cursor", value::<u32>)?;
         let (after, page) = query.page(value::<u32>)?;
         self.reservations.expect_started()?;
         let is_shown = |reservation: &Reservation| {
@@ -57,10 +55,8 @@ impl Ledger {
     /// The workloads that nodes have to provide or delete.
     pub(super) fn workloads_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
-        let (epoch, cursor) = (
-            query.take("epoch", value::<u64>)?,
-            query.take("cursor", value::<u32>)?,
-        );
+        let epoch = query.take("epoch", value::<u64>)?;
+        let cursor = query.take("cursor", value::<u32>)?;
         let (after, page) = query.page(parse_gwid)?;
         self.reservations.expect_started()?;
         let first = cursor

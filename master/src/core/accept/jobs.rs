@@ -47,7 +47,8 @@ impl Core {
     /// Checks a new job.
     fn check_job(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
         if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
-            let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
+            let size = submit.frame.len();
+            let max = wire::limit::SUBMIT_SIZE_MAX;
             return refuse(
                 ErrorCode::TooLarge,
                 format!("the job takes {size} bytes, the limit is {max}"),
@@ -106,7 +107,8 @@ impl Core {
 
     /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
     fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
-        let (owner, need) = (demand.owner, demand.shape.resources());
+        let owner = demand.owner;
+        let need = demand.shape.resources();
         for (kind, need) in [
             (LimitKind::Cpus, need.cpus_milli),
             (LimitKind::Gpus, need.gpus_milli),
@@ -117,7 +119,8 @@ impl Core {
                 .limit(owner, kind)
                 .filter(|limit| *limit < need)
             {
-                let (limit, need) = (kind.text(limit), kind.text(need));
+                let limit = kind.text(limit);
+                let need = kind.text(need);
                 let remedy = "ask for less, or ask an operator (zg user limit)";
                 let detail = format!(
                     "the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"

@@ -201,7 +201,8 @@ impl JobChange {
 impl Adoption {
     fn parse(job: JobId, body: &[u8]) -> Result<Self, RequestError> {
         let earlier = wire::segment::Segment::decode(body)?;
-        let (count, max) = (earlier.records.len(), wire::limit::RESULTS_MAX);
+        let count = earlier.records.len();
+        let max = wire::limit::RESULTS_MAX;
         if count > max {
             return Err(RequestError::Rule(format!(
                 "{count} results to adopt, the limit is {max}"
@@ -281,10 +282,9 @@ impl<'a> SubmittedGraph<'a> {
     /// Hash of everything that describes the jobs.
     pub fn hash(&self) -> Hash {
         let mut hasher = content::Hasher::default();
-        self.body
-            .jobs
-            .iter()
-            .for_each(|frame| hasher.update(&Submit::hash(frame).0));
+        for frame in self.body.jobs.iter() {
+            hasher.update(&Submit::hash(frame).0);
+        }
         hasher.update(&self.body.name);
         hasher.finish()
     }
@@ -322,7 +322,8 @@ impl ResultBatch {
             .ok_or_else(|| RequestError::Rule(format!("state {} is not a result", fixed.state)))?;
 
         if fixed.num_runs as usize > wire::limit::RESULT_RUNS_MAX {
-            let (runs, max) = (fixed.num_runs, wire::limit::RESULT_RUNS_MAX);
+            let runs = fixed.num_runs;
+            let max = wire::limit::RESULT_RUNS_MAX;
             return Err(RequestError::Rule(format!(
                 "{runs} runs in a batch, the limit is {max}"
             )));
@@ -449,7 +450,8 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
 }
 
 fn check_length(what: &str, text: &[u8]) -> Result<(), RequestError> {
-    let (size, max) = (text.len(), wire::limit::NAME_SIZE_MAX);
+    let size = text.len();
+    let max = wire::limit::NAME_SIZE_MAX;
     if size > max {
         return Err(RequestError::Rule(format!(
             "{what} of {size} bytes exceeds the limit of {max}"

@@ -67,8 +67,10 @@ impl Core {
         let mut idle = own.clone();
         idle.retain(|node| self.is_idle(node, asker));
 
-        let (kind, mut held) = (allocator.kind(), self.held_by_accounts());
-        let (mut needed, mut too_long) = (0_u64, None);
+        let kind = allocator.kind();
+        let mut held = self.held_by_accounts();
+        let mut needed = 0_u64;
+        let mut too_long = None;
         let jobs = self.state.jobs_live.iter().map(|job| &self.state.jobs[job]);
         for job in jobs.filter(|job| allocator.serves(job.owner)) {
             let chunks = self.chunks_to_start(job, asker);

@@ -87,7 +87,9 @@ impl Core {
             .max()
             .filter(|_| counts.waiting + counts.running == 0);
         let mut used = wire::usage::MeteredUse::default();
-        parts.iter().for_each(|job| used.add(&job.used));
+        for job in parts.iter() {
+            used.add(&job.used);
+        }
         JobRecord {
             used,
             state: needed.job_state(),

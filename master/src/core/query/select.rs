@@ -192,7 +192,8 @@ impl Core {
         };
         let live: Vec<JobOrGraph<'_>> = named.filter(is_live).collect();
         if let ([only], Some(newest)) = (&live[..], newest.filter(|newest| !is_live(newest))) {
-            let (newest, only) = (newest.number(), only.number());
+            let newest = newest.number();
+            let only = only.number();
             let detail = format!(
                 "the newest job named '{name}' is {newest}, but {only} is unfinished. Use a number"
             );

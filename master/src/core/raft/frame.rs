@@ -145,10 +145,15 @@ pub(in crate::core) fn decode(
     step.msg_type = *STEPS
         .get(usize::from(fixed.step))
         .ok_or(wrong("unknown message type"))?;
-    (step.from, step.to) = (raft_id(fixed.header.sender()), raft_id(me));
-    (step.term, step.log_term, step.index) = (fixed.term, fixed.log_term, fixed.index);
-    (step.commit, step.commit_term) = (fixed.commit, fixed.commit_term);
-    (step.reject_hint, step.request_snapshot) = (fixed.reject_hint, fixed.request_snapshot);
+    step.from = raft_id(fixed.header.sender());
+    step.to = raft_id(me);
+    step.term = fixed.term;
+    step.log_term = fixed.log_term;
+    step.index = fixed.index;
+    step.commit = fixed.commit;
+    step.commit_term = fixed.commit_term;
+    step.reject_hint = fixed.reject_hint;
+    step.request_snapshot = fixed.request_snapshot;
     step.reject = fixed.reject != 0;
     step.context = from.raw(fixed.context_length as usize)?.to_vec().into();
     if step.msg_type == MessageType::MsgSnapshot {
@@ -161,9 +166,11 @@ pub(in crate::core) fn decode(
         let snapshot = step.mut_snapshot();
         snapshot.data = file.data().into();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (file.index, file.term);
+        metadata.index = file.index;
+        metadata.term = file.term;
         for _ in 0..fixed.num_members {
-            let (id, flags) = (from.plain::<U64>()?.get(), from.raw(1)?[0]);
+            let id = from.plain::<U64>()?.get();
+            let flags = from.raw(1)?[0];
             let conf = metadata.mut_conf_state();
             if flags & LEARNER != 0 {
                 conf.learners.push(id)
@@ -179,7 +186,8 @@ pub(in crate::core) fn decode(
     let mut entries = Vec::new();
     for _ in 0..count {
         let mut entry = Entry::default();
-        (entry.term, entry.index) = (from.varint()?, from.varint()?);
+        entry.term = from.varint()?;
+        entry.index = from.varint()?;
         entry.entry_type = *KINDS
             .get(usize::from(from.raw(1)?[0]))
             .ok_or(wrong("unknown entry type"))?;

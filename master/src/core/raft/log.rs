@@ -103,7 +103,8 @@ impl Log {
     /// Returns the index up to which entries can be deleted while keeping a tail that ends at `index`. The tail has at
     /// most `entries_max` entries and `bytes_max` bytes.
     pub fn all_but_last(&self, index: u64, entries_max: u64, bytes_max: usize) -> u64 {
-        let (mut first, mut bytes) = (index, 0);
+        let mut first = index;
+        let mut bytes = 0;
         while first > self.compacted.0 && index - first < entries_max {
             bytes += self.entries[(first - self.compacted.0 - 1) as usize]
                 .data
@@ -151,7 +152,8 @@ impl Log {
     pub(super) fn restart(&mut self, snapshot: (u64, u64), members: ConfState) {
         self.entries.clear();
         self.size = 0;
-        (self.compacted, self.members) = (snapshot, members);
+        self.compacted = snapshot;
+        self.members = members;
     }
 
     /// Deletes the entries up to `index`.
@@ -190,10 +192,8 @@ impl Storage for Log {
         if high > self.last() + 1 {
             return Err(StorageError::Unavailable.into());
         }
-        let (start, end) = (
-            (low - self.compacted.0 - 1) as usize,
-            (high - self.compacted.0 - 1) as usize,
-        );
+        let start = (low - self.compacted.0 - 1) as usize;
+        let end = (high - self.compacted.0 - 1) as usize;
         let mut entries: Vec<Entry> = self.entries.range(start..end).cloned().collect();
         limit_size(&mut entries, max_size.into());
         Ok(entries)
@@ -231,7 +231,8 @@ impl Storage for Log {
             ..Snapshot::default()
         };
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (file.index, file.term);
+        metadata.index = file.index;
+        metadata.term = file.term;
         metadata.set_conf_state(members.clone());
         Ok(snapshot)
     }

@@ -82,7 +82,8 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             "only nodes send this message",
         ),
         ToMaster::NodeHello(hello, _) => {
-            let (subject, claimed) = (hello.subject, Role::from_number(hello.role));
+            let subject = hello.subject;
+            let claimed = Role::from_number(hello.role);
             match claimed.filter(|claimed| subject != node || !sender.has_role(&[*claimed])) {
                 Some(claimed) if !subject.is_nil() => {
                     Err(format!("the sender may not register {claimed} {subject}"))
@@ -170,7 +171,8 @@ fn admit_to_chunk(
 /// Refuses a query of this kind. Each answer then contains only what the caller may see.
 fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
     let MessageSender { by, role, scope } = sender;
-    let (is_operator, is_worker) = (by == Caller::Operator, matches!(by, Caller::Worker(_)));
+    let is_operator = by == Caller::Operator;
+    let is_worker = matches!(by, Caller::Worker(_));
     let (is_allowed, who) = match question {
         AnyQuestion::ListNodes(_)
         | AnyQuestion::GetJob(_)
@@ -580,11 +582,10 @@ fn check_submit(
         ("--stderr", spec.host.stderr.is_some() && !has_unix_user),
     ];
     if let Some((option, _)) = for_operators.iter().find(|(_, is_used)| *is_used) {
-        let remedy = match spec.host.no_sandbox || spec.start.is_urgent {
-            true => "ask an operator".into(),
-            false => {
-                format!("an operator can set a Unix user for {account}: zg user set-unix-user")
-            }
+        let remedy = if spec.host.no_sandbox || spec.start.is_urgent {
+            "ask an operator".into()
+        } else {
+            format!("an operator can set a Unix user for {account}: zg user set-unix-user")
         };
         return Err(RequestOutcome::not_allowed(format!(
             "account {account} may not use {option}: {remedy}"

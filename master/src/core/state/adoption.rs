@@ -18,7 +18,8 @@ impl State {
         let files = self.check_adoption(adoption)?;
         let stamp = self.stamp;
         let changes = self.change(adoption.job, |job| {
-            let (mut changes, started_at) = (JobChanges::default(), job.started_at);
+            let mut changes = JobChanges::default();
+            let started_at = job.started_at;
             for record in adoption
                 .earlier
                 .records
@@ -54,7 +55,8 @@ impl State {
                 .get(&job)
                 .ok_or(RequestOutcome::UnknownJob { job })
         };
-        let (job, earlier) = (find(adoption.job)?, find(adoption.earlier.job)?);
+        let job = find(adoption.job)?;
+        let earlier = find(adoption.earlier.job)?;
         let refused = |why: &str| {
             let detail = format!(
                 "job {} cannot adopt the results of job {}: {why}",

@@ -49,7 +49,9 @@ impl Allocators {
     }
 
     fn retain(&mut self, is_kept: impl Fn(&AllocatorRecord) -> bool) {
-        self.0.values_mut().for_each(|own| own.retain(&is_kept));
+        for own in self.0.values_mut() {
+            own.retain(&is_kept);
+        }
         self.0.retain(|_, own| !own.is_empty());
     }
 

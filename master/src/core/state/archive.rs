@@ -62,9 +62,11 @@ impl AcceptedJob {
                 file_index: 0,
                 ..bundle
             });
-            let (attempt, node, result) =
-                (*attempt, Some(*worker), ChunkResult { bundle, ..*result });
-            let (started_at, finished_at) = (result.started_at, result.finished_at());
+            let attempt = *attempt;
+            let node = Some(*worker);
+            let result = ChunkResult { bundle, ..*result };
+            let started_at = result.started_at;
+            let finished_at = result.finished_at();
             return ChunkRecord {
                 chunk,
                 state,

@@ -121,7 +121,8 @@ impl State {
             ..JobPlacement::on(node)
         });
         self.checks.insert(id);
-        let (owner, frame) = (self.owner_of(&self.jobs[&id]), Cow::Owned(frame.clone()));
+        let owner = self.owner_of(&self.jobs[&id]);
+        let frame = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted {
             number,
             submitted_at: self.stamp,

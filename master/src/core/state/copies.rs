@@ -305,13 +305,16 @@ impl State {
         }
 
         let original = &self.jobs[&job];
-        let (owner, control, open) = (original.owner, original.control, original.open.clone());
+        let owner = original.owner;
+        let control = original.control;
+        let open = original.open.clone();
         let frame = original.frame_of_copy(copy, seller);
         let submit = submit_of(&frame).expect("the original was valid");
         self.add_job(&submit, owner);
 
         let known = self.jobs.get_mut(&copy).expect("it was just added");
-        (known.placement, known.is_hidden) = (Some(placement), true);
+        known.placement = Some(placement);
+        known.is_hidden = true;
         known.control = JobControl {
             is_held: false,
             ..control
@@ -339,9 +342,9 @@ impl State {
                 .collect()
         };
         let skipped: Vec<JobChanges> = self.change(copy, skip).expect("it was just added");
-        skipped
-            .into_iter()
-            .for_each(|changes| changes.events(copy, &mut applied.events));
+        for changes in skipped {
+            changes.events(copy, &mut applied.events);
+        }
 
         self.jobs
             .get_mut(&job)
@@ -415,7 +418,8 @@ impl State {
                 .collect();
         }
 
-        let (copies, stamp) = (self.jobs[&job].copies.clone(), self.stamp);
+        let copies = self.jobs[&job].copies.clone();
+        let stamp = self.stamp;
 
         let mut others = Vec::new();
         for copy in copies {
@@ -453,7 +457,8 @@ pub fn placed_event(job: &AcceptedJob) -> Option<LogEvent<'static>> {
         admitted,
         ..
     } = job.placement.clone()?;
-    let (nodes, admitted) = (nodes.into_iter().collect(), admitted.into_iter().collect());
+    let nodes = nodes.into_iter().collect();
+    let admitted = admitted.into_iter().collect();
     Some(LogEvent::JobPlaced {
         job: job.job,
         nodes,

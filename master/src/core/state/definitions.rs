@@ -40,7 +40,9 @@ fn entry(job: &AcceptedJob) -> Option<Definition> {
 impl Definitions {
     pub fn of<'a>(jobs: impl Iterator<Item = &'a AcceptedJob>) -> Self {
         let mut definitions = Self::default();
-        jobs.for_each(|job| definitions.insert(job));
+        for job in jobs {
+            definitions.insert(job);
+        }
         definitions
     }
 

@@ -375,7 +375,8 @@ impl AccountDirectory {
             made.entry(listed.made_by).or_default().push(*id);
         }
 
-        let (mut revoked, mut open) = (BTreeSet::new(), vec![key]);
+        let mut revoked = BTreeSet::new();
+        let mut open = vec![key];
         while let Some(next) = open.pop() {
             revoked.insert(next);
             open.extend(made.remove(&Some(next)).unwrap_or_default());
@@ -383,9 +384,10 @@ impl AccountDirectory {
 
         let operators = || self.operator_keys();
         if operators().next().is_some() && operators().all(|id| revoked.contains(id)) {
-            return refuse(match operators().eq([&key]) {
-                true => "this is the key of the last operator: invite another one first",
-                false => "all operators joined through this key: revoke the keys one by one",
+            return refuse(if operators().eq([&key]) {
+                "this is the key of the last operator: invite another one first"
+            } else {
+                "all operators joined through this key: revoke the keys one by one"
             });
         }
 
@@ -591,7 +593,9 @@ impl ListedKey {
                 ends_at,
                 note,
             } => {
-                let (scope, ends_at, note) = (*scope, *ends_at, note.clone());
+                let scope = *scope;
+                let ends_at = *ends_at;
+                let note = note.clone();
                 Some(KeyRecord {
                     kind: KeyKind::Token,
                     scope,

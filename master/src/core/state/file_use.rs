@@ -114,9 +114,9 @@ impl State {
 
     /// Releases the job's references to these files.
     pub(super) fn release_files(&mut self, id: JobId, files: &[FileId]) {
-        files
-            .iter()
-            .for_each(|file| self.files.release(*file, self.stamp));
+        for file in files.iter() {
+            self.files.release(*file, self.stamp);
+        }
         let job = &self.jobs[&id];
         if !job.shared_with.is_empty() && !files.is_empty() {
             let references = job.references();

@@ -350,7 +350,9 @@ impl FileTable {
                 },
             );
         }
-        new_parts.iter().for_each(|part| self.need(*part));
+        for part in new_parts.iter() {
+            self.need(*part);
+        }
         let copies = self.add_copies(file);
         let is_saved = self.change(id, |known| {
             known.wanted_at = known.wanted_at.max(stamp);
@@ -430,7 +432,9 @@ impl FileTable {
         });
         // The parts may be about to become parts of another tree, so they start a new idle period.
         let parts = taken.expect("the file exists");
-        parts.iter().for_each(|part| self.release(*part, stamp));
+        for part in parts.iter() {
+            self.release(*part, stamp);
+        }
         self.forget_if_gone(id);
     }
 
@@ -595,9 +599,9 @@ impl FileTable {
         self.get(id)
             .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            file.holders
-                .iter_mut()
-                .for_each(|hold| hold.pinned_until = None);
+            for hold in file.holders.iter_mut() {
+                hold.pinned_until = None;
+            }
             file.wanted_at = file.wanted_at.max(stamp);
         });
         let is_idle = self.by_id[&id].idle_since().is_some();
@@ -713,14 +717,15 @@ impl FileTable {
             .by_id
             .values()
             .flat_map(|file| file.parts.iter().copied());
-        needs
-            .chain(parts)
-            .for_each(|file| *needed.entry(file).or_default() += 1);
+        for file in needs.chain(parts) {
+            *needed.entry(file).or_default() += 1;
+        }
         assert!(
             needed.keys().all(|file| self.get(*file).is_some()),
             "referenced files exist and are not condemned"
         );
-        let (leaving, copies_wanted) = (self.leaving.clone(), self.copies_wanted);
+        let leaving = self.leaving.clone();
+        let copies_wanted = self.copies_wanted;
         let mut again = Self {
             leaving,
             copies_wanted,

@@ -145,9 +145,9 @@ impl State {
         self.with_remains.remove(&TimedJob::new(job.ended_at(), id));
         self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
-        job.references()
-            .iter()
-            .for_each(|file| self.files.release(*file, self.stamp));
+        for file in job.references().iter() {
+            self.files.release(*file, self.stamp);
+        }
 
         // No client submits a copy, so its uuid need not be remembered.
         if job.settings.copy.is_none() {

@@ -77,7 +77,9 @@ impl State {
             earlier.insert(submit.job, submit);
         }
         self.last_job_number += 1;
-        let (id, number, submitted_at) = (graph.graph, self.last_job_number, self.stamp);
+        let id = graph.graph;
+        let number = self.last_job_number;
+        let submitted_at = self.stamp;
         let accepted = JobGraph {
             graph: id,
             number,
@@ -160,7 +162,8 @@ impl State {
         else {
             return;
         };
-        let (id, number) = (graph.graph, graph.number);
+        let id = graph.graph;
+        let number = graph.number;
         self.graphs.remove(&id);
         self.graph_numbers.remove(&number);
         self.jobs_by_number.remove(&number);
@@ -174,7 +177,8 @@ impl State {
         graph: &JobGraph,
         counts: impl Fn(&AcceptedJob) -> ChunkCounts,
     ) -> (ChunkCounts, ChunkCounts) {
-        let (mut all, mut needed) = (ChunkCounts::default(), ChunkCounts::default());
+        let mut all = ChunkCounts::default();
+        let mut needed = ChunkCounts::default();
         let mut unneeded: Vec<u64> = Vec::new();
         for job in self.jobs_of(graph) {
             let counts = counts(job);

@@ -305,7 +305,8 @@ impl AcceptedJob {
     /// Raises the number of funded chunks from `covered` to at most `count`. `each` is the cost of one, and
     /// `left` the fund's balance, in microseconds of CPU time. Returns the new balance.
     pub fn cover(&mut self, covered: u64, count: u64, each: u64, left: u64) -> u64 {
-        let (open, each) = (self.counts().waiting, each.max(1));
+        let open = self.counts().waiting;
+        let each = each.max(1);
         let more = (left / each).min(count.min(open).saturating_sub(covered));
         let covered = covered + more;
         self.covered = (covered < open).then_some(covered as u32);
@@ -429,7 +430,9 @@ impl AcceptedJob {
     pub fn is_consistent(&self) -> bool {
         let total = self.open.len() + self.ended_counts.iter().sum::<u64>();
         let mut union = self.open.clone();
-        self.ended.iter().for_each(|set| union.union_with(set));
+        for set in self.ended.iter() {
+            union.union_with(set);
+        }
         let counts_hold = self.ended.iter().map(ChunkSet::len).eq(self.ended_counts);
 
         let [_, _, canceled, _] = &self.ended;

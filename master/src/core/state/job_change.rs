@@ -23,7 +23,8 @@ impl State {
             .jobs
             .get_mut(&id)
             .ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let (before, is_live) = (job.control, job.is_live());
+        let before = job.control;
+        let is_live = job.is_live();
         change.step.apply(&mut job.control);
         let control = job.control;
         if !is_live || control == before {

@@ -120,7 +120,8 @@ impl State {
         ended: &EndedChunks,
         applied: &mut AppliedEntry<'_>,
     ) -> Option<JobChanges> {
-        let (number, stamp) = (self.jobs[&parent].number, self.stamp);
+        let number = self.jobs[&parent].number;
+        let stamp = self.stamp;
         let (released, changes) = self
             .change(job, |job| job.settle(parent, number, ended, stamp))
             .ok()?;

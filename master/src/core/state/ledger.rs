@@ -205,7 +205,8 @@ impl State {
                 node.name
             ));
         }
-        let (uuid, name) = (node.node.0, node.name.clone());
+        let uuid = node.node.0;
+        let name = node.name.clone();
         Ok(OwnedWorker {
             uuid,
             node_id: ledger::node_id(&uuid),
@@ -395,7 +396,8 @@ impl State {
             return refused;
         }
         let stored = StoredShard::new(shard, file.file.0, &bytes);
-        let (stamp, mut is_pushed) = (self.stamp.0, false);
+        let stamp = self.stamp.0;
+        let mut is_pushed = false;
         let outcome = self.change_ledger(journal, |ledger| {
             let applied = ledger.push_stored(&stored, stamp);
             is_pushed = applied.reply.outcome.is_ok();

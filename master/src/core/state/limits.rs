@@ -32,7 +32,9 @@ pub struct JobTallies(BTreeMap<AccountId, JobTally>);
 impl JobTallies {
     pub(super) fn of<'a>(jobs: impl Iterator<Item = &'a AcceptedJob>) -> Self {
         let mut tallies = Self::default();
-        jobs.for_each(|job| tallies.add(job));
+        for job in jobs {
+            tallies.add(job);
+        }
         tallies
     }
 
@@ -61,10 +63,8 @@ impl JobTallies {
 impl State {
     /// What an account uses of a limit. `None` if the log does not say.
     pub(crate) fn used(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
-        let (jobs, files) = (
-            self.tallies.0.get(&account).copied().unwrap_or_default(),
-            self.files.tally(account),
-        );
+        let jobs = self.tallies.0.get(&account).copied().unwrap_or_default();
+        let files = self.files.tally(account);
         match kind {
             LimitKind::Jobs => Some(jobs.live),
             LimitKind::Stored => Some(files.stored),
@@ -153,16 +153,18 @@ impl State {
             return Ok(());
         };
 
-        let remedy = match kind == LimitKind::Jobs {
-            true => "wait for jobs to end, cancel some",
-            false => "delete jobs or files (zg job forget, zg file rm)",
+        let remedy = if kind == LimitKind::Jobs {
+            "wait for jobs to end, cancel some"
+        } else {
+            "delete jobs or files (zg job forget, zg file rm)"
         };
         let needs = if more > 0 {
             format!(" and needs {} more", kind.text(more))
         } else {
             String::new()
         };
-        let (max, used) = (kind.text(max), kind.text(used));
+        let max = kind.text(max);
+        let used = kind.text(used);
         Err(RequestOutcome::not_allowed(format!(
             "the limit '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg \
              user limit)"

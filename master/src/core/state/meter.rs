@@ -187,9 +187,9 @@ impl JobMeter {
         .into_iter()
         .flatten()
         {
-            counted
-                .ranges_in(range)
-                .for_each(|part| chunks.remove(part));
+            for part in counted.ranges_in(range) {
+                chunks.remove(part);
+            }
         }
         chunks
     }
@@ -205,10 +205,8 @@ impl JobMeter {
     ) {
         for range in self.uncounted(worker, attempt, run.range()).ranges() {
             for (part, result) in run.within(range) {
-                let (wall_us, memory) = (
-                    result.duration_us.min(wall_max_us),
-                    result.max_rss_kib.saturating_mul(1024),
-                );
+                let wall_us = result.duration_us.min(wall_max_us);
+                let memory = result.max_rss_kib.saturating_mul(1024);
                 let marks = RunKey::new(worker, attempt, part.first)
                     ..=RunKey::new(worker, attempt, (part.end() - 1) as u32);
                 let mut unmarked = u64::from(part.count);
@@ -241,10 +239,8 @@ impl JobMeter {
 
     /// Counts a run up to its age, unless its result was counted.
     fn count_progress(&mut self, run: &RunProgress, wall_max_us: u64) -> RunSums {
-        let (key, mut sums) = (
-            RunKey::new(run.worker, run.attempt, run.chunk),
-            RunSums::default(),
-        );
+        let key = RunKey::new(run.worker, run.attempt, run.chunk);
+        let mut sums = RunSums::default();
         let has_room = self.marks.len() < MARKS_MAX || self.marks.contains_key(&key);
         if has_room
             && !self
@@ -252,10 +248,8 @@ impl JobMeter {
                 .is_empty()
         {
             let mark = self.marks.entry(key).or_default();
-            let (wall_us, cpu_us) = (
-                run.age_us.min(wall_max_us).max(mark.wall_us),
-                run.cpu_us.max(mark.cpu_us),
-            );
+            let wall_us = run.age_us.min(wall_max_us).max(mark.wall_us);
+            let cpu_us = run.cpu_us.max(mark.cpu_us);
             sums.add(1, wall_us - mark.wall_us, cpu_us - mark.cpu_us, run.memory);
             *mark = RunTimes { wall_us, cpu_us };
         }
@@ -277,7 +271,8 @@ impl JobMeter {
 impl Meter {
     /// Starts counting the runs of a new job.
     pub(super) fn open(&mut self, job: &AcceptedJob) {
-        let (copy, shape) = (job.settings.copy.as_ref(), job.shape());
+        let copy = job.settings.copy.as_ref();
+        let shape = job.shape();
         let meter = JobMeter {
             original: copy.map_or(job.job, |copy| copy.original),
             number: copy.map_or(job.number, |copy| copy.original_number),
@@ -426,14 +421,16 @@ impl State {
             return;
         }
 
-        let (job, node) = (self.jobs.get(&id), self.nodes.get(&worker));
+        let job = self.jobs.get(&id);
+        let node = self.nodes.get(&worker);
         let meter = self
             .meter
             .jobs
             .get_mut(&id)
             .expect("the caller has found it");
         meter.memory = job.map_or(meter.memory, |job| job.control.memory);
-        let (shape, kind) = (meter.shape(), node.map(NodeRecord::kind));
+        let shape = meter.shape();
+        let kind = node.map(NodeRecord::kind);
         let held = kind.as_ref().map_or_else(
             || shape.resources(),
             |kind| shape.need_on(kind, meter.owner).resources,

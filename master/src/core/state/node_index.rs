@@ -25,7 +25,9 @@ pub(super) fn is_listed(role: Role) -> bool {
 impl NodeIndex {
     pub(super) fn of<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Self {
         let mut index = Self::default();
-        nodes.for_each(|node| index.insert(node));
+        for node in nodes {
+            index.insert(node);
+        }
         index
     }
 

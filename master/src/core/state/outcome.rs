@@ -142,10 +142,12 @@ impl AppliedEntry<'_> {
         to.plain(&before)
             .string(entry)
             .varint(self.outcomes.len() as u64);
-        self.outcomes
-            .iter()
-            .for_each(|outcome| outcome.encode(&mut to));
-        self.events.iter().for_each(|event| event.encode(&mut to));
+        for outcome in self.outcomes.iter() {
+            outcome.encode(&mut to);
+        }
+        for event in self.events.iter() {
+            event.encode(&mut to);
+        }
         content::hash_bytes(&to.bytes)
     }
 }

@@ -177,7 +177,8 @@ impl State {
 
     /// The name of a project's owner in the ledger, if the project has a fund.
     pub(super) fn fund_owner(&self, project: AccountId) -> Option<Name> {
-        let (ledger, owner) = (self.ledger.as_ref()?, self.projects.get(project)?.owner);
+        let ledger = self.ledger.as_ref()?;
+        let owner = self.projects.get(project)?.owner;
         let owner = if owner.is_operators() {
             ledger.cluster_account()
         } else {

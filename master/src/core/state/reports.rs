@@ -36,7 +36,8 @@ impl State {
         self.check_reused(job, results)?;
 
         let stamp = self.stamp;
-        let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
+        let is_success = state == StatusState::Succeeded;
+        let is_copy = job.settings.copy.is_some();
         let memory_max = if state == StatusState::Failed {
             self.memory_max(job.owner)
         } else {

@@ -35,7 +35,8 @@ pub struct UsedNumbers {
 impl UsedNumbers {
     /// Those of a state whose last entry has this term.
     pub fn of(state: &State, term: u64) -> Self {
-        let (generation, epoch) = (state.generation(), state.epoch.number);
+        let generation = state.generation();
+        let epoch = state.epoch.number;
         Self {
             generation,
             term,

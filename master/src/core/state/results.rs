@@ -141,7 +141,8 @@ impl ResultRuns {
         let mut read = Vec::new();
         for (all, run) in self.runs_with(range) {
             let mut from = Reader::new(&run.columns);
-            let (attempt, worker) = (run.attempt, self.workers[run.worker as usize]);
+            let attempt = run.attempt;
+            let worker = self.workers[run.worker as usize];
             let mut at = u64::from(all.first);
             while !from.is_empty() && at < range.end() {
                 let Alike { count, mut result } = unpack(run.base, &mut from);
@@ -176,7 +177,8 @@ impl ResultRuns {
     fn keep_rests(&mut self, all: ChunkRange, removed: ChunkRange, run: &PackedRun) {
         let rests = complement(all, removed.within(all));
         let mut columns = vec![Writer::new(); rests.len()];
-        let (mut from, mut at) = (Reader::new(&run.columns), all.first);
+        let mut from = Reader::new(&run.columns);
+        let mut at = all.first;
         while !from.is_empty() {
             let Alike { count, result } = unpack(run.base, &mut from);
             let same = ChunkRange::new(at, count);

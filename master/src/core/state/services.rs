@@ -120,8 +120,10 @@ impl State {
             ));
         }
 
-        let (number, port) = (job.number, job.settings.port?);
-        let (liveness, node) = (liveness?, *job.placement.as_ref()?.nodes.first()?);
+        let number = job.number;
+        let port = job.settings.port?;
+        let liveness = liveness?;
+        let node = *job.placement.as_ref()?.nodes.first()?;
         let host = self.host_of(node);
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
 

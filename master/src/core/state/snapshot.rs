@@ -30,7 +30,8 @@ impl State {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let from = &mut Reader::new(bytes);
         let mut state = Self::from_record(from.string()?)?;
-        let (hash, ledger) = (*from.plain::<Hash>()?, from.string()?);
+        let hash = *from.plain::<Hash>()?;
+        let ledger = from.string()?;
         from.end()?;
 
         let damaged = DecodeError::Body {

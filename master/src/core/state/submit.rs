@@ -141,11 +141,9 @@ impl State {
 
     /// Adds a job that was checked, and returns its number.
     pub(super) fn add_job(&mut self, submit: &Submit<'_>, owner: AccountId) -> u64 {
-        submit
-            .body
-            .inputs
-            .iter()
-            .for_each(|file| self.files.need(*file));
+        for file in submit.body.inputs.iter() {
+            self.files.need(*file);
+        }
 
         self.last_job_number += 1;
         let number = self.last_job_number;

@@ -154,7 +154,9 @@ impl UsageTable {
     /// The budgets, with what the rows say that they have used.
     fn recounted(&self) -> BTreeMap<BudgetKey, BudgetRecord> {
         let mut budgets = self.budgets.clone();
-        budgets.values_mut().for_each(|record| record.used_us = 0);
+        for record in budgets.values_mut() {
+            record.used_us = 0;
+        }
         let first_days: BTreeMap<_, _> = BudgetPeriod::ALL
             .iter()
             .map(|it| (*it, first_day(*it, self.day)))

@@ -164,7 +164,9 @@ impl State {
             .collect();
         if !is_adding && copies.len() > requested {
             let mut waiting = job.open.clone();
-            copies.iter().for_each(|copy| waiting.subtract(&copy.open));
+            for copy in copies.iter() {
+                waiting.subtract(&copy.open);
+            }
             chunks.union_with(&waiting);
         }
 

@@ -48,7 +48,8 @@ impl AccountDirectory {
 
     /// Returns the account of the gateways, and creates it if there is none.
     fn open_for_gateways(&mut self, stamp: WallTime) -> AccountId {
-        let (account, number) = (gateway_account(), self.next_number());
+        let account = gateway_account();
+        let number = self.next_number();
         self.accounts.entry(account).or_insert(DirectoryAccount {
             number,
             created_at: stamp,
@@ -209,13 +210,14 @@ impl AccountDirectory {
         let is_counted = |key: &&ListedKey| {
             key.account == account && key.is_usable() && key.is_guest == is_guest
         };
-        let (max, what, remedy) = match is_guest {
-            true => (
+        let (max, what, remedy) = if is_guest {
+            (
                 GUEST_KEYS_PER_ACCOUNT_MAX,
                 "guest workers and queued allocations",
                 "wait until some have ended",
-            ),
-            false => (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some"),
+            )
+        } else {
+            (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some")
         };
         if account.is_operators() || self.keys.values().filter(is_counted).count() < max {
             return Ok(());

@@ -165,10 +165,8 @@ impl AcceptedJob {
         let mut changes = JobChanges::default();
         changes.freed.extend(self.open_in(range));
         for (piece, tries) in self.open_at(range, attempt) {
-            let (crashes, stops) = (
-                tries.crashes + u32::from(is_crash),
-                tries.stops + u32::from(!is_crash),
-            );
+            let crashes = tries.crashes + u32::from(is_crash);
+            let stops = tries.stops + u32::from(!is_crash);
             if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
                 self.tries.set(
                     piece,
@@ -217,12 +215,11 @@ impl AcceptedJob {
 
     /// Stops counting the chunk's last crash towards the limit, if this attempt has survived it.
     pub fn forgive(&mut self, chunk: u32, attempt: u32) -> bool {
-        let (tries, has_survived) = (self.tries.of(chunk), self.has_survived(chunk, attempt));
+        let tries = self.tries.of(chunk);
+        let has_survived = self.has_survived(chunk, attempt);
         if has_survived {
-            let (crashes, stops) = (
-                tries.crashes.saturating_sub(1),
-                tries.stops.saturating_add(1),
-            );
+            let crashes = tries.crashes.saturating_sub(1);
+            let stops = tries.stops.saturating_add(1);
             self.tries.set(
                 ChunkRange::one(chunk),
                 Tries {

@@ -51,8 +51,9 @@ impl EndedChunks {
             array: job.settings.array.clone(),
             ..Self::default()
         };
-        job.ended_sets()
-            .for_each(|(state, set)| ended.add(state, set.ranges()));
+        for (state, set) in job.ended_sets() {
+            ended.add(state, set.ranges());
+        }
         ended
     }
 
@@ -129,9 +130,9 @@ impl Dependencies {
     /// The chunks that wait.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = ChunkSet::new();
-        self.0
-            .iter()
-            .for_each(|open| blocked.union_with(&open.waiting));
+        for open in self.0.iter() {
+            blocked.union_with(&open.waiting);
+        }
         blocked
     }
 
@@ -154,7 +155,9 @@ impl Dependencies {
             let mut take = |ranges: Vec<ChunkRange>, taken: &mut Vec<ChunkRange>| {
                 for range in ranges {
                     let waiting: Vec<ChunkRange> = open.waiting.ranges_in(range).collect();
-                    waiting.iter().for_each(|range| open.waiting.remove(*range));
+                    for range in waiting.iter() {
+                        open.waiting.remove(*range);
+                    }
                     taken.extend(waiting);
                 }
             };
@@ -163,13 +166,12 @@ impl Dependencies {
         }
         self.0.retain(|open| !open.waiting.is_empty());
         let mut released: ChunkSet = done.into_iter().collect();
-        settled
-            .unmet
-            .iter()
-            .for_each(|range| released.remove(*range));
-        self.0
-            .iter()
-            .for_each(|open| released.subtract(&open.waiting));
+        for range in settled.unmet.iter() {
+            released.remove(*range);
+        }
+        for open in self.0.iter() {
+            released.subtract(&open.waiting);
+        }
         settled.released = released.ranges().collect();
         settled
     }

@@ -143,7 +143,8 @@ impl AcceptedJob {
         is_success: bool,
         runs: &[Run],
     ) -> (u64, Vec<FileId>) {
-        let (mut kept, mut has_dropped) = (0, false);
+        let mut kept = 0;
+        let mut has_dropped = false;
         for (part, result) in runs.iter().flat_map(|run| run.within(run.range())) {
             for chunk in part.chunks() {
                 let is_kept = result.bundle.is_some()
