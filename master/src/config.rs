@@ -172,6 +172,7 @@ fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>,
             .collect::<Result<Vec<_>, _>>()
             .map_err(wrong)
     };
+
     let operators = accounts(&table.operators)?;
     let gateways = accounts(&table.gateways)?;
     let usual = Genesis::new(operators);
@@ -190,6 +191,7 @@ fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>,
         },
         ..usual
     };
+
     genesis.check().map_err(wrong)?;
     Ok(Some(genesis))
 }

@@ -172,9 +172,11 @@ fn the_job_of_another_account_appears_not_to_exist() {
             },
         ),
     ];
+
     for request in &requests {
         assert_eq!(master.receives_from(BOB, request.clone()), [&*unknown]);
     }
+
     let (job, page) = (J1, Paging::default());
     for key in [ANN, BOB] {
         let answers = [
@@ -203,6 +205,7 @@ fn the_job_of_another_account_appears_not_to_exist() {
             may_ask(&mut master, key, GetDefinition { job }),
         ];
         assert_eq!(answers, [key == ANN; 7]);
+
         for word in ["1", "last", "secret", &J1.simple()[..8]] {
             assert_eq!(
                 may_ask(
@@ -218,6 +221,7 @@ fn the_job_of_another_account_appears_not_to_exist() {
             );
         }
     }
+
     assert_eq!(master.core.state().jobs[&J1].open.len(), 2);
     assert_eq!(
         master.receives_from(ANN, cancel(2, J1, 0, 1)),
@@ -289,6 +293,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
     assert!(
         master.receives_from(BOB, drain.clone())[0].contains("account bob may not change nodes")
     );
+
     for request in [
         invite(INVITATION, "ann", Role::Client),
         remove_account("ann", None),
@@ -296,6 +301,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
     ] {
         assert!(master.receives_from(BOB, request)[0].contains("ask an operator"));
     }
+
     let outside = [
         JobSpec {
             host: HostAccess {
@@ -339,6 +345,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
                 .contains("account bob may not use --")
         );
     }
+
     // A key that is in use cannot become an invitation, or its node would lose all other rights.
     let key_of_node = master.core.state().nodes[&W1].public_key;
     for request in [
@@ -347,6 +354,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
     ] {
         assert!(master.receives_from(BOB, request)[0].contains("key"));
     }
+
     let researcher = JobSpec {
         payment: Some(JobPayment {
             researcher: account("ann"),
@@ -355,6 +363,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
         ..a_spec(1)
     };
     assert!(master.receives_from(BOB, submit(2, J2, &researcher))[0].contains("ann pays for"));
+
     assert_eq!(
         master.receives_from(OPERATOR, drain),
         ["1: committed #2 changed 1"]

@@ -69,6 +69,7 @@ fn word(event: &LogEvent<'_>) -> String {
             .collect::<Vec<_>>()
             .join(",")
     };
+
     match event {
         LogEvent::JobAccepted { number, .. } => format!("accepted {number}"),
         LogEvent::GraphAccepted { number, .. } => format!("accepted graph {number}"),

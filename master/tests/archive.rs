@@ -194,6 +194,7 @@ fn a_segment_that_differs_from_the_state_is_refused() {
     let before = replica.state.clone();
     let range = |first, count| ChunkRange::new(first, count);
     let file = |bytes: &[u8]| a_segment_file(bytes);
+
     let wrong = [
         ArchivedSegment {
             file: file(b"something else"),
@@ -234,6 +235,7 @@ fn a_segment_that_differs_from_the_state_is_refused() {
             ..archived.clone()
         },
     ];
+
     for wrong in wrong {
         let outcome = replica.apply(wrong.frame());
         assert!(
@@ -245,6 +247,7 @@ fn a_segment_that_differs_from_the_state_is_refused() {
             "{wrong:?}"
         );
     }
+
     let unknown = ArchivedSegment {
         job: J2,
         ..archived.clone()
@@ -628,6 +631,7 @@ fn queries_list_segments_separately_from_chunks() {
         a_tick(&mut master);
         stores(&mut master);
     }
+
     let mut chunks = |after, limit| {
         let (records, next) = ask(
             &mut master,
@@ -644,6 +648,7 @@ fn queries_list_segments_separately_from_chunks() {
             next,
         )
     };
+
     assert_eq!(chunks(0, 100), (vec![0, 1, 2, 3, 12, 13], 0));
     assert_eq!(chunks(0, 3), (vec![0, 1, 2], 3));
     assert_eq!(chunks(0, 4), (vec![0, 1, 2, 3], 12));
@@ -672,6 +677,7 @@ fn queries_list_segments_separately_from_chunks() {
         let file = master.core.state().files.get(segment.file).unwrap();
         assert_eq!((segment.hash, segment.length), (file.hash, file.length));
     }
+
     let (first, next) = ask(
         &mut master,
         ListSegments {

@@ -279,6 +279,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
         master.receives(W1_PEER, batch.frame());
         master.wait(Duration::from_secs(1));
     }
+
     let left = |master: &Scenario| {
         let jobs = &master.core.state().jobs;
         [J1, J2].map(|job| {
@@ -296,9 +297,11 @@ fn remains_are_deleted_first_when_storage_is_full() {
         }
         .frame(STORAGE, b"")
     };
+
     master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(true, true), (true, true)]);
+
     master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(
@@ -306,6 +309,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
         [(false, false), (true, true)],
         "the oldest first"
     );
+
     master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(60));
     assert_eq!(
@@ -313,6 +317,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
         [(false, false), (true, true)],
         "there is room again"
     );
+
     master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(false, false); 2]);

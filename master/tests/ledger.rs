@@ -255,6 +255,7 @@ fn a_payout_repeated_after_a_crash_is_paid_once() {
         Kind::RegisterWorker,
         json!({"worker":worker,"researcher":"operator"}),
     );
+
     let payout = json!({"owner":"operator","funder":"operator","researcher":"operator","contributor":worker,"type":"worker"});
     let mut owed = 0;
     for round in 0..100 {
@@ -267,6 +268,7 @@ fn a_payout_repeated_after_a_crash_is_paid_once() {
         );
         // The pay is half a unit per microsecond.
         owed += time as i64 / 2;
+
         let bytes = command(
             &master,
             nonce + 1,
@@ -274,6 +276,7 @@ fn a_payout_repeated_after_a_crash_is_paid_once() {
             Kind::Payout,
             &packed(Kind::Payout, &payout),
         );
+
         // Crash before or after the payout is logged. In both cases the reply is lost.
         master.step(master::core::Event::Received {
             from: CLIENT_PEER,
@@ -285,6 +288,7 @@ fn a_payout_repeated_after_a_crash_is_paid_once() {
             master.tick();
         }
         master = master.crash_and_restart();
+
         let before = if round % 2 == 0 { " before" } else { "" };
         assert_eq!(
             master.receives(CLIENT_PEER, bytes),
@@ -456,6 +460,7 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
             .expect("a contribution")
             .total_time
     };
+
     // A worker is never paid for more time than has passed.
     master.wait(Duration::from_secs(1));
     let first = succeeded(W1, J1, &[a_run(0, &[used(100), used(0)])]).number(1);
@@ -465,6 +470,7 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
         succeeded(W1, J1, &[a_run(1, &[used(7)])]).number(2).frame(),
     );
     assert_eq!(total(&master), 0, "the job has not ended");
+
     let mut master = master.crash_and_restart();
     master.wait(Duration::from_millis(100));
     // The run of chunk 1 is counted already.
@@ -574,6 +580,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
             Some(control.running_max.unwrap_or(0))
         }
     };
+
     // The fund holds 50,000 units, so it covers the next minute of five chunks.
     master.receives(CLIENT_PEER, submit(7, J1, &paid(4, 10)));
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
@@ -582,6 +589,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         (Some(0), Some(1)),
         "the first job has no limit"
     );
+
     let index = master.core.state().index;
     master.receives(CLIENT_PEER, submit(9, J3, &paid(1, 10)));
     let told = master.receives(PeerId(8), watch(1, index, None, false));
@@ -590,6 +598,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         "load balancers must not start it: {told:?}"
     );
     assert_eq!(running_max(&master, J3), None, "nothing is left for it");
+
     master.wait(Duration::from_secs(40));
     master.receives(
         W1_PEER,
@@ -601,6 +610,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         (running_max(&master, J1), running_max(&master, J2)),
         (Some(0), Some(2))
     );
+
     let mut master = master.crash_and_restart();
     master.wait(Duration::from_millis(100));
     assert_eq!(
@@ -615,12 +625,14 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         command(&master, 7, 7, Kind::DeleteProtocol, &delete),
     );
     assert!(refused[0].contains("pays for job 1"), "{refused:?}");
+
     let more = json!({"owner":"operator","researcher":"operator","quantity":"4.0000 ZIG"});
     does(&mut master, 8, Kind::FundProtocol, more);
     assert_eq!(
         (running_max(&master, J2), running_max(&master, J3)),
         (Some(6), None)
     );
+
     for (request, job) in [(10, J1), (11, J2)] {
         master.receives(CLIENT_PEER, cancel(request, job, 0, u32::MAX));
     }
@@ -776,6 +788,7 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
     );
     master.receives_from(invitation, join(key, W1));
     master.registers(W2_PEER, &a_node(W2, Role::Worker, 1));
+
     let secret = [3; 32];
     let sends = |master: &mut Scenario, nonce, kind, arguments| {
         let cluster = master.core.state().cluster();
@@ -798,12 +811,14 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
             )
             .concat()
     };
+
     sends(
         &mut master,
         1,
         Kind::RegisterAccount,
         json!({"account":"bob","pubkey":hex(&ledger::action::public_key(&secret))}),
     );
+
     for (start, node, words) in [
         (1, W1, "cannot build the sandbox"),
         (2, W2, "owns no worker"),
@@ -821,6 +836,7 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
             frame: &hello(1, &record),
         });
         master.tick();
+
         let reply = sends(
             &mut master,
             1 + u64::from(start),
@@ -829,6 +845,7 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
         );
         assert!(reply.contains(words), "{reply}");
     }
+
     assert_eq!(
         ledger_of(&master).offer(W1.0).map(|offer| offer.seller),
         Some(name("bob"))
@@ -1081,6 +1098,7 @@ fn a_reserved_container_is_a_job_of_its_node_until_the_reservation_ends() {
             .as_ref()
             .is_some_and(|placement| placement.nodes.iter().eq([&W1]))
     );
+
     let job = service.job;
     let shown = |master: &Scenario| {
         let reservation = ledger_of(master)
@@ -1099,6 +1117,7 @@ fn a_reserved_container_is_a_job_of_its_node_until_the_reservation_ends() {
             results.iter().map(state).collect::<Vec<_>>(),
         )
     };
+
     assert_eq!(
         shown(&master),
         ("DEPLOY".into(), vec!["1-2 OK".into()]),

@@ -511,6 +511,7 @@ fn run_steps(steps: &[Step]) {
     });
     group.wait_outside(MASTERS - FOUNDERS);
     group.run(SECONDS);
+
     let (mut submitted, mut requests) = (0, 1_000_000);
     let mut numbers: BTreeMap<u64, String> = BTreeMap::new();
     let leaders = |group: &Group| -> Vec<usize> {
@@ -518,6 +519,7 @@ fn run_steps(steps: &[Step]) {
             .filter(|n| group.members[*n].core.as_ref().is_some_and(Core::is_ready))
             .collect()
     };
+
     for step in steps {
         match *step {
             Step::Deliver(_) | Step::Lose(_) | Step::Repeat(_) if group.messages.is_empty() => {}
@@ -574,6 +576,7 @@ fn run_steps(steps: &[Step]) {
         }
         group.note(&mut numbers);
     }
+
     group.cut.clear();
     for n in 0..MASTERS {
         if group.members[n].core.is_none() && group.members[n].halted.is_none() {
@@ -582,10 +585,12 @@ fn run_steps(steps: &[Step]) {
     }
     group.run(Duration::from_secs(20));
     group.note(&mut numbers);
+
     for member in &group.members {
         let why = member.halted.as_deref().unwrap_or("removed");
         assert!(why.contains("removed"), "{why}");
     }
+
     let leader = group.leader();
     let members = &group.core(leader).state().members;
     for n in (0..MASTERS).filter(|n| members.contains_key(&master(*n))) {
@@ -597,6 +602,7 @@ fn run_steps(steps: &[Step]) {
             of_leader.index
         );
     }
+
     for (n, number) in numbers {
         let known = group
             .core(leader)

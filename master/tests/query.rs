@@ -264,6 +264,7 @@ fn chunk_records_contain_start_and_cancel_times() {
         heartbeat_running(W1, boot(1), &[an_item(J1, 1, 1, 1)], &ages),
     );
     master.runs_all(&[(J1, 1, 1, W1), (J1, 2, 1, W2)]);
+
     let (now, nobody) = (WALL + master.now.0, wire::NodeId::NIL);
     let started_at = now - 300_000;
     let answers = |master: &mut Scenario| {
@@ -285,6 +286,7 @@ fn chunk_records_contain_start_and_cancel_times() {
             })
             .collect::<Vec<_>>()
     };
+
     use ChunkState::{Canceled, Running, Waiting};
     let waiting = (Waiting, nobody, 0, 0);
     assert_eq!(
@@ -300,6 +302,7 @@ fn chunk_records_contain_start_and_cancel_times() {
         job_by(&mut master, "1").unwrap().started_at,
         time(started_at)
     );
+
     master.wait(Duration::from_millis(50));
     let canceled_at = WALL + master.now.0;
     master.receives(CLIENT_PEER, cancel(2, J1, 0, 3));

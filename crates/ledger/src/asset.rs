@@ -159,6 +159,7 @@ impl FromStr for Asset {
                 format!("'{text}' is not an amount such as '12.3456 ZIG'"),
             )
         };
+
         let (number, code) = text.split_once(' ').ok_or_else(invalid)?;
         let (sign, digits) = number
             .strip_prefix('-')
@@ -173,10 +174,12 @@ impl FromStr for Asset {
         {
             return Err(invalid());
         }
+
         let mut raw = [0; 8];
         raw[0] = fraction.len() as u8;
         raw[1..=code.len()].copy_from_slice(code.as_bytes());
         let symbol = Symbol::new(u64::from_le_bytes(raw)).ok_or_else(invalid)?;
+
         let units = format!("{whole}{fraction}").parse::<i64>().ok();
         Self::new(
             sign * require!(

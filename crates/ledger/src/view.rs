@@ -51,6 +51,7 @@ impl Ledger {
             .split('/')
             .map(decode)
             .collect::<Result<Vec<String>, _>>()?;
+
         match parts.iter().map(String::as_str).collect::<Vec<&str>>()[..] {
             ["ledger"] => query.row(self.ledger_json()),
             ["events"] => self.events_page(query),

@@ -56,6 +56,7 @@ fn operators_register_accounts_and_set_roles() {
         ),
         Err("account_exists")
     );
+
     let weak = Body::default()
         .name("eve")
         .raw(&[0; 32])
@@ -75,6 +76,7 @@ fn operators_register_accounts_and_set_roles() {
         ),
         Err("roles_invalid")
     );
+
     world.accept("operator", Kind::RegisterAccount, registration("eve", 5, 2));
     assert_eq!(
         world.submit("alice", Kind::SetRoles, Body::default().name("eve").u16(1)),
@@ -86,6 +88,7 @@ fn operators_register_accounts_and_set_roles() {
         Body::default().name("eve").u16(4),
     );
     assert_eq!(world.ledger.account(name("eve")).unwrap().roles, 4);
+
     let text = |email: &str| {
         Body::default()
             .name("adam")
@@ -237,6 +240,7 @@ fn e19_e20_transfers_and_issues_are_checked() {
         world.submit("alice", Kind::IssueToken, issue(1)),
         Err("not_authorized")
     );
+
     world.accept(
         "operator",
         Kind::IssueToken,
@@ -252,6 +256,7 @@ fn e19_e20_transfers_and_issues_are_checked() {
         Err("balance_insufficient")
     );
     world.accept("operator", Kind::RetireToken, retire("5.0000 ZIG"));
+
     let again = Body::default()
         .name("zgtoken")
         .name("operator")

@@ -179,6 +179,7 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
     let sign = json!({"reservation_id":7,"signature":"0f".repeat(64)});
     let load = json!({"shard":1,"file":"01234567-89ab-cdef-0123-456789abcdef","content":"Zg=="});
     let buy = json!({"length":40,"value":400});
+
     for (kind, arguments, name, value, code) in [
         (
             Kind::Transfer,
@@ -365,6 +366,7 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
         assert_eq!(rejection.code, code, "{wrong}");
         assert!(rejection.message.contains(name), "{rejection:?}");
     }
+
     let price =
         |price: Value| encode(Kind::ChangePrice, json!({ "price": price })).map_err(|why| why.code);
     for same in [
@@ -382,6 +384,7 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
     ] {
         assert_eq!(price(json!(wrong)).unwrap_err(), code, "{wrong}");
     }
+
     let missing = encode(Kind::BuyContract, json!({"value":400})).unwrap_err();
     assert_eq!(
         (&*missing.code, &*missing.message),

@@ -98,6 +98,7 @@ fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
             Err("protocol_unknown")
         );
     }
+
     world.accept(
         "alice",
         Kind::AddProtocol,
@@ -113,11 +114,13 @@ fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
             world.submit("bob", register, bob_for_alice()),
             Err("not_authorized")
         );
+
         world.accept("clusterjobs", register, bob_for_alice());
         assert_eq!(
             world.submit("clusterjobs", register, bob_for_alice()),
             Err("already_registered")
         );
+
         assert_eq!(
             world.submit("bob", delete, bob_for_alice()),
             Err("not_authorized")
@@ -147,6 +150,7 @@ fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
             "{time}"
         );
     }
+
     assert_eq!(
         (
             times(&world, "bob", ContributorRole::Dispatcher),
@@ -458,6 +462,7 @@ fn e23_e31_invalid_protocols_are_rejected() {
             Err(code)
         );
     }
+
     assert_eq!(
         world.submit(
             "alice",
@@ -478,6 +483,7 @@ fn e23_e31_invalid_protocols_are_rejected() {
             "{fund}"
         );
     }
+
     // S0-24: the fund account needs a balance row.
     let of_bob = Body::default()
         .text("a")
@@ -501,6 +507,7 @@ fn e23_e31_invalid_protocols_are_rejected() {
         world.submit("alice", Kind::AddProtocol, of_bob()),
         Err("balance_row_missing")
     );
+
     assert_eq!(
         world.submit(
             "bob",
@@ -509,6 +516,7 @@ fn e23_e31_invalid_protocols_are_rejected() {
         ),
         Err("not_authorized")
     );
+
     world.accept(
         "alice",
         Kind::AddProtocol,
@@ -558,9 +566,11 @@ fn h4_h5_h6_h7_archive_hashes_match_the_specification() {
         root(&world),
         hex("bc9ebba8f9ab8eeb95aa1f2fe3721d6abebb8739e8a9de9eead790c222fd4fca")
     );
+
     world.accept("clusterjobs", Kind::NewJob, job(250));
     let rows_in = |shard: u16, bucket: usize| world.ledger.shard_content(shard)[4 * bucket];
     assert_eq!((rows_in(898, 39), rows_in(898, 40)), (0, 1));
+
     world.accept("clusterjobs", Kind::NewJob, job(300));
     world.accept("clusterjobs", Kind::RemoveJob, job(250));
     let content = world.ledger.shard_content(120);
@@ -584,6 +594,7 @@ fn h4_h5_h6_h7_archive_hashes_match_the_specification() {
         world.submit("clusterjobs", Kind::PushCold, push(1024, &digest)),
         Err("shard_unknown")
     );
+
     world.accept("clusterjobs", Kind::PushCold, push(120, &digest));
     assert_eq!(
         world.ledger.shard_root(120).to_vec(),

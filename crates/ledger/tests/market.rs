@@ -197,6 +197,7 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     );
     assert_eq!(bought(&returns), refused(319, "value_too_low"));
     assert_eq!(world.units("alice"), before);
+
     let deal = a_deal(&mut world);
     // S1-F1: the end is a height, not a length.
     assert_eq!(
@@ -208,10 +209,12 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
         testers(&world, deal.address).is_empty(),
         "nobody has offered to test"
     );
+
     world.tick_with(&["bob"], 1001);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
     world.tick_with(&ALL, 1002);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
+
     // E-44: a new price does not change the agreement.
     world.accept("bob", Kind::ChangePrice, Body::default().u64(2));
     // S1-F3: registering again does not release bob.
@@ -220,12 +223,14 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
         world.ledger.view("market/workers/bob").unwrap().body["busy"],
         true
     );
+
     // carol's node goes down after ten blocks.
     world.tick_with(&ALL, 1011);
     world.tick_with(&["bob"], 1039);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
     world.tick_with(&["bob"], 1040);
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
+
     assert_eq!(
         (
             world.units("bob"),
@@ -504,6 +509,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         let returns = world.accept("alice", Kind::BuyContract, wanted.body());
         assert_eq!(bought(&returns), refused(400, reason));
     }
+
     let free = |max_length| {
         Body::default()
             .u64(max_length)
@@ -523,6 +529,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         bought(&world.accept("alice", Kind::BuyContract, endless.body())).reason,
         "amount_overflow"
     );
+
     let own = Wanted {
         redundancy: 1,
         workers: &["bob"],
@@ -533,6 +540,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         bought(&world.accept("bob", Kind::BuyContract, own.body())).reason,
         "worker_is_client"
     );
+
     let rich = Wanted {
         value: 1 << 61,
         ..PLAIN
@@ -550,6 +558,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         Err("amount_overflow")
     );
     assert_eq!(world.units("alice"), before - 400);
+
     let exact = Wanted {
         redundancy: 1,
         value: 200,
@@ -560,6 +569,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         bought(&world.accept("alice", Kind::BuyContract, exact.body())).returned,
         0
     );
+
     let busy = Wanted {
         redundancy: 1,
         workers: &["carol"],
@@ -569,6 +579,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         bought(&world.accept("alice", Kind::BuyContract, busy.body())).reason,
         "worker_busy"
     );
+
     // dave's node has sent no heartbeat for longer than the window.
     world.tick_with(&["bob", "carol"], 1061);
     let down = Wanted {

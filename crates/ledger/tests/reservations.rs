@@ -123,6 +123,7 @@ fn e45_a_reservation_passes_through_all_states() {
         ]
         .concat()
     );
+
     world.accept(
         "alice",
         Kind::SignCustomer,
@@ -132,6 +133,7 @@ fn e45_a_reservation_passes_through_all_states() {
     world.accept("alice", Kind::SignProvision, sign(7, 42, &hex(R2)));
     assert_eq!(step(&world, 7), NextAction::Pay);
     assert_eq!(workloads(&world), 0);
+
     let result = |category: u8, state: u8| {
         let body = Body::default()
             .text("7-1")
@@ -144,6 +146,7 @@ fn e45_a_reservation_passes_through_all_states() {
         world.submit(&account_of(43), Kind::SetResult, result(3, 1)),
         Err("state_invalid")
     );
+
     world.accept("alice", Kind::SignFarmer, sign(7, 43, &hex(R3)));
     assert_eq!(
         (step(&world, 7), workloads(&world)),
@@ -171,6 +174,7 @@ fn e45_a_reservation_passes_through_all_states() {
         world.submit(&account_of(43), Kind::SetResult, result(9, 1)),
         Err("body_malformed")
     );
+
     let told = |data: &str| {
         Body::default()
             .text("7-1")
@@ -187,6 +191,7 @@ fn e45_a_reservation_passes_through_all_states() {
         world.submit(&account_of(43), Kind::SetResult, told("[]")),
         Err("json_invalid")
     );
+
     world.accept(&account_of(43), Kind::SetResult, result(3, 1));
     let results = &world.ledger.reservation(7).unwrap().results;
     assert_eq!(results[&ResultKey::new(1, NODE)].category, Category::Volume);
@@ -418,6 +423,7 @@ fn e47_e48_reservations_expire_at_the_exact_second() {
     for json in [&signed, &waiting] {
         world.reserve(json, 41);
     }
+
     let at = |world: &mut World, seconds: u64, kind, body| {
         let command = world.command("alice", kind, body);
         let outcome = world
@@ -438,6 +444,7 @@ fn e47_e48_reservations_expire_at_the_exact_second() {
         ),
         ""
     );
+
     let steps = |world: &World| [1, 2, 3, 4].map(|id| step(world, id));
     let before = [
         NextAction::Deploy,
@@ -469,6 +476,7 @@ fn e47_e48_reservations_expire_at_the_exact_second() {
         before,
         "only a Tick ends an expired reservation"
     );
+
     let tick = |world: &mut World, seconds: u64| world.ledger.tick(seconds * 1_000_000);
     tick(&mut world, 1_700_000_600);
     assert_eq!(
@@ -565,6 +573,7 @@ fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
             .text("");
         world.accept("operator", Kind::IssueToken, issue);
     }
+
     let pay = |world: &mut World, from: u8, to: u8, memo: &str| {
         let transfer = Body::default()
             .name("zgtoken")
@@ -576,6 +585,7 @@ fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
             transfer.asset("1.0000 ZIG").text(memo),
         );
     };
+
     pay(&mut world, 41, 43, "reservation 1");
     world.reserve(JSON, 41);
     world.accept(
@@ -589,6 +599,7 @@ fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
         Err("payment_missing"),
         "the transfer was made before the reservation"
     );
+
     for (from, to, memo) in [
         (42, 43, "reservation 1"),
         (41, 42, "reservation 1"),
@@ -604,6 +615,7 @@ fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
             "{from} {to} {memo}"
         );
     }
+
     pay(&mut world, 41, 43, "reservation 1");
     world.accept("alice", Kind::SignFarmer, farmer());
     assert_eq!(step(&world, 1), NextAction::Deploy);
@@ -660,6 +672,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
             r#"{{"containers":[{{"farmer_tid":43,"flist":"{image}","node_id":"{NODE}","secret_environment":{{"KEY":"NAME"}},"volumes":[{{"mountpoint":"/","volume_id":"{volume}"}}],"workload_id":2}}],"description""#
         )
     };
+
     let cases = [
         (with(volume, ""), "workloads_empty"),
         (with(volume, &second(3)), "workload_ids_invalid"),
@@ -723,6 +736,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         (with(r#""size":10"#, r#""size":10.0"#), "json_invalid"),
         (format!(" {JSON}"), "json_invalid"),
     ];
+
     for (json, code) in cases {
         assert_eq!(
             world.submit(
@@ -734,6 +748,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
             "{json}"
         );
     }
+
     assert_eq!(
         world.submit(
             &account_of(41),
@@ -746,6 +761,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         world.submit("alice", Kind::RegisterReservation, reservation(JSON, 41)),
         Err("not_authorized")
     );
+
     world.accept(
         &account_of(41),
         Kind::RegisterReservation,
@@ -759,6 +775,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         ),
         Err("reservation_duplicate")
     );
+
     world.accept(
         &account_of(42),
         Kind::RegisterReservation,

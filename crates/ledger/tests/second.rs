@@ -72,6 +72,7 @@ fn both_implementations_encode_the_same_commands() {
     let offer = Body::default().u64(100).u64(3).text("w").text("").raw(&[0]);
 
     world.accept("bob", Kind::RegisterMarketWorker, offer);
+
     let dora = text::hex(&public(4));
     let pay = ["0 ZIG/cpu-hour", "1.5 ZIG/cpu-hour"];
     let protocol = json!([
@@ -85,6 +86,7 @@ fn both_implementations_encode_the_same_commands() {
         pay[0],
         pay[1]
     ]);
+
     for (nonce, (account, n, named, arguments, path, field, shown)) in (100..).zip([
         (
             "dora",

@@ -815,6 +815,7 @@ fn invalid_paths_and_parameters_are_rejected() {
     ] {
         assert_eq!(refusal(&world, path), code, "{path}");
     }
+
     // Keys after the last possible one give empty pages.
     let last = "zzzzzzzzzzzzj";
     for path in ["accounts", "accounts/alice/grants"] {

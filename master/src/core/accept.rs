@@ -377,6 +377,7 @@ impl Core {
         if file.receipts.iter().any(exists) && file.receipts.iter().all(is_valid) {
             return Ok(());
         }
+
         let detail = format!(
             "file {} of {} bytes has no valid receipt",
             file.file, file.length

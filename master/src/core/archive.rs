@@ -96,6 +96,7 @@ impl Archiver {
                     self.examine(job, *range, segment_chunks);
                 }
             }
+
             // The outputs of a copy that has ended are no longer hidden.
             if let LogEvent::JobChanged { job, .. } = event
                 && let Some(job) = state.jobs.get(job).filter(|job| !job.is_live())
@@ -114,6 +115,7 @@ impl Archiver {
             }
             return;
         }
+
         let blocks = kept_blocks(
             job,
             within.first / segment_chunks * segment_chunks,
@@ -148,6 +150,7 @@ impl Archiver {
         if self.upload.is_some() || now < self.pause_until {
             return None;
         }
+
         let segment = self.next_segment(state, limits, now);
         let item = match segment {
             Some((job, range)) => ArchiveItem::Segment { job, range },
@@ -159,6 +162,7 @@ impl Archiver {
                 None => ArchiveItem::Shard(self.next_shard(state, limits, now)?),
             },
         };
+
         let bytes = match item {
             ArchiveItem::Segment { job, range } => state.jobs[&job]
                 .segment(range)
@@ -175,6 +179,7 @@ impl Archiver {
                 .shard_content(shard),
             ArchiveItem::Journal => state.journal.tail.clone(),
         };
+
         self.upload = Some(PendingUpload {
             ticket,
             item,
@@ -201,6 +206,7 @@ impl Archiver {
             }
             self.ready.pop_first();
         }
+
         while let Some(id) = self.wanted.first().copied() {
             let job = state.jobs.get(&id).filter(|job| !job.is_live());
             // A large job is in `ready` already.
@@ -209,6 +215,7 @@ impl Archiver {
             }
             self.wanted.pop_first();
         }
+
         if state.record_bytes <= limits.record_bytes_max / 2 {
             return None;
         }
@@ -219,6 +226,7 @@ impl Archiver {
             }
             self.small.pop_first();
         }
+
         let longest = longest_ended(state, limits.segment_chunks);
         if longest.is_none() {
             self.pause_until = now + SCAN_PAUSE;

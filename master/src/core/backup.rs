@@ -129,6 +129,7 @@ impl Core {
                 read_at: now,
             });
         }
+
         let Some(offered) = self
             .offered_backup
             .as_mut()
@@ -137,6 +138,7 @@ impl Core {
             let detail = "the leader has changed, or another backup has begun: try again";
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         };
+
         offered.read_at = now;
         let rest = offered.bytes.get(position as usize..).unwrap_or_default();
         Ok(BackupPart {

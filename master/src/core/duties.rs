@@ -147,6 +147,7 @@ impl Core {
         if !self.is_ready() || self.is_disk_full || self.is_disk_low {
             return;
         }
+
         let interval = self.config.timings.ledger_tick_ms;
         let is_early = |interval| {
             self.ledger_tick_at
@@ -173,6 +174,7 @@ impl Core {
                 &self.running_services(ledger, now),
             ),
         };
+
         self.ledger_tick_at = Some(now);
         self.propose_own(RequestKey::Ledger, Kind::LedgerCommand, frame);
     }

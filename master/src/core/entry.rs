@@ -224,6 +224,7 @@ impl<'a> LogRequest<'a> {
         let Some((&OF_LEADER, record)) = frame.split_first() else {
             return Self::decode_message(frame);
         };
+
         Ok(match LeaderRequest::from_record(record)? {
             LeaderRequest::GrantEpoch(grant) => Self::GrantEpoch(grant),
             LeaderRequest::Cancel(cancel) => {

@@ -71,6 +71,7 @@ impl FileSync {
                 .frame(master, &body),
             );
         }
+
         messages.push(
             self.removed_page(master, node, state)
                 .unwrap_or_else(|| self.next_page(master, node, state)),
@@ -94,6 +95,7 @@ impl FileSync {
         let receivers =
             storages.filter(|other| other.state != NodeState::Draining && is_alive(other.node));
         let receivers: Vec<NodeId> = receivers.map(|other| other.node).collect();
+
         // One of the nodes that have a file copies it, preferably one that is not drained.
         let is_source = |file: FileId| {
             let copies = &state
@@ -105,6 +107,7 @@ impl FileSync {
             sources.min_by_key(|holder| state.files.leaving.contains(*holder)) == Some(&node)
                 && receivers.iter().any(|receiver| !copies.contains(receiver))
         };
+
         let after = self.copied.get(&node).copied().unwrap_or(FileId::NIL);
         // If no file follows `after`, `last` stays nil, which starts the next pass.
         let mut files = Vec::new();
@@ -123,6 +126,7 @@ impl FileSync {
                 break;
             }
         }
+
         self.copied.insert(node, last);
         files
     }

@@ -27,6 +27,7 @@ impl Core {
         if !self.is_ready() || self.is_disk_full || now < self.guests.check_at {
             return;
         }
+
         let before = &self.guests.noticed;
         let noticed = self
             .state
@@ -37,6 +38,7 @@ impl Core {
             noticed: noticed.collect(),
             check_at: now + CHECK_INTERVAL,
         };
+
         let silence_max = self
             .config
             .timings
@@ -53,6 +55,7 @@ impl Core {
             .filter(is_gone)
             .map(|(node, _)| *node)
             .collect();
+
         for node in gone {
             let leave = NodeStep::Leave {
                 boot: BootNonce(u64::MAX),

@@ -56,6 +56,7 @@ impl Core {
         let since = self.troubles.leaderless_since.unwrap_or(turn.now);
         self.troubles.leaderless_since = (self.raft.leader() == 0).then_some(since);
         let is_leaderless = self.raft.leader() == 0 && turn.now.since(since) >= LEADERLESS_MIN;
+
         let Troubles {
             is_stalled: was_stalled,
             is_leaderless: was_leaderless,
@@ -122,6 +123,7 @@ impl Core {
                 "zg node list; records move to storage nodes that are up and have room",
             ),
         ];
+
         let table = |(what, (used, max), remedy): (&str, _, &str)| TableUse {
             what: what.into(),
             used,

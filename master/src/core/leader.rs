@@ -35,13 +35,16 @@ impl Core {
         {
             return;
         }
+
         if let Some((reply, change, frame)) = self.backlog.take_change() {
             self.propose_change(reply, &change, &frame, turn);
         }
+
         let (replies, frames) = self.backlog.take_queued(turn.now);
         if replies.is_empty() {
             return;
         }
+
         let entry = log::encode_entry(turn.wall, frames.iter().map(|frame| &frame[..]));
         match self
             .raft
@@ -202,6 +205,7 @@ impl Core {
             );
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
+
         let mut list = NodeList::default();
         let mut size = 0;
         for record in self.state.listed_nodes() {
@@ -214,6 +218,7 @@ impl Core {
             size += record.record_size() + 4;
             list.nodes.push(record);
         }
+
         let role = self
             .state
             .nodes
@@ -223,6 +228,7 @@ impl Core {
         let num_keys = keys.len() as u32;
         let mut body = Writer::new();
         body.raw(&list.to_record()).plain(&keys[..]);
+
         let fixed = NodeWelcome {
             request,
             index: self.state.index,

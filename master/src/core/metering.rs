@@ -51,6 +51,7 @@ impl Core {
                 continue;
             };
             cpus_milli = rest;
+
             let interval =
                 self.config.timings.meter_ms / if job.payer.is_some() { PAID_FACTOR } else { 1 };
             if age < interval
@@ -59,6 +60,7 @@ impl Core {
             {
                 continue;
             }
+
             let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
             let uncounted_us =
                 age_us.saturating_sub(self.state.meter.counted_us(id, worker, attempt, chunk));
@@ -92,6 +94,7 @@ impl Core {
         if self.state.paid.is_empty() {
             return;
         }
+
         for id in running
             .iter()
             .map(|run| run.job)
@@ -104,6 +107,7 @@ impl Core {
             else {
                 continue;
             };
+
             let mut runs: Vec<_> = self
                 .presence
                 .runs_of(job, job.range())

@@ -30,6 +30,7 @@ impl Core {
             return;
         }
         self.peers.notice_at = Some(turn.now);
+
         let boot = self.config.boot;
         let group = self.state.group;
         let generation = self.state.generation();
@@ -45,6 +46,7 @@ impl Core {
             ..MasterNotice::DEFAULT
         }
         .frame(turn.node, b"");
+
         // A follower answers in Raft only after its writes, so the others would take it for dead.
         let members = self
             .state

@@ -215,6 +215,7 @@ impl OutputRelay {
             );
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
+
         if !job.range().contains(chunk) {
             return invalid(format!(
                 "job {} has {} chunks, but no chunk {chunk}",
@@ -232,6 +233,7 @@ impl OutputRelay {
         {
             return invalid(format!("unknown output stream {}", read.stream));
         }
+
         let run = presence
             .runs_of(job, ChunkRange::one(chunk))
             .into_values()
@@ -242,6 +244,7 @@ impl OutputRelay {
             turn.send(from, request.not_running(turn.node));
             return Ok(());
         };
+
         let kind = request.kind();
         let deadline = turn.now + WORKER_TIMEOUT;
         let read = ForwardedRead {
@@ -278,11 +281,13 @@ impl OutputRelay {
             .get(&job)
             .filter(|job| may_see(by, job))
             .ok_or_else(|| ErrorReply::unknown_job(job))?;
+
         let worker = state.epoch.load_balancer;
         let to = self.workers.get(&worker).copied();
         let to = to.ok_or_else(|| {
             ErrorReply::new(ErrorCode::NotReady, "no primary load balancer is connected")
         })?;
+
         let kind = Kind::ExplainJob;
         let deadline = turn.now + WORKER_TIMEOUT;
         let request = self.keep(ForwardedRead {

@@ -184,6 +184,7 @@ impl Presence {
                     .cpu_us
                     .saturating_add(since_ms.saturating_mul(load.map_or(0, |load| load.cpus_milli)))
             });
+
             let run = ReportedRun {
                 job,
                 chunk,
@@ -198,6 +199,7 @@ impl Presence {
                 *self.jobs.entry(job).or_default().entry(worker).or_default() += 1;
             }
         }
+
         if !runs.is_empty() {
             self.busy.insert((now, worker));
         }
@@ -260,6 +262,7 @@ impl Presence {
             .iter()
             .copied()
             .collect();
+
         self.on_contact(state, node, boot, now);
         let is_registered = state
             .nodes

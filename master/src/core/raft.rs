@@ -262,6 +262,7 @@ impl Raft {
         if raft::raw_node::is_local_msg(step.msg_type) {
             return Err(StepError::Invalid);
         }
+
         let counts = [
             step.term,
             step.log_term,
@@ -287,12 +288,14 @@ impl Raft {
         {
             return Err(StepError::Invalid);
         }
+
         if step.msg_type == MessageType::MsgHeartbeat && is_current && step.commit > last {
             return Err(StepError::Forgotten {
                 acknowledged: step.commit,
                 last,
             });
         }
+
         let mut before = (step.index, step.log_term);
         for entry in &step.entries {
             if entry.index != before.0 + 1 || entry.term < before.1 {
@@ -405,6 +408,7 @@ impl Raft {
                     .reads
                     .extend(number.ok().map(|number| (number, read.index)));
             }
+
             let log = self.node.mut_store();
             let metadata = ready.snapshot().get_metadata();
             let snapshot = (metadata.index > 0).then_some((metadata.index, metadata.term));
@@ -412,12 +416,14 @@ impl Raft {
                 log.restart(snapshot, metadata.get_conf_state().clone());
                 output.snapshot = Some(snapshot.0);
             }
+
             let steps = ready.take_persisted_messages();
             let entries = ready.take_entries();
             if let Some(hard_state) = ready.hs() {
                 log.hard_state = hard_state.clone();
             }
             log.append(&entries);
+
             let is_durable = ready.must_sync() || !entries.is_empty() || snapshot.is_some();
             let ticket = is_durable.then(|| turn.next_ticket());
             let number = ready.number();
@@ -429,6 +435,7 @@ impl Raft {
                 steps,
                 snapshot: snapshot.map(|(index, _)| index),
             });
+
             if let Some(ticket) = ticket {
                 let hard_state = self.node.store().hard_state.clone();
                 // The log on disk may be older than the snapshot if a crash happened after the snapshot was fetched.
@@ -442,6 +449,7 @@ impl Raft {
             }
             self.release();
         }
+
         output.steps.append(&mut self.released);
         output
     }

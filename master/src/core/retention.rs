@@ -51,6 +51,7 @@ impl RetentionClock {
         if state.recovery.is_deletion_paused {
             return is_entry_due.then(Expiry::default);
         }
+
         // If the wall clock jumps ahead, jobs and files must not expire early. So time also passes no faster than the
         // monotonic clock.
         let (start, at) = *self
@@ -65,6 +66,7 @@ impl RetentionClock {
                 .leaps
                 .stamp(today.saturating_sub(age.as_micros() as u64))
         };
+
         let mut expiry = Expiry {
             jobs_before: before(retention.jobs_s),
             remains_before: before(retention.remains_s),
@@ -77,6 +79,7 @@ impl RetentionClock {
             expiry.remains_before = expiry.remains_before.max(state.jobs[&oldest].ended_at());
             self.spare_at = now + SPARE_INTERVAL;
         }
+
         let has_old = state
             .jobs_ended
             .first()

@@ -71,6 +71,7 @@ impl Core {
                 own.derive("secrets", &self.state.group.to_le_bytes()).0,
             ));
         }
+
         let share = self.state.secrets.shares.get(&self.config.node);
         let key = share.and_then(|share| {
             own.decrypt(share.sender, &share.ciphertext)?
@@ -166,6 +167,7 @@ impl Core {
         let Some(stored) = self.state.secrets.find(account, name) else {
             return Ok(None);
         };
+
         let key = self.secrets_key()?;
         let plain = key.decrypt(key.public(), &stored.ciphertext);
         let value =
@@ -217,6 +219,7 @@ impl Core {
         else {
             return Ok(SecretsAnswer::NotHeld);
         };
+
         // The customer of a reserved container has chosen its node, and signed that.
         let is_trusted =
             by.account().is_operators() || by.account() == job.owner || job.settings.port.is_some();
@@ -235,6 +238,7 @@ impl Core {
                 );
                 return Ok(SecretsAnswer::Refused { why });
             }
+
             let Some(value) = self.decrypt_secret(job.owner, name)? else {
                 return Ok(SecretsAnswer::Refused {
                     why: format!("the secret {name} was removed"),

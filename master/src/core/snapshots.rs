@@ -134,6 +134,7 @@ impl Snapshots {
         if !is_due || self.saving.is_some() {
             return;
         }
+
         let index = state.index;
         let term = raft
             .log()
@@ -142,6 +143,7 @@ impl Snapshots {
         let ticket = turn.next_ticket();
         let bytes = encode_snapshot(term, state, &self.build, &self.build);
         let kept = (!state.is_lone(config.node)).then(|| bytes.clone());
+
         self.saving = Some(SavingSnapshot {
             ticket,
             index,
@@ -152,6 +154,7 @@ impl Snapshots {
         self.index = index;
         self.log_bytes = 0;
         self.has_new_members = false;
+
         turn.log(
             LogLevel::Debug,
             format!("snapshot at index {index}, {} bytes", bytes.len()),
@@ -194,6 +197,7 @@ impl Snapshots {
         if let Some(bytes) = saved.bytes {
             self.offer(saved.index, saved.term, saved.members, bytes, raft);
         }
+
         let unneeded = raft.log().all_but_last(
             saved.index,
             limits.log_entries_kept,
@@ -206,6 +210,7 @@ impl Snapshots {
         } else {
             unneeded
         };
+
         raft.compact(index);
         turn.actions.push(Action::Compact {
             index: raft.log().compacted_index(),
@@ -291,6 +296,7 @@ impl Snapshots {
             // raft-rs replies that this master has these entries.
             return drop(raft.step(offer));
         }
+
         if self
             .fetch
             .as_ref()
@@ -370,10 +376,12 @@ impl Snapshots {
         for (_, frame) in fetch.download.take_requests() {
             turn.send_to_master(fetch.from, frame);
         }
+
         let has_failed = fetch.download.check().is_err();
         if !has_failed && !fetch.download.is_complete() {
             return;
         }
+
         let SnapshotFile { index, term, .. } = fetch.file;
         let is_valid = |header: SnapshotHeader| {
             (header.index, header.term) == (index, term)
@@ -390,6 +398,7 @@ impl Snapshots {
             self.fetch = None;
             return;
         }
+
         let needed = SnapshotHeader::decode(&fetch.bytes)
             .expect("it was decoded above")
             .successor;
@@ -406,6 +415,7 @@ impl Snapshots {
             self.fetch = None;
             return;
         }
+
         let ticket = turn.next_ticket();
         fetch.saving = Some(ticket);
         turn.actions.push(Action::SaveSnapshot {

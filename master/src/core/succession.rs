@@ -62,6 +62,7 @@ impl Succession {
         } = state.epoch;
         let is_primary =
             |record: &NodeRecord| record.node == primary && record.boot == primary_boot;
+
         let silence_max = timings.load_balancer_silence_ms;
         let workers_of = |record: &NodeRecord| {
             presence
@@ -75,6 +76,7 @@ impl Succession {
                 && presence.boot(record.node) == record.boot
                 && presence.is_alive(record.node, now, silence_max)
         });
+
         // Drained load balancers are the last choice. Among equal ones, the lowest uuid wins.
         let is_drained = |record: &NodeRecord| record.state == NodeState::Draining;
         let Some(next) = candidates
@@ -84,6 +86,7 @@ impl Succession {
             self.outnumbered_since = None;
             return None;
         };
+
         if let Some(record) = state
             .nodes
             .get(&primary)
@@ -97,6 +100,7 @@ impl Succession {
             self.outnumbered_since = since.or(is_outnumbered.then_some(now));
             let is_outnumbered_for_long =
                 since.is_some_and(|since| now.since(since.max(leading_since)) >= OUTNUMBERED_MAX);
+
             let heartbeat_at = presence.last_contact(primary).unwrap_or(leading_since);
             let is_silent =
                 now.since(heartbeat_at) >= silence_max && now.since(leading_since) >= LEADER_GRACE;
@@ -104,11 +108,13 @@ impl Succession {
                 && !is_drained(next)
                 && !is_clearly_more(workers_of(record), workers_of(next));
             let is_relieved = is_relieved || record.version != release;
+
             if !(is_silent || is_outnumbered_for_long || is_relieved) || self.is_held(now) {
                 return None;
             }
             self.replace(now, timings.epoch_hold_down_ms);
         }
+
         self.outnumbered_since = None;
         Some(EpochGrant {
             load_balancer: next.node,

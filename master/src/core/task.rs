@@ -17,6 +17,7 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         .ok()?;
     let task = ledger.task(run.task).ok()?;
     let hash = Hash(task.digest?);
+
     let text = |text: &String| text.as_bytes().to_vec();
     let count = u32::try_from(run.times).ok()?;
     let mut arguments: Vec<Vec<u8>> = run.command.iter().map(text).collect();
@@ -24,6 +25,7 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         // As usual, the first argument is the name of the program.
         arguments.insert(0, text(&task.name));
     }
+
     let mut spec = JobSpec::of_command(arguments);
     spec.name =
         task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec();
@@ -33,6 +35,7 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         .map(|(name, value)| (text(name), text(value)))
         .collect();
     spec.array = ArraySpec::plain(count);
+
     spec.inputs.files.push(Input {
         hash,
         file_length: task.size,
@@ -51,6 +54,7 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
             protocol: None,
         });
     }
+
     let fixed = SubmitJob {
         job_uuid: JobId(run.job),
         num_input_files: 1,

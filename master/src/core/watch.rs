@@ -216,6 +216,7 @@ impl Watchers {
         {
             return Err(ErrorReply::unknown_job(job));
         }
+
         let watch = OpenWatch {
             from,
             owner: by.into(),
@@ -232,6 +233,7 @@ impl Watchers {
         if self.send_events(&watch, source, turn) {
             return Ok(());
         }
+
         self.remove(topic, from);
         if !self.shares.has_room(watch.owner, 1, self.watches_max) {
             return Err(ErrorReply::new(
@@ -359,6 +361,7 @@ impl WatchSource<'_> {
                 }
             },
         };
+
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         let events: Vec<&[u8]> = events.iter().map(|event| &*event.bytes).collect();
         let request = watch.request;
@@ -467,6 +470,7 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         .collect();
     let control = job.dispatch_control();
     let blocked = job.dependencies.blocked();
+
     let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
         number,
         submitted_at,
@@ -477,6 +481,7 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         blocked: blocked.clone(),
         control,
     };
+
     let mut events = Vec::new();
     let whole = snapshot(ended, attempts.clone(), &blocked);
     if whole.record_size() <= FRAME_SIZE_MAX - KIB {
@@ -493,6 +498,7 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         released.subtract(&blocked);
         let lists = event_ranges(released.ranges()).into_iter();
         events.extend(lists.map(|ranges| LogEvent::ChunksReleased { job: id, ranges }));
+
         for (range, attempt) in attempts {
             events.push(LogEvent::ChunksWaiting {
                 job: id,
@@ -510,6 +516,7 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
             }));
         }
     }
+
     events.extend(placed_event(job));
     if let Some(at) = job.finished_at {
         events.push(LogEvent::JobEnded {

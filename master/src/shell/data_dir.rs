@@ -68,6 +68,7 @@ impl DataDir {
             Some(_) => known.clone(),
             None => read(&founders_path)?,
         };
+
         let founders = match &known {
             Some(text) => {
                 for needed in ["NODE", LOG] {
@@ -90,6 +91,7 @@ impl DataDir {
                 }
             },
         };
+
         let identity = NodeIdentity::open(dir, node)?;
         let is_joiner = text.is_some_and(|text| text.trim() == JOINED);
         let is_alone = founders.is_empty() && !is_joiner;

@@ -117,6 +117,7 @@ impl DiskThreads {
         let (commands, command_rx) = to_helper(COMMANDS_MAX);
         let (saves, save_rx) = to_helper(1);
         let log_writes = Arc::<Histogram>::default();
+
         let mut log = LogThread {
             engine,
             last_write,
@@ -128,12 +129,14 @@ impl DiskThreads {
             writes: log_writes.clone(),
         };
         let log_thread = spawn("master-log", move || log.run(&command_rx))?;
+
         let saver = SnapshotThread {
             dir: dir.to_owned(),
             free_bytes_min,
             done: outbox,
         };
         let snapshot_thread = spawn("master-snapshot", move || saver.run(&save_rx))?;
+
         let threads = [log_thread, snapshot_thread];
         let waiting = VecDeque::new();
         let waiting_saves = VecDeque::new();
@@ -240,6 +243,7 @@ impl OpenedDisk {
     fn read(dir: &Path, config: raft_engine::Config) -> Result<Self, LoadError> {
         let path = dir.join(LOG);
         check_heads(&path)?;
+
         // raft-engine panics on some damaged files.
         let (engine, entries, hard_state) = panics::caught(|| {
             let engine = Engine::open(raft_engine::Config {
@@ -260,6 +264,7 @@ impl OpenedDisk {
                 }
             }
         })?;
+
         let last_write = number(&engine, WRITE);
         let compacted = number(&engine, COMPACTED);
         let mark = SyncMark::open(dir, last_write == 0)?;
@@ -270,6 +275,7 @@ impl OpenedDisk {
             );
             return Err(damaged(&path, &what));
         }
+
         let snapshot = snapshot::load(dir, compacted)?;
         Ok(Self {
             engine,
@@ -394,6 +400,7 @@ impl LogThread {
                     break;
                 }
             }
+
             if let Some(last) = persists.last().map(|persist| persist.ticket) {
                 if !self.wait_for_room(size as u64) {
                     return;
@@ -403,6 +410,7 @@ impl LogThread {
                     return;
                 }
             }
+
             if let Some(index) = compact {
                 self.compact(index);
             }
@@ -485,6 +493,7 @@ impl LogThread {
                 .add_entries::<LogEntries>(GROUP, &persist.entries)
                 .expect("the entries are consecutive");
         }
+
         let hard_state = &persists
             .last()
             .expect("a write has at least one `Persist`")
@@ -492,6 +501,7 @@ impl LogThread {
         batch
             .put_message(GROUP, HARD_STATE.to_vec(), hard_state)
             .expect("a hard state can be encoded");
+
         let clock = Clock::new();
         let began_at = Clock::new().now();
         self.last_write += 1;

@@ -98,12 +98,14 @@ pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
     {
         return Ok(());
     }
+
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir.join(DIR))?;
     let _ = fs::remove_file(&fresh);
     remove_old(dir)?;
+
     let link = || rustix::fs::linkat(CWD, RUNNING, CWD, &fresh, AtFlags::SYMLINK_FOLLOW);
     if std::env::var_os(LINK_VARIABLE).is_none() || link().is_err() {
         if node::disk::free_bytes(dir) < free_bytes_min.saturating_add(own.metadata()?.len()) {
@@ -118,6 +120,7 @@ pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
             .and_then(|_| copy.sync_all())
             .inspect_err(|_| drop(fs::remove_file(&fresh)))?;
     }
+
     fs::rename(&fresh, &path)?;
     File::open(dir.join(DIR))?.sync_all()?;
     File::open(dir)?.sync_all()

@@ -86,6 +86,7 @@ impl StoppedMaster {
         if let Some(build) = recovered.successor().filter(|build| build != own_build()) {
             return Err(other_build(build));
         }
+
         let (mut state, term, entries) = recovered.into_unapplied(&founders)?;
         let last = entries.last().map_or(state.index, |entry| entry.index);
         if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
@@ -95,6 +96,7 @@ impl StoppedMaster {
                 last,
             });
         }
+
         let mut switch = None;
         for entry in entries
             .iter()
@@ -118,6 +120,7 @@ impl StoppedMaster {
                     return Err(RestoreError::Unreadable { index });
                 }
             };
+
             match panics::caught(|| state.apply(entry.index, data).switch) {
                 Ok(None) => {}
                 Ok(Some(next)) => {
@@ -134,6 +137,7 @@ impl StoppedMaster {
                 }
             }
         }
+
         let used = UsedNumbers {
             index: last,
             ..UsedNumbers::of(&state, term)

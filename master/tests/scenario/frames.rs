@@ -66,6 +66,7 @@ pub fn a_request(chunks: u32) -> impl Strategy<Value = Vec<u8>> {
             batch.file(file).frame()
         },
     );
+
     let saves = (1u32..4, 0u32..chunks, 1u8..9).prop_map(move |(attempt, chunk, size)| {
         let file = a_file(&[size % 4]);
         let bundle = Some(Bundle {
@@ -83,6 +84,7 @@ pub fn a_request(chunks: u32) -> impl Strategy<Value = Vec<u8>> {
         batch.fixed.state = StatusState::WritingBack as u8;
         batch.frame()
     });
+
     let losses = (1u32..5, 0u32..chunks, 1u32..12).prop_map(move |(attempt, first, count)| {
         lost(
             1,
@@ -91,6 +93,7 @@ pub fn a_request(chunks: u32) -> impl Strategy<Value = Vec<u8>> {
             &[an_item(J1, first, count, attempt)],
         )
     });
+
     let cancels = (0u32..chunks, 1u32..4, 0u32..chunks, 1u32..4, 1u32..3).prop_map(
         move |(first, count, from, runs, attempt)| {
             let items = [
@@ -100,5 +103,6 @@ pub fn a_request(chunks: u32) -> impl Strategy<Value = Vec<u8>> {
             cancel_running(first, count, &items)
         },
     );
+
     prop_oneof![6 => results, 2 => saves, 3 => losses, 1 => cancels]
 }

@@ -173,6 +173,7 @@ impl Group {
             &mut actions,
         );
         core.check_invariants(&mut member.checked);
+
         for action in actions {
             match action {
                 // A reply to another master.
@@ -219,6 +220,7 @@ impl Group {
                 Action::Log { .. } => {}
             }
         }
+
         if self.members[n].halted.is_some() {
             self.crash(n);
         }

@@ -53,6 +53,7 @@ impl Ledger {
             };
             (name, key, account)
         })?;
+
         let is_self = !self.accounts.by_name.contains_key(&sender);
         ensure!(
             !is_self || self.is_registration_open,
@@ -69,6 +70,7 @@ impl Ledger {
             "not_authorized",
             "only an operator may assign roles or register another account ('{name}')"
         );
+
         ensure!(
             !self.accounts.by_name.contains_key(&name),
             "account_exists",

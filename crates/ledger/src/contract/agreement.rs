@@ -215,6 +215,7 @@ impl Ledger {
         let height = self.height();
         let rules = self.market.rules.clone();
         let open: Vec<Address> = self.market.open.values().copied().collect();
+
         for address in &open {
             let Agreement {
                 start, end, state, ..
@@ -225,6 +226,7 @@ impl Ledger {
                 self.drop_no_shows(*address);
             }
         }
+
         for address in open.iter().filter(|_| rules.rotate_testers_every > 0) {
             let Agreement {
                 start,
@@ -240,6 +242,7 @@ impl Ledger {
                 self.start_check(*address);
             }
         }
+
         for address in open {
             let agreement = self.market.agreement(address);
             if agreement.is_open() && height >= agreement.end {
@@ -284,6 +287,7 @@ impl Ledger {
             refunded += self.leases.all[&id].escrow;
             self.close_lease(id);
         }
+
         let has_expired = self.height() >= agreement.end;
         let mut verdicts = Vec::new();
         for worker in &mut agreement.workers {
@@ -296,6 +300,7 @@ impl Ledger {
                 is_judged.then_some(blocks > 0)
             };
             worker.has_left = true;
+
             let Some(has_passed) = worker.has_passed else {
                 continue;
             };
@@ -309,11 +314,13 @@ impl Ledger {
                 if has_passed { "pass" } else { "fail" }
             ));
         }
+
         for tester in &agreement.testers {
             let reputation = self.market.reputation.entry(tester.account).or_default();
             reputation.reports += tester.reports;
             reputation.agreed_with_majority += tester.agreed;
         }
+
         self.market.agreements.insert(
             address,
             Agreement {
@@ -323,6 +330,7 @@ impl Ledger {
             },
         );
         self.market.open.retain(|_, open| *open != address);
+
         let paid = self.market.money(paid);
         let refunded = self.market.money(refunded);
         emit!(

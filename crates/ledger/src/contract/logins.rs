@@ -47,6 +47,7 @@ impl Ledger {
         if let Err(rejection) = self.check_new_key(name, pubkey, login) {
             return self.unchanged(Err(rejection));
         }
+
         self.advance_time(epoch_us);
         self.revoke_keys(name, |key| key.login == Some(login) && key.pubkey != pubkey);
         let account = self.accounts.by_name.get_mut(&name).expect("checked above");
@@ -61,6 +62,7 @@ impl Ledger {
         account.has_had_key = true;
         let tid = account.tid;
         self.accounts.by_key.insert(pubkey, name);
+
         emit!(
             self,
             "account.key_added",
@@ -141,6 +143,7 @@ impl Ledger {
         if self.account(name).is_none() || self.is_contract(name) {
             return self.unchanged(Ok(()));
         }
+
         self.advance_time(epoch_us);
         self.revoke_keys(name, |_| true);
         let protocols = self
@@ -151,6 +154,7 @@ impl Ledger {
         for key in protocols.copied().collect::<Vec<_>>() {
             self.end_protocol(key);
         }
+
         let offers = self
             .market
             .offers
@@ -163,6 +167,7 @@ impl Ledger {
             self.leave_agreement(address, name);
         }
         self.end_reservations_of(name);
+
         // An heir that has an heir could close a cycle.
         if let Some(heir) =
             heir.filter(|heir| *heir != name && !self.tokens.heirs.contains_key(heir))
@@ -185,6 +190,7 @@ impl Ledger {
                 self.transfer_checked(contract, name, heir, balance, "the account was removed");
             }
         }
+
         emit!(self, "account.closed", account = name);
         self.finish(LedgerInput::AccountClosed(name, heir))
     }

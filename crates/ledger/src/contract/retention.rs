@@ -14,6 +14,7 @@ impl Ledger {
         if self.epoch_us / DAY_US == before_us / DAY_US {
             return;
         }
+
         let epoch = self.epoch();
         let leases = &mut self.leases;
         self.market.agreements.retain(|_, agreement| {
@@ -27,6 +28,7 @@ impl Ledger {
             }
             is_kept
         });
+
         // The newest one gives the next its id.
         let newest = self.reservations.by_id.keys().next_back().copied();
         self.reservations.by_id.retain(|id, reservation| {

@@ -151,6 +151,7 @@ impl Ledger {
         let (repository, name, key, other) = creation(body)?;
         let sender = self.acting_for(sender, other)?;
         let whole = whole_repository(&repository)?;
+
         let name = if name.is_empty() {
             repository.clone()
         } else {
@@ -163,6 +164,7 @@ impl Ledger {
             "name_invalid",
             "name must have 1 to 100 characters"
         );
+
         let now = self.epoch();
         let is_same = |task: &Task| has_image(task, &whole);
         let find =
@@ -177,10 +179,12 @@ impl Ledger {
             );
             return Ok(*id);
         }
+
         if let Some((id, task)) = find(&is_same) {
             let id = *id;
             let may_retry = task.status == TaskStatus::Error && task.name == name;
             ensure!(may_retry, "repository_exists", "{repository} is task {id}");
+
             let task = self.tasks.tasks.get_mut(&id).expect("found above");
             task.status = TaskStatus::Submitted;
             task.error = String::new();
@@ -194,10 +198,12 @@ impl Ledger {
             );
             return Ok(id);
         }
+
         if let Some((id, _)) = find(&|task| task.name == name) {
             reject!("name_exists", "{name} is the name of task {id}");
         }
         self.make_room_for_task(sender)?;
+
         let id = self.tasks.last_task + 1;
         self.tasks.last_task = id;
         let task = Task {
@@ -274,6 +280,7 @@ impl Ledger {
         {
             reject!("repository_exists", "{repository} is task {taken}");
         }
+
         let updated = self.epoch();
         let task = self.tasks.tasks.get_mut(&id).expect("found above");
         let previous = std::mem::replace(&mut task.repository, repository);
@@ -284,6 +291,7 @@ impl Ledger {
         task.error = String::new();
         task.updated = updated;
         task.imports += 1;
+
         emit!(
             self,
             "task.status",
@@ -309,11 +317,13 @@ impl Ledger {
                 from.appended(|from| from.u64()),
             )
         })?;
+
         ensure!(
             self.accounts.has_roles(sender, OPERATOR | GATEWAY),
             "not_authorized",
             "'{sender}' is neither a gateway nor an operator"
         );
+
         let Task {
             status: before,
             imports,
@@ -333,6 +343,7 @@ impl Ledger {
             before.word(),
             next.word()
         );
+
         let updated = self.epoch();
         let task = self.tasks.tasks.get_mut(&id).expect("found above");
         task.status = next;
@@ -357,6 +368,7 @@ impl Ledger {
             },
             TaskStatus::Submitted | TaskStatus::Importing => {}
         }
+
         let status = task.status.word();
         emit!(self, "task.status", task = id, status);
         Ok(())

@@ -177,6 +177,7 @@ impl Earnings {
                 ..earning
             });
         }
+
         let relation = Relation {
             customer,
             account,

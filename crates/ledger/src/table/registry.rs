@@ -161,6 +161,7 @@ impl Registry {
             })
             .filter(|due| due.amount > 0)
         });
+
         debts.reduce(|sum, due| {
             let is_same = sum.symbol == due.symbol;
             if is_same {

@@ -211,6 +211,7 @@ impl ReservationData {
         list(&json, "containers")
             .iter()
             .try_for_each(expect_container)?;
+
         let of = |category: Category| {
             list(&json, category.field().0)
                 .iter()
@@ -218,6 +219,7 @@ impl ReservationData {
         };
         let mut workloads: Vec<Workload> = Category::ALL.into_iter().flat_map(of).collect();
         workloads.sort_by_key(|workload| workload.id);
+
         let count = workloads.len();
         ensure!(
             count > 0,
@@ -233,6 +235,7 @@ impl ReservationData {
             "workload_ids_invalid",
             "workload ids must be 1 to {count}, without duplicates"
         );
+
         let ends =
             ["expiration_provisioning", "expiration_reservation"].map(|name| json[name].as_u64());
         let [Some(expiration_provisioning), Some(expiration_reservation)] = ends else {
@@ -253,6 +256,7 @@ impl ReservationData {
             "expiration_invalid",
             "expiration_provisioning must be at most a week ahead"
         );
+
         let has_nodes =
             |it: &Workload| !it.nodes.is_empty() && !it.nodes.iter().any(String::is_empty);
         ensure!(
@@ -261,6 +265,7 @@ impl ReservationData {
             "every workload needs a node_id"
         );
         expect_volumes(&json, &workloads)?;
+
         Ok(Self {
             workloads,
             provision: signing_request(&json["signing_request_provision"]),
@@ -394,6 +399,7 @@ fn expect_shape(json: &Value, shape: &Shape, path: &str) -> Result<()> {
         });
         bits > 0 && length.parse::<u8>().is_ok_and(|length| length <= bits)
     };
+
     let is_valid = match (json, shape) {
         (Value::Number(number), Number(min, max)) => number
             .as_u64()
@@ -423,6 +429,7 @@ fn expect_shape(json: &Value, shape: &Shape, path: &str) -> Result<()> {
         }
         _ => false,
     };
+
     ensure!(
         is_valid,
         "field_invalid",

@@ -226,6 +226,7 @@ fn earning_json(name: Name, earning: &Earning) -> Value {
             )
         }
     };
+
     let sign = if earning.account == name { 1 } else { -1 };
     let sum = Asset {
         amount: sign * earning.work.earned().units(),

@@ -64,6 +64,7 @@ impl Ledger {
             .reserved(|node| node == machine.node_id)
             .remove(&machine.node_id)
             .unwrap_or_default();
+
         json!({
             "account": offer.seller.to_string(),
             "index": offer.index,
@@ -112,6 +113,7 @@ impl Ledger {
                 .take("workers", |text| text.split(',').map(str::parse).collect())?
                 .unwrap_or_default(),
         };
+
         let deal = self
             .find_deal(&purchase)
             .map_err(|reason| crate::Rejection::new(reason, format!("no workers fit: {reason}")))?;
@@ -127,6 +129,7 @@ impl Ledger {
             "amount_overflow",
             "the cost exceeds 2^62 - 1 units"
         );
+
         query.row(json!({
             "workers": deal.workers.iter().map(|offer| offer.seller.to_string()).collect::<Value>(),
             "work": Asset::money(deal.cost).to_string(),
@@ -197,6 +200,7 @@ impl Ledger {
                 "verdict": worker.has_passed.map(|has_passed| if has_passed { "pass" } else { "fail" }),
             })
         };
+
         let testers = agreement.testers.iter().map(|tester| {
             json!({
                 "account": tester.account.to_string(),
@@ -207,10 +211,12 @@ impl Ledger {
                 "agreed": number_json(tester.agreed),
             })
         });
+
         let shown = agreement.workers.iter().filter(|worker| !worker.is_no_show);
         let price = shown
             .map(|worker| block_price(lease(worker.lease).price))
             .fold(0, u64::saturating_add);
+
         json!({
             "address": text::address(at),
             "client": agreement.client.to_string(),

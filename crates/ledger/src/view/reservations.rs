@@ -99,6 +99,7 @@ impl Ledger {
                 .map(signature)
                 .collect::<Value>()
         };
+
         let results = reservation.results.iter().map(|(ResultKey { workload, node }, result)| {
             json!({
                 "category": result.category.word(),
@@ -112,6 +113,7 @@ impl Ledger {
                 "epoch": number_json(result.epoch),
             })
         });
+
         let leases = || {
             reservation
                 .nodes
@@ -122,6 +124,7 @@ impl Ledger {
             .nodes
             .values()
             .map(|node| node.price.hourly().amount as u64);
+
         json!({
             "id": id,
             "json": reservation.json,

@@ -25,6 +25,7 @@ impl Reservation {
                     *volume = format!("{id}{own}").into();
                 }
             }
+
             let row = json!({
                 "workload_id": format!("{id}-{}", workload.id),
                 "user": self.customer_tid.to_string(),

@@ -208,6 +208,7 @@ impl Core {
                     time_limit: None,
                     pools: &self.state.quotas.pools,
                 };
+
                 // A job that waits for a worker anyway may be changed.
                 let fits_now = || {
                     self.refusal(

@@ -123,6 +123,7 @@ pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord
     } else {
         job.settings.chunk_count.saturating_sub(first)
     };
+
     let records = job
         .remains
         .read(ChunkRange::new(first, count))

@@ -205,6 +205,7 @@ impl Core {
             SAMPLE_SIZE.min(job.settings.chunk_count - first),
         ));
         let ended = mean(sample.iter().map(|accepted| accepted.result.duration_us))?;
+
         // The shortest chunks end first.
         let runs = self.presence.runs_of(job, job.range());
         Some(

@@ -42,6 +42,7 @@ impl Core {
                     None => graph()
                         .map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
                 };
+
                 // Other accounts see the job, but neither its name, its command nor its comment.
                 if !is_seen {
                     record.name.clear();
@@ -86,10 +87,12 @@ impl Core {
             .filter_map(|job| job.finished_at)
             .max()
             .filter(|_| counts.waiting + counts.running == 0);
+
         let mut used = wire::usage::MeteredUse::default();
         for job in parts.iter() {
             used.add(&job.used);
         }
+
         JobRecord {
             used,
             state: needed.job_state(),
@@ -116,6 +119,7 @@ impl Core {
         let started_at = job
             .started_at
             .or_else(|| runs.values().map(|run| run.started_at).min());
+
         let lost = &self.state.files.lost;
         let files_lost = if lost.is_empty() {
             0
@@ -125,6 +129,7 @@ impl Core {
                 .filter(|file| lost.contains(file))
                 .count()
         };
+
         let number_of = |other| Some(self.state.jobs.get(&other)?.number);
         let awaited = |on: &Dependency| {
             Some(Awaited {
@@ -134,6 +139,7 @@ impl Core {
             })
         };
         let waits_for: BTreeSet<u64> = job.dependencies.jobs().filter_map(number_of).collect();
+
         JobRecord {
             job: job.job,
             number: job.number,

@@ -89,11 +89,13 @@ impl Core {
             }
             Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
         };
+
         let runs = || self.presence.running_on(record.node);
         let mut held = Resources::default();
         runs()
             .filter_map(|run| self.state.jobs.get(&run.job))
             .for_each(|job| held.add(&job.shape().resources(), 1));
+
         let primary = self.presence.primary(&self.state.epoch);
         NodeHealth {
             silent_ms: now.since(contact).as_millis() as u64,
@@ -117,6 +119,7 @@ impl Core {
         let default_limit =
             |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
         let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::health::DiskState::Full;
+
         StatusRecord {
             leader: self.config.node,
             term: self.raft.term(),

@@ -149,6 +149,7 @@ impl Core {
             else {
                 continue;
             };
+
             if job.counts().finished > 0 {
                 found.push((Reverse((has_name, has_command)), job));
             }
@@ -157,10 +158,12 @@ impl Core {
                 break;
             }
         }
+
         found.sort_by_key(|(likeness, _)| *likeness);
         found.truncate(EARLIER_JOBS_MAX);
         // A later run may have refreshed a result, so the newest job counts first.
         found.sort_by_key(|(_, job)| Reverse(job.number));
+
         Page {
             items: found
                 .into_iter()
@@ -186,6 +189,7 @@ impl Core {
         if !is_for_change {
             return Ok(newest);
         }
+
         let is_live = |found: &JobOrGraph<'_>| match found {
             JobOrGraph::Job(job) => job.is_live(),
             JobOrGraph::Graph(graph) => self.state.jobs_of(graph).any(AcceptedJob::is_live),
@@ -202,6 +206,7 @@ impl Core {
         if live.len() < 2 {
             return Ok(newest);
         }
+
         let mut numbers: Vec<String> = live
             .iter()
             .rev()
@@ -229,6 +234,7 @@ impl Core {
         else {
             return Ok(None);
         };
+
         // Uuids sort like their digits, so those with the same prefix are adjacent.
         let has_prefix = |id: &&JobId| id.simple().starts_with(&prefix);
         let jobs = self
@@ -243,6 +249,7 @@ impl Core {
             .range(first..)
             .map(|(id, _)| id)
             .take_while(has_prefix);
+
         let mut found = jobs
             .chain(graphs)
             .filter_map(|id| Some((id, self.visible(by, *id).ok()?)));

@@ -104,6 +104,7 @@ impl Core {
                 limit: self.state.quotas.limit(account, kind),
             }
         };
+
         AccountRecord {
             uses: LimitKind::ALL.iter().copied().map(use_of).collect(),
             ..record

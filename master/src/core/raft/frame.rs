@@ -83,6 +83,7 @@ pub(in crate::core) fn encode(step: &Step, from: &Sender, to: NodeId) -> Option<
     let number = STEPS.iter().position(|kind| *kind == step.msg_type)?;
     let file = SnapshotFile::of_step(step);
     let conf = step.get_snapshot().get_metadata().get_conf_state();
+
     let mut body = Writer::new();
     body.raw(&step.context);
     let mut num_members = 0;
@@ -93,6 +94,7 @@ pub(in crate::core) fn encode(step: &Step, from: &Sender, to: NodeId) -> Option<
             num_members += 1;
         }
     }
+
     for entry in &step.entries {
         let kind = KINDS
             .iter()
@@ -104,6 +106,7 @@ pub(in crate::core) fn encode(step: &Step, from: &Sender, to: NodeId) -> Option<
             .string(&entry.context)
             .string(&entry.data);
     }
+
     let fixed = RaftMessage {
         to_uuid: to,
         term: step.term,
@@ -140,6 +143,7 @@ pub(in crate::core) fn decode(
     if fixed.to_uuid != me {
         return Err(wrong("the message is for another master"));
     }
+
     let from = &mut Reader::new(body);
     let mut step = Step::default();
     step.msg_type = *STEPS
@@ -156,6 +160,7 @@ pub(in crate::core) fn decode(
     step.request_snapshot = fixed.request_snapshot;
     step.reject = fixed.reject != 0;
     step.context = from.raw(fixed.context_length as usize)?.to_vec().into();
+
     if step.msg_type == MessageType::MsgSnapshot {
         let file = SnapshotFile {
             index: fixed.snapshot_index,
@@ -179,23 +184,26 @@ pub(in crate::core) fn decode(
             }
         }
     }
+
     let count = fixed.num_entries as usize;
     if count > ENTRIES_MAX {
         return Err(wrong("too many entries"));
     }
     let mut entries = Vec::new();
     for _ in 0..count {
-        let mut entry = Entry::default();
-        entry.term = from.varint()?;
-        entry.index = from.varint()?;
-        entry.entry_type = *KINDS
-            .get(usize::from(from.raw(1)?[0]))
-            .ok_or(wrong("unknown entry type"))?;
-        entry.context = from.string()?.to_vec().into();
-        entry.data = from.string()?.to_vec().into();
-        entries.push(entry);
+        entries.push(Entry {
+            term: from.varint()?,
+            index: from.varint()?,
+            entry_type: *KINDS
+                .get(usize::from(from.raw(1)?[0]))
+                .ok_or(wrong("unknown entry type"))?,
+            context: from.string()?.to_vec().into(),
+            data: from.string()?.to_vec().into(),
+            ..Entry::default()
+        });
     }
     step.entries = entries.into();
+
     from.end()?;
     Ok(step)
 }

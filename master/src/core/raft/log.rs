@@ -56,6 +56,7 @@ impl Log {
             .into_iter()
             .filter(|entry| entry.index > index && !is_replaced)
             .collect();
+
         for (expected, entry) in (index + 1..).zip(&newer) {
             if entry.index != expected {
                 return Err(LogError::Gap {
@@ -71,6 +72,7 @@ impl Log {
                 commit: hard_state.commit,
             });
         }
+
         // The commit index on disk may be stale, because it is only written along with other data. Everything in the
         // snapshot was committed.
         hard_state.commit = hard_state.commit.max(index);

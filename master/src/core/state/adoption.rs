@@ -38,10 +38,12 @@ impl State {
                 );
                 job.end(range, ChunkState::Finished, &mut changes);
             }
+
             job.started_at = started_at;
             job.finish(stamp, &mut changes);
             changes
         })?;
+
         for file in files.into_iter().filter(|_| changes.changed > 0) {
             self.keep_for(adoption.job, file);
         }
@@ -64,6 +66,7 @@ impl State {
             );
             Err(RequestOutcome::refused(detail))
         };
+
         if job.owner != earlier.owner {
             return refused("they have different owners");
         }
@@ -76,6 +79,7 @@ impl State {
         if is_compared || earlier.settings.copy.is_some() || job.settings.port.is_some() {
             return refused("results that are compared cannot be adopted");
         }
+
         let mut files = BTreeSet::new();
         for record in adoption
             .earlier

@@ -31,6 +31,7 @@ impl State {
                     self.start_check(*job, &check, NodeId(*node), applied);
                 }
             }
+
             let results: Vec<_> = nodes
                 .iter()
                 .zip(&jobs)
@@ -47,6 +48,7 @@ impl State {
             }
             applied.journal.extend(record);
         }
+
         for job in self
             .checks
             .extract_if(.., |job| !needed.contains(job))
@@ -81,6 +83,7 @@ impl State {
         spec.limits.time_limit_ms = Some(TIME_LIMIT_MS);
         spec.limits.grace_ms = 1_000;
         spec.start.is_urgent = true;
+
         let original = JobId(*check.seed.first_chunk().expect("a hash has 32 bytes"));
         let copy = JobCopy {
             original,
@@ -108,6 +111,7 @@ impl State {
             ..SubmitJob::DEFAULT
         }
         .frame(NodeId::NIL, &body);
+
         // A command that is no valid job has no result on any node, so it decides nothing.
         let Ok(submit) = submit_of(&frame) else {
             return;
@@ -121,6 +125,7 @@ impl State {
             ..JobPlacement::on(node)
         });
         self.checks.insert(id);
+
         let owner = self.owner_of(&self.jobs[&id]);
         let frame = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted {

@@ -389,6 +389,7 @@ impl State {
                 // This fails, and the copy stays, if another job uses its results.
                 let _ = self.forget(*copy);
             }
+
             if let Some(number) = self.jobs.get(copy).map(|kept| kept.number) {
                 self.jobs
                     .get_mut(&job)

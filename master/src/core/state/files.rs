@@ -322,6 +322,7 @@ impl FileTable {
             let detail = format!("file {id} is known with hash {hash} and {length} bytes");
             return Err(RequestOutcome::ExistsDifferent { detail });
         }
+
         let listed = known.map_or(&[][..], |known| &known.parts);
         let new_parts = parts
             .iter()
@@ -333,6 +334,7 @@ impl FileTable {
         {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
+
         let is_new = known.is_none();
         if is_new {
             self.last_number += 1;
@@ -350,6 +352,7 @@ impl FileTable {
                 },
             );
         }
+
         for part in new_parts.iter() {
             self.need(*part);
         }
@@ -655,6 +658,7 @@ impl FileTable {
                 self.removed.remove(&id)
             };
         }
+
         for FileHold { account, .. } in file.holders.iter().filter(|_| !file.is_condemned) {
             let tally = self.tallies.entry(*account).or_default();
             // Lengths come from receipts, so no sum of real files wraps around.
@@ -669,6 +673,7 @@ impl FileTable {
                 self.tallies.remove(account);
             }
         }
+
         if let Some(since) = file.idle_since() {
             let _ = if is_added {
                 self.idle.insert(IdleFile { since, id })
@@ -724,6 +729,7 @@ impl FileTable {
             needed.keys().all(|file| self.get(*file).is_some()),
             "referenced files exist and are not condemned"
         );
+
         let leaving = self.leaving.clone();
         let copies_wanted = self.copies_wanted;
         let mut again = Self {
@@ -753,6 +759,7 @@ impl FileTable {
             self.by_id.len(),
             "every file has its own number"
         );
+
         let sets = |files: &Self| {
             (
                 files.short.clone(),

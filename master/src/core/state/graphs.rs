@@ -55,6 +55,7 @@ impl State {
         {
             return outcome;
         }
+
         let submits = graph.submits();
         let mut earlier: BTreeMap<JobId, &Submit<'_>> = BTreeMap::new();
         for submit in &submits {
@@ -76,6 +77,7 @@ impl State {
             }
             earlier.insert(submit.job, submit);
         }
+
         self.last_job_number += 1;
         let id = graph.graph;
         let number = self.last_job_number;
@@ -93,6 +95,7 @@ impl State {
         self.jobs_by_number.insert(number, id);
         self.graph_numbers.insert(number, id);
         self.graphs.insert(id, accepted);
+
         let owner_of = self.directory.owner(owner);
         applied.events.push(LogEvent::GraphAccepted {
             number,
@@ -100,6 +103,7 @@ impl State {
             owner: owner_of,
             frame: graph.frame.into(),
         });
+
         for submit in &submits {
             self.add_job(submit, owner);
             self.wait_for_others(submit.job, applied);
@@ -128,6 +132,7 @@ impl State {
                 index: *index,
             });
         }
+
         if self.is_forgotten(id) {
             let detail = format!("graph {id} has ended and was forgotten; submit it as a new one");
             return Some(RequestOutcome::refused(detail));
@@ -183,6 +188,7 @@ impl State {
         for job in self.jobs_of(graph) {
             let counts = counts(job);
             all = all.plus(&counts);
+
             let is_for_failure = || {
                 let mut after = job
                     .settings
@@ -199,6 +205,7 @@ impl State {
                 && job.unmet.is_some_and(|unmet| {
                     unneeded.binary_search(&unmet).is_ok() || is_for_failure()
                 });
+
             if is_unneeded {
                 unneeded.push(job.number);
             } else {

@@ -24,6 +24,7 @@ impl State {
                 return None;
             }
         };
+
         // A token that may submit jobs must not get the money of a person who has had a key.
         (name == own && (self.directory.scope(sender) == Scope::Admin || is_first_key))
             .then_some((name, key))
@@ -83,6 +84,7 @@ impl State {
         else {
             return Ok(());
         };
+
         let owner = customer.and_then(|name| self.owner_of_secrets(name));
         match fields
             .iter()

@@ -29,6 +29,7 @@ impl State {
         if let Some((name, key)) = self.authorized_key(command, sender) {
             return self.authorize(command, (name, key), sender, journal);
         }
+
         let account = self.caller(sender).account();
         let jobs = Ledger::deleted_protocol(command).and_then(|protocol| self.paid.get(&protocol));
         if let Some((number, _)) = jobs.and_then(|jobs| jobs.first_key_value()) {
@@ -44,11 +45,13 @@ impl State {
             );
             return RequestOutcome::refused(detail);
         }
+
         if let Some(job) = Ledger::attached_job(command).map(JobId)
             && let Err(refused) = self.check_attached(job, account)
         {
             return refused;
         }
+
         if let Some((seller, word)) =
             Ledger::offered_node(command).filter(|_| self.ledger.is_some())
         {
@@ -63,11 +66,13 @@ impl State {
         if let Some(stored) = Ledger::pushed_shard(command) {
             return self.push_shard(command, &stored, journal);
         }
+
         // A command that runs a task must come with a job, which only the leader can add. See `run_task`.
         if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16)
         {
             return RequestOutcome::refused("a command that runs a task must include its job");
         }
+
         // Tasks and containers are visible to other accounts, so the sender must hold their image files.
         let images = Ledger::images_in(command);
         if let Some(file) = images
@@ -77,6 +82,7 @@ impl State {
         {
             return RequestOutcome::UnknownFile { file };
         }
+
         let outcome = self.apply_command(command, journal);
         let changes_images = [Kind::SetTaskStatus, Kind::RemoveTask].map(|kind| kind as u16);
         if SignedCommand::decode(command)
@@ -176,6 +182,7 @@ impl State {
             .filter(is_named)
             .take(2)
             .collect();
+
         let node = match found[..] {
             [node] => node,
             [] if word.is_empty() => {
@@ -199,12 +206,14 @@ impl State {
                 ));
             }
         };
+
         if self.owner_of_node(node.node).is_some() && !node.offer.isolates {
             return Err(format!(
                 "{} cannot build the sandbox that hides its files and its network from the jobs of others: see its log",
                 node.name
             ));
         }
+
         let uuid = node.node.0;
         let name = node.name.clone();
         Ok(OwnedWorker {
@@ -264,6 +273,7 @@ impl State {
         {
             return RequestOutcome::UnknownFile { file: *missing };
         }
+
         // The signer of the command can predict the job's uuid, and may have used it for another job.
         let is_run = self
             .ledger
@@ -282,6 +292,7 @@ impl State {
         {
             return refused;
         }
+
         let is_hidden = |file: &FileId| {
             let digest = self.files.get(*file).map(|known| known.hash.0);
             self.ledger
@@ -294,6 +305,7 @@ impl State {
                 "the image of this task needed a password, so only its owner may run it",
             );
         }
+
         let outcome = self.apply_command(command, &mut applied.journal);
         // The run exists unless the ledger refused the command.
         if self

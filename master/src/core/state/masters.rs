@@ -38,6 +38,7 @@ impl State {
     ) -> Changed {
         let MasterChange { node, step } = change;
         self.check_change(node, &step)?;
+
         match (step, self.members.get(&node)) {
             (
                 MasterStep::Add(NewMaster {

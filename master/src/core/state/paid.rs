@@ -149,6 +149,7 @@ impl State {
             placement: Some(admitted.keys().copied().collect()),
             ..demand.shape.clone()
         };
+
         admitted.iter().any(|(node, cpus_milli)| {
             let (node, kind) = (&self.nodes[node], self.nodes[node].kind());
             shape.billed_cpus_on(&kind) <= *cpus_milli

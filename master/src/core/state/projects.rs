@@ -85,6 +85,7 @@ impl State {
                 }
             };
         };
+
         match step {
             ProjectStep::Create(owner) if owner == project.owner => Ok(0),
             ProjectStep::Create(_) => Err(RequestOutcome::refused(format!(
@@ -120,6 +121,7 @@ impl State {
                 "'{name}' is the name of an account: choose another name"
             )));
         }
+
         let owners = self.projects.records().map(|project| project.owner);
         let owned = owners
             .chain(self.projects.removed.values().copied())
@@ -130,6 +132,7 @@ impl State {
                 "{owner} has had {OWNED_MAX} projects, which is the limit"
             )));
         }
+
         self.projects.by_name.insert(
             name,
             ProjectRecord {

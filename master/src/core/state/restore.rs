@@ -88,6 +88,7 @@ impl State {
                 number(seen) + step
             }
         };
+
         self.index = ahead(|it| it.index, 1_000_000_000, 10_000);
         self.last_job_number = ahead(|it| it.job, 1_000_000, 10);
         self.files.last_number = ahead(|it| it.file, 1_000_000_000, 10_000);
@@ -95,12 +96,14 @@ impl State {
             number: ahead(|it| it.epoch, 1_000_000, 10),
             ..Epoch::default()
         };
+
         self.recovery.restores.push(RestoreRecord {
             generation: (now.0 / 1_000_000).max(used.generation.max(seen.generation) + 1),
             kept_until: self.stamp,
             journal_record: self.ledger.as_ref().map_or(0, ::ledger::Ledger::number),
         });
         self.recovery.is_deletion_paused = true;
+
         let members = std::mem::replace(&mut self.members, [(master, Membership::Voter)].into());
         self.recovery.former_masters = members
             .keys()
@@ -112,6 +115,7 @@ impl State {
             self.directory.revoke_node(node);
             self.take_node(node);
         }
+
         // Its directory may be new, and count its boots from 1.
         if let Some(own) = self.nodes.get(&master).cloned() {
             self.put_node(NodeRecord {
@@ -119,6 +123,7 @@ impl State {
                 ..own
             });
         }
+
         self.directory.import(&[operator], self.stamp);
         self.nodes_version += 1;
         self.keys_version += 1;

@@ -39,6 +39,7 @@ impl State {
             };
             self.jobs.get(id).is_some_and(has_it)
         };
+
         for alike in results.runs.iter().flat_map(|run| &run.results) {
             let is_valid = match (alike.result.is_reused(), alike.result.bundle) {
                 (false, None) => true,

@@ -88,6 +88,7 @@ impl SecretTable {
             );
             return Err(RequestOutcome::not_allowed(detail));
         }
+
         self.share_key(key)?;
         self.accounts.entry(account).or_default().0.insert(
             name,

@@ -41,6 +41,7 @@ impl State {
             jobs,
             graphs,
         } = Record::from_record_lenient(record).ok()?;
+
         if let Some((id, job)) = jobs.iter().find(|(_, job)| !is_readable_job(job)) {
             let number = AcceptedJob::from_record_lenient(job)
                 .map_or(id.to_string(), |job| job.number.to_string());
@@ -63,6 +64,7 @@ impl State {
                 NodeRecord::from_record_lenient(node).map_or(id.to_string(), |it| it.name)
             ));
         }
+
         if let Some(number) = first_unreadable_field(record) {
             let name = TABLES.iter().find(|(of, _)| *of == number);
             return Some(
@@ -71,6 +73,7 @@ impl State {
                 }),
             );
         }
+
         let ledger = from
             .plain::<wire::Hash>()
             .ok()

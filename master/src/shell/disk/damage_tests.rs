@@ -108,11 +108,13 @@ fn a_directory(dir: &Path) {
             ..Persist::default()
         }]);
     };
+
     for index in 1..=20 {
         write(&mut log, vec![entry(index, 1, 400)], 1, index - 1);
     }
     // Large enough to be compressed. Replaces two entries of an earlier leader.
     write(&mut log, vec![entry(19, 2, 9_000), entry(20, 2, 30)], 2, 18);
+
     for index in [8, 15] {
         snapshot::save(
             dir,
@@ -122,6 +124,7 @@ fn a_directory(dir: &Path) {
         .unwrap();
     }
     log.compact(15);
+
     for index in 21..=30 {
         write(&mut log, vec![entry(index, 2, 1_500)], 2, index - 1);
     }
@@ -268,6 +271,7 @@ fn an_undamaged_directory_is_restored() {
             "{names:?}"
         );
     }
+
     let expected: Vec<(u64, u64)> = (16..=39)
         .map(|index| {
             (

@@ -107,6 +107,7 @@ fn a_snapshot_from_the_leader_replaces_the_log() {
         commit: 100,
         ..HardState::default()
     };
+
     snapshot::save(dir.path(), 100, b"state".to_vec()).unwrap();
     let restart = Persist {
         ticket: Ticket(4),
@@ -128,6 +129,7 @@ fn a_snapshot_from_the_leader_replaces_the_log() {
         thread::yield_now();
     }
     disk.close();
+
     let (disk, recovered) = DiskThreads::open(dir.path(), 0, &Bell::new().unwrap()).unwrap();
     assert_eq!(
         recovered
@@ -139,6 +141,7 @@ fn a_snapshot_from_the_leader_replaces_the_log() {
     );
     assert_eq!(recovered.hard_state, hard_state);
     disk.close();
+
     std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
     let refused = DiskThreads::open(dir.path(), 0, &Bell::new().unwrap())
         .err()
@@ -212,6 +215,7 @@ fn a_low_disk_still_writes_and_reports_when_it_has_space_again() {
         done: outbox,
         writes: Arc::default(),
     };
+
     let persist = Persist {
         ticket: Ticket(1),
         ..Persist::default()
@@ -225,6 +229,7 @@ fn a_low_disk_still_writes_and_reports_when_it_has_space_again() {
         Ok(DiskEvent::Persisted(Ticket(1))),
         "the disk is not full"
     );
+
     log.free_bytes_min = 0;
     assert_eq!(
         log.look().map(|_| done.try_recv()),

@@ -295,6 +295,7 @@ fn votes_in<'a>(
         .iter()
         .map(|copy| copy.results.read(range).into_iter().peekable())
         .collect();
+
     range.chunks().map(move |chunk| {
         let votes = copies
             .iter()

@@ -152,6 +152,7 @@ impl Dependencies {
                 (kind, Some(state)) if is_met(kind, state) => (vec![whole], Vec::new()),
                 (_, Some(_)) => (Vec::new(), vec![whole]),
             };
+
             let mut take = |ranges: Vec<ChunkRange>, taken: &mut Vec<ChunkRange>| {
                 for range in ranges {
                     let waiting: Vec<ChunkRange> = open.waiting.ranges_in(range).collect();
@@ -165,6 +166,7 @@ impl Dependencies {
             take(unmet, &mut settled.unmet);
         }
         self.0.retain(|open| !open.waiting.is_empty());
+
         let mut released: ChunkSet = done.into_iter().collect();
         for range in settled.unmet.iter() {
             released.remove(*range);

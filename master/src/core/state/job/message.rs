@@ -106,6 +106,7 @@ impl AcceptedJob {
             .into_iter()
             .take(INPUTS_KEPT_MAX)
             .collect();
+
         let inputs = &body.inputs[..body.inputs.len().min(INPUTS_KEPT_MAX)];
         let kept = JobBody {
             program: &[],
@@ -114,6 +115,7 @@ impl AcceptedJob {
             additions: body.additions,
         }
         .to_bytes();
+
         let fixed = SubmitJob {
             program_length: 0,
             num_input_files: inputs.len() as u64,

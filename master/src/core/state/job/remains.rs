@@ -160,6 +160,7 @@ impl AcceptedJob {
                 }
             }
         }
+
         (
             kept,
             if has_dropped {
