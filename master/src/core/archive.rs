@@ -92,7 +92,7 @@ impl Archiver {
                 let Some(job) = state.jobs.get(job) else {
                     continue;
                 };
-                for range in ranges.iter() {
+                for range in ranges {
                     self.examine(job, *range, segment_chunks);
                 }
             }

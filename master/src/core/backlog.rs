@@ -220,7 +220,7 @@ impl Backlog {
     /// Removes the requests of the entry at `index`, in their order in the entry.
     pub(super) fn take_applied(&mut self, index: u64) -> Vec<PendingReply> {
         let replies = self.proposed.remove(&index).unwrap_or_default();
-        for reply in replies.iter() {
+        for reply in &replies {
             self.remove(reply);
         }
         replies

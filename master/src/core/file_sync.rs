@@ -33,11 +33,10 @@ pub(super) struct FileSync {
 
 fn empty_page(state: &State) -> ReconcileFiles {
     let generation = state.generation();
-    let keeps_all = state.recovery.is_deletion_paused;
     ReconcileFiles {
         group: state.group,
         generation,
-        keeps_all,
+        keeps_all: state.recovery.is_deletion_paused,
         ..ReconcileFiles::DEFAULT
     }
 }

@@ -102,13 +102,12 @@ impl Core {
                 let job_uuid = *job;
                 let number = *number;
                 let term = self.term_of(*index);
-                let index = *index;
                 let fixed = JobAccepted {
                     request,
                     job_uuid,
                     number,
                     term,
-                    index,
+                    index: *index,
                     ..JobAccepted::DEFAULT
                 };
                 return turn.send(to, fixed.frame(turn.node, b""));
@@ -162,18 +161,13 @@ impl Core {
     ) -> Result<Vec<u8>, ErrorReply> {
         let node = self.config.node;
         Ok(match reply.reply {
-            ReplyKind::ResultConfirmed => {
-                let batch = reply.request;
-                let job_uuid = reply.job;
-                let index = self.state.index;
-                ResultConfirmed {
-                    batch,
-                    job_uuid,
-                    index,
-                    ..ResultConfirmed::DEFAULT
-                }
-                .frame(node, b"")
+            ReplyKind::ResultConfirmed => ResultConfirmed {
+                batch: reply.request,
+                job_uuid: reply.job,
+                index: self.state.index,
+                ..ResultConfirmed::DEFAULT
             }
+            .frame(node, b""),
             ReplyKind::NodeWelcome { node, boot } => self.welcome(reply.request, node, boot)?,
             ReplyKind::Committed => {
                 let request = reply.request;

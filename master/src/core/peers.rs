@@ -30,13 +30,11 @@ pub(super) struct MasterPeers {
 
 impl MasterPeers {
     pub(super) fn new(nodes: impl IntoIterator<Item = NodeId>, no_vote_until: Instant) -> Self {
-        let boots = BTreeMap::new();
-        let connected = BTreeMap::new();
         let mut peers = Self {
             names: BTreeMap::new(),
-            boots,
+            boots: BTreeMap::new(),
             no_vote_until,
-            connected,
+            connected: BTreeMap::new(),
             hello_at: None,
             notice_at: None,
             disks: BTreeMap::new(),

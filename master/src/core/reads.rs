@@ -119,7 +119,7 @@ impl PendingReads {
             }) if index <= applied => {
                 self.round = None;
                 let confirmed: Vec<PendingRead> = self.queue.drain(..served).collect();
-                for read in confirmed.iter() {
+                for read in &confirmed {
                     self.shares.give_back(read.owner, 1);
                 }
                 confirmed

@@ -138,13 +138,11 @@ impl DiskThreads {
         let snapshot_thread = spawn("master-snapshot", move || saver.run(&save_rx))?;
 
         let threads = [log_thread, snapshot_thread];
-        let waiting = VecDeque::new();
-        let waiting_saves = VecDeque::new();
         let disk = Self {
             commands,
-            waiting,
+            waiting: VecDeque::new(),
             saves,
-            waiting_saves,
+            waiting_saves: VecDeque::new(),
             done,
             log_writes,
             threads,

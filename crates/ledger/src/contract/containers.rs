@@ -192,13 +192,11 @@ impl Ledger {
         let epoch = self.epoch();
         let reservation = self.reservations.existing(at.reservation);
         for node in nodes {
-            let message = message.to_owned();
-            let data_json = data_json.to_owned();
             let result = WorkloadResult {
                 category,
                 state,
-                message,
-                data_json,
+                message: message.to_owned(),
+                data_json: data_json.to_owned(),
                 signature: [0; 64],
                 epoch,
             };

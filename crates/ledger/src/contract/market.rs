@@ -301,7 +301,6 @@ impl Ledger {
         }
 
         let start = self.height();
-        let end = deal.end;
         let agreement = Agreement {
             client,
             client_pubkey,
@@ -309,7 +308,7 @@ impl Ledger {
             redundancy,
             app_type,
             start,
-            end,
+            end: deal.end,
             ..Agreement::default()
         };
         self.market.agreements.insert(address, agreement);

@@ -109,15 +109,13 @@ impl Ledger {
             "the signature of '{customer}' does not match the reservation"
         );
 
-        let json = json.to_owned();
-        let end = data.expiration_reservation;
         let mut reservation = Reservation {
-            json,
+            json: json.to_owned(),
+            end: data.expiration_reservation,
             data,
             customer_tid,
             customer_signature,
             epoch,
-            end,
             ..Reservation::default()
         };
         self.price_nodes(customer, &mut reservation)?;

@@ -282,7 +282,7 @@ impl<'a> SubmittedGraph<'a> {
     /// Hash of everything that describes the jobs.
     pub fn hash(&self) -> Hash {
         let mut hasher = content::Hasher::default();
-        for frame in self.body.jobs.iter() {
+        for frame in &self.body.jobs {
             hasher.update(&Submit::hash(frame).0);
         }
         hasher.update(&self.body.name);

@@ -592,18 +592,13 @@ impl ListedKey {
                 scope,
                 ends_at,
                 note,
-            } => {
-                let scope = *scope;
-                let ends_at = *ends_at;
-                let note = note.clone();
-                Some(KeyRecord {
-                    kind: KeyKind::Token,
-                    scope,
-                    ends_at,
-                    note,
-                    ..common
-                })
-            }
+            } => Some(KeyRecord {
+                kind: KeyKind::Token,
+                scope: *scope,
+                ends_at: *ends_at,
+                note: note.clone(),
+                ..common
+            }),
             KeyUse::Invitation { .. } | KeyUse::Revoked => None,
         }
     }

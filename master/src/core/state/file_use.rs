@@ -114,7 +114,7 @@ impl State {
 
     /// Releases the job's references to these files.
     pub(super) fn release_files(&mut self, id: JobId, files: &[FileId]) {
-        for file in files.iter() {
+        for file in files {
             self.files.release(*file, self.stamp);
         }
         let job = &self.jobs[&id];

@@ -353,7 +353,7 @@ impl FileTable {
             );
         }
 
-        for part in new_parts.iter() {
+        for part in &new_parts {
             self.need(*part);
         }
         let copies = self.add_copies(file);
@@ -602,7 +602,7 @@ impl FileTable {
         self.get(id)
             .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            for hold in file.holders.iter_mut() {
+            for hold in &mut file.holders {
                 hold.pinned_until = None;
             }
             file.wanted_at = file.wanted_at.max(stamp);
@@ -730,11 +730,9 @@ impl FileTable {
             "referenced files exist and are not condemned"
         );
 
-        let leaving = self.leaving.clone();
-        let copies_wanted = self.copies_wanted;
         let mut again = Self {
-            leaving,
-            copies_wanted,
+            leaving: self.leaving.clone(),
+            copies_wanted: self.copies_wanted,
             ..Self::default()
         };
         for (id, file) in &self.by_id {

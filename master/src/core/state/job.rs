@@ -430,7 +430,7 @@ impl AcceptedJob {
     pub fn is_consistent(&self) -> bool {
         let total = self.open.len() + self.ended_counts.iter().sum::<u64>();
         let mut union = self.open.clone();
-        for set in self.ended.iter() {
+        for set in &self.ended {
             union.union_with(set);
         }
         let counts_hold = self.ended.iter().map(ChunkSet::len).eq(self.ended_counts);

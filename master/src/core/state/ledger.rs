@@ -215,11 +215,10 @@ impl State {
         }
 
         let uuid = node.node.0;
-        let name = node.name.clone();
         Ok(OwnedWorker {
             uuid,
             node_id: ledger::node_id(&uuid),
-            name,
+            name: node.name.clone(),
             cpus: (node.cpus_milli / 1_000).max(1),
             memory: node.memory >> 20,
         })

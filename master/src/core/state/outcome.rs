@@ -142,10 +142,10 @@ impl AppliedEntry<'_> {
         to.plain(&before)
             .string(entry)
             .varint(self.outcomes.len() as u64);
-        for outcome in self.outcomes.iter() {
+        for outcome in &self.outcomes {
             outcome.encode(&mut to);
         }
-        for event in self.events.iter() {
+        for event in &self.events {
             event.encode(&mut to);
         }
         content::hash_bytes(&to.bytes)

@@ -36,12 +36,11 @@ impl UsedNumbers {
     /// Those of a state whose last entry has this term.
     pub fn of(state: &State, term: u64) -> Self {
         let generation = state.generation();
-        let epoch = state.epoch.number;
         Self {
             generation,
             term,
             index: state.index,
-            epoch,
+            epoch: state.epoch.number,
             job: state.last_job_number,
             file: state.files.last_number,
         }

@@ -141,7 +141,7 @@ impl State {
 
     /// Adds a job that was checked, and returns its number.
     pub(super) fn add_job(&mut self, submit: &Submit<'_>, owner: AccountId) -> u64 {
-        for file in submit.body.inputs.iter() {
+        for file in submit.body.inputs {
             self.files.need(*file);
         }
 

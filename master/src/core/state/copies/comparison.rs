@@ -164,7 +164,7 @@ impl State {
             .collect();
         if !is_adding && copies.len() > requested {
             let mut waiting = job.open.clone();
-            for copy in copies.iter() {
+            for copy in &copies {
                 waiting.subtract(&copy.open);
             }
             chunks.union_with(&waiting);

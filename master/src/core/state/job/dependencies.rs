@@ -130,7 +130,7 @@ impl Dependencies {
     /// The chunks that wait.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = ChunkSet::new();
-        for open in self.0.iter() {
+        for open in &self.0 {
             blocked.union_with(&open.waiting);
         }
         blocked
@@ -156,7 +156,7 @@ impl Dependencies {
             let mut take = |ranges: Vec<ChunkRange>, taken: &mut Vec<ChunkRange>| {
                 for range in ranges {
                     let waiting: Vec<ChunkRange> = open.waiting.ranges_in(range).collect();
-                    for range in waiting.iter() {
+                    for range in &waiting {
                         open.waiting.remove(*range);
                     }
                     taken.extend(waiting);
@@ -168,10 +168,10 @@ impl Dependencies {
         self.0.retain(|open| !open.waiting.is_empty());
 
         let mut released: ChunkSet = done.into_iter().collect();
-        for range in settled.unmet.iter() {
+        for range in &settled.unmet {
             released.remove(*range);
         }
-        for open in self.0.iter() {
+        for open in &self.0 {
             released.subtract(&open.waiting);
         }
         settled.released = released.ranges().collect();
