@@ -55,12 +55,26 @@ pub(super) fn poisoned(index: u64, account: AccountId) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
 
     #[test]
     fn only_panics_of_the_work_become_errors() {
+        // The panic hook belongs to the whole process, so this test needs a process of its own.
+        const IS_ALONE: &str = "PANIC_TEST_IS_ALONE";
+        if std::env::var_os(IS_ALONE).is_none() {
+            let output = Command::new(std::env::current_exe().unwrap())
+                .arg("only_panics_of_the_work_become_errors")
+                .env(IS_ALONE, "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(report.contains(" 1 passed"), "{report}");
+            return;
+        }
+
         static SEEN: AtomicU32 = AtomicU32::new(0);
         panic::set_hook(Box::new(|_| {
             SEEN.fetch_add(1, Ordering::Relaxed);
