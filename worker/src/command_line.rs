@@ -19,7 +19,7 @@ use wire::Role;
 use crate::config::GuestSettings;
 use crate::guest::{self, BatchJob, GuestDir};
 use crate::shell::ShellError;
-use crate::{Config, shell, slot};
+use crate::{Config, shell};
 
 /// Default of `--idle`.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -160,7 +160,7 @@ pub fn command() -> Command {
 /// Runs a worker or one of its helper processes, with the arguments that follow the name of the program.
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
-        [word] if word == "slot" => slot::process::run(),
+        [word] if word == "slot" => sandbox::process::run(),
         #[cfg(feature = "remote")]
         [word, rest @ ..] if word == "transfer" => remote::main(rest),
         #[cfg(not(feature = "remote"))]
@@ -198,14 +198,14 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
 }
 
 fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
-    slot::check_kernel()?;
+    sandbox::check_kernel()?;
     options.load(&common.settings(Role::Worker)?)?;
     println!("{}", program::CHECK_PASSED);
     Ok(())
 }
 
 fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
-    slot::check_kernel()?;
+    sandbox::check_kernel()?;
     let batch_job = BatchJob::of_environment();
     let is_guest =
         options.guest || !options.no_guest && common.settings.is_none() && batch_job.is_some();

@@ -11,11 +11,11 @@ use node::Clock;
 use node::clock::parse_end;
 use node::directory::{ProcessDir, host_name};
 use node::remove::remove_tree;
+use sandbox::own_memory_limit;
 use wire::{NodeId, WallTime};
 
 use crate::Config;
 use crate::shell::machine_memory;
-use crate::slot::own_memory_limit;
 
 const MIB: u64 = 1 << 20;
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(20);

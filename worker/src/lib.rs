@@ -5,12 +5,10 @@
 pub mod command_line;
 pub mod config;
 pub mod core;
-mod directory_state;
 pub mod guest;
 pub mod listing;
 pub mod mount;
 pub mod shell;
-pub mod slot;
 pub mod supply;
 pub mod watch;
 

@@ -16,6 +16,7 @@ use node::metrics::{About, Exporter};
 use node::{
     Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal,
 };
+use sandbox::Groups;
 use wire::WallTime;
 use wire::record::WorkerOffer;
 use wire::{
@@ -24,7 +25,6 @@ use wire::{
 
 use crate::config::Config;
 use crate::core::{Action, CoreConfig, Event, JobDetails, Parcel, ServerAddress, Worker};
-use crate::slot::Groups;
 
 mod directory;
 mod disk;

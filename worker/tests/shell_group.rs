@@ -5,9 +5,9 @@ use std::process::Command as Program;
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, no_sandbox, report, run, started, string};
 use crate::site::{TIMEOUT, children, groups_of, is_alive, wait_until};
+use sandbox::{Groups, SlotEvent, SlotLink, SlotReport, SlotSettings, StartError};
 use wire::NodeId;
 use worker::core::RunEnd;
-use worker::slot::{Groups, SlotEvent, SlotLink, SlotReport, SlotSettings, StartError};
 
 const MIB: u64 = 1 << 20;
 

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, run, started, string};
 use crate::site::{Site, children, words};
+use sandbox::{SlotLink, SlotSettings, StartProgram};
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
 use worker::core::RunEnd;
-use worker::slot::{SlotLink, SlotSettings, StartProgram};
 
 /// An ordinary user.
 const USER: u32 = 65_534;
@@ -360,7 +360,7 @@ fn a_root_worker_runs_programs_as_other_users() {
         chown(sandboxed.dir.path(name), Some(70_001), Some(70_002)).expect("we are root");
     }
     let as_user = |start| StartProgram {
-        user: Some(worker::slot::Credentials {
+        user: Some(sandbox::Credentials {
             user: 70_001,
             group: 70_002,
             groups: Vec::new(),

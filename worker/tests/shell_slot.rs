@@ -11,8 +11,8 @@ use crate::site::slot_dir::{
     EXECUTABLE, SlotDir, a_slot, end, failure, no_sandbox, report, run, started, string,
 };
 use crate::site::{children, is_alive};
+use sandbox::{SlotCommand, SlotEvent, SlotReport};
 use worker::core::RunEnd;
-use worker::slot::{SlotCommand, SlotEvent, SlotReport};
 
 #[test]
 fn a_program_that_does_nothing_exits_with_0() {

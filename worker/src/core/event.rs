@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::query::AnyQuestion;
@@ -17,30 +18,6 @@ use super::settings::ServerAddress;
 
 /// The number of a slot, from 0.
 pub type SlotIndex = u32;
-
-/// How a run's program ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
-pub enum RunEnd {
-    #[bilrost(tag(1), encoding(varint))]
-    Code(u8),
-    #[bilrost(tag(2), encoding(varint))]
-    Signal(u8),
-    /// The kernel killed one of its processes because memory ran out.
-    // A record needs one variant without a number.
-    #[bilrost(empty)]
-    OutOfMemory,
-    /// It was killed because its standard output and error exceeded their limit, or could not be stored.
-    #[bilrost(tag(4), message)]
-    OutputTooLarge,
-    /// The program could not be started: 127 = not found, 126 = not executable.
-    #[bilrost(tag(5), encoding(varint))]
-    NotStarted { exit_code: u8 },
-}
-
-impl RunEnd {
-    /// The end of a program that exists, but could not be started.
-    pub const NOT_STARTABLE: Self = Self::NotStarted { exit_code: 126 };
-}
 
 /// Why a program could not be started now, although a later try may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,18 +53,6 @@ pub enum Disturbance {
     Temporary,
     /// An input does not exist, or can never be provided. The chunk fails.
     InputMissing,
-}
-
-/// Resources that a run used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct Usage {
-    #[bilrost(1)]
-    pub duration_us: u64,
-    /// User and system time of the whole process tree.
-    #[bilrost(2)]
-    pub cpu_us: u64,
-    #[bilrost(3)]
-    pub max_rss_kib: u64,
 }
 
 /// The uploaded outputs of one run.

@@ -1,5 +1,6 @@
 //! The settings of a worker's core, and its fixed limits.
 
+pub use sandbox::outcome::RESULT_HOLD;
 use wire::Instant;
 use wire::record::WorkerOffer;
 use wire::{
@@ -16,9 +17,6 @@ pub const JOBS_MAX: usize = 512;
 /// Maximum number of unanswered kills.
 pub const KILLS_MAX: usize = 1024;
 
-/// How long the result of a run is held back, because its worker may be about to receive SIGTERM. Slurm and Kubernetes
-/// signal all processes at once, so a program can end just before its worker notices.
-pub const RESULT_HOLD: Duration = Duration::from_millis(250);
 /// The results of shorter runs are not held back.
 pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after about 30 s.

@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation, Wanted};
+use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
 use wire::{ChunkRange, FileId, JobId};
@@ -26,7 +27,6 @@ use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
 use crate::listing::{Listing, PAGE_CHUNKS, StoredReader};
 use crate::lock;
-use crate::slot::{Ancestry, is_ending, origin_of};
 use crate::supply::{Block, CachePin, FileCache, InputError, Supplied, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process cannot be killed while

@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::channel::{Receiver, RecvTimeoutError};
+use sandbox::{WORKER_EXECUTABLE, WORKER_NAME};
 use wire::{FileId, JobId, NodeId};
 
 use super::files::FileServer;
 use super::mount_table::{self, remove_directories, unmount_all};
 use super::session::{FuseConnection, Fuser, NameInvalidator};
 use crate::lock;
-use crate::slot::{WORKER_EXECUTABLE, WORKER_NAME};
 
 /// Kernel readahead for sequential reads, in KiB: the size of the kernel's largest request.
 const READ_AHEAD_KIB: u32 = 1024;

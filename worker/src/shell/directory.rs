@@ -37,10 +37,10 @@ use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2,
     statat,
 };
+use sandbox::directory_state::{DEFAULT_ACL, DirState, directory_state};
 use wire::{JobId, OutputStream};
 
 use super::sweep::Sweeper;
-use crate::directory_state::{DEFAULT_ACL, DirState, directory_state};
 
 /// The subdirectories that are emptied at each start.
 const CLEARED: [&str; 8] = [

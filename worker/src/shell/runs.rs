@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
+use sandbox::Groups;
 use wire::Instant;
 use wire::{JobId, SandboxLevel};
 
@@ -23,7 +24,6 @@ use super::Startup;
 use super::sweep::Sweeper;
 use crate::core::CoreConfig;
 use crate::mount::Mount;
-use crate::slot::Groups;
 use gpus::Gpus;
 use program::BaseEnvironment;
 use sessions::Sessions;

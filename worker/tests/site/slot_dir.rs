@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use sandbox::{SlotEvent, SlotLink, SlotReport, SlotSettings, StartError, StartProgram};
 use tempfile::TempDir;
 use wire::SandboxLevel;
 use worker::core::{RunEnd, Usage};
-use worker::slot::{SlotEvent, SlotLink, SlotReport, SlotSettings, StartError, StartProgram};
 
 use super::{TIMEOUT, wait_until};
 

@@ -17,7 +17,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("master", &["ledger", "content", "node", "wire"]),
     ("loadbalancer", &["content", "node", "wire"]),
     ("storage", &["content", "node", "wire"]),
-    ("worker", &["content", "image", "remote", "node", "wire"]),
+    ("sandbox", &["content", "wire"]),
+    (
+        "worker",
+        &["sandbox", "content", "image", "remote", "node", "wire"],
+    ),
     ("client", &["ledger", "content", "node", "wire"]),
     (
         "gateway",

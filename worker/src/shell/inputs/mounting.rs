@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use content::LocalIdentity;
+use sandbox::SlotEvent;
 
 use super::cache::Cache;
 use crate::config::Config;
 use crate::core::{Disturbance, Event, SlotIndex};
 use crate::mount::{Missed, Mount, MountSettings};
 use crate::shell::{Shell, ShellError};
-use crate::slot::SlotEvent;
 use crate::supply::Supplier;
 
 /// Mounts the input file system. Returns `None` if inputs must be written out instead.

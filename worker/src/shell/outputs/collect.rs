@@ -11,16 +11,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use node::remove::metadata;
+use sandbox::directory_state::{DirState, directory_state};
+use sandbox::{PackOrder, PackScope, WorkingDirectory, c_string};
 use wire::SandboxLevel;
 
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
-use crate::directory_state::{DirState, directory_state};
 use crate::shell::directory::Directory;
 use crate::shell::runs::current_run::CurrentRun;
 use crate::shell::runs::program::{ChunkRun, links_inputs};
 use crate::shell::{Pending, Shell};
-use crate::slot::{PackOrder, PackScope, WorkingDirectory, c_string};
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 const OUTBOX_MEMORY_MAX: usize = 64 << 20;

@@ -14,6 +14,7 @@ use std::thread;
 
 use node::channel::Outbox;
 use node::remove::remove_tree;
+use sandbox::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
 use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, SandboxLevel, WallTime, Writer};
 
@@ -23,7 +24,6 @@ use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::shell::directory::Directory;
 use crate::shell::runs::current_run::CurrentRun;
 use crate::shell::runs::program::ChunkRun;
-use crate::slot::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
 
 /// The file that names the run of a slot.
 #[derive(Debug)]

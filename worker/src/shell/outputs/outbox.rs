@@ -9,11 +9,11 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use content::{Hasher, SourcePart};
+use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
 use crate::shell::runs::program::ChunkRun;
-use crate::slot::{PackManifest, PackedFile};
 
 /// Bytes of standard output and error that are kept if storage has no room for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;

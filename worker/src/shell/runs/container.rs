@@ -19,6 +19,10 @@ use image::{
 };
 use node::disk::free_bytes;
 use node::remove::remove_tree;
+use sandbox::{
+    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
+    WORKER_EXECUTABLE, WORKER_NAME, c_string,
+};
 use serde_json::Value;
 use wire::{Executor, FileId, JobId, NodeId};
 
@@ -28,10 +32,6 @@ use crate::lock;
 use crate::shell::directory::Directory;
 use crate::shell::inputs::volumes::mount_point;
 use crate::shell::sweep::Sweeper;
-use crate::slot::{
-    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
-    WORKER_EXECUTABLE, WORKER_NAME, c_string,
-};
 use crate::supply::InputError;
 
 /// Limits of an unpacked image.
@@ -272,7 +272,7 @@ impl UnpackedImage {
             .image
             .as_ref()
             .map_err(|why| format!("cannot use the image: {why}"))?;
-        // With inputs, crun starts with an overlay mounted here; see `slot::container`.
+        // With inputs, crun starts with an overlay mounted here; see `sandbox::container`.
         let zg = if start.inputs.is_none() || self.has_engine() {
             slot.join("zg")
         } else {

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use image::Port;
+use sandbox::Credentials;
 use wire::SandboxLevel;
 
 use super::container::UnpackedImage;
 use super::program::ChunkRun;
 use crate::core::Take;
-use crate::slot::Credentials;
 
 /// The run that occupies a slot.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use sandbox::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
 use wire::Duration;
 use wire::{JobId, SandboxLevel};
 
@@ -15,7 +16,6 @@ use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::{Pending, Shell, ShellError};
-use crate::slot::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
 use crate::supply::InputError;
 
 /// Interval at which the CPU time and memory of running programs are read.

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::PathPattern;
+use sandbox::{
+    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string,
+};
 use wire::job::{
     ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH,
     ROOT_PATH, STDIN_PATH, TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
@@ -25,9 +28,6 @@ use super::user::{UnixUser, own_name};
 use crate::core::{JobDetails, KeyedRun};
 use crate::shell::directory::{Directory, place_of};
 use crate::shell::inputs::stage::StagedJob;
-use crate::slot::{
-    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string,
-};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[

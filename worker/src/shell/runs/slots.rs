@@ -17,6 +17,11 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use sandbox::Group;
+use sandbox::directory_state::{Snapshot, is_untouched};
+use sandbox::{
+    Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string,
+};
 use wire::Instant;
 use wire::record::RunLoad;
 use wire::{Hash, JobId, SandboxLevel, WallTime};
@@ -24,16 +29,11 @@ use wire::{Hash, JobId, SandboxLevel, WallTime};
 use super::container::{self, CONTAINER, UnpackedImage};
 use super::current_run::CurrentRun;
 use crate::core::SlotIndex;
-use crate::directory_state::{Snapshot, is_untouched};
 use crate::lock;
 use crate::shell::directory::{Directory, held_by_tree, make_empty, make_empty_now, restore_mode};
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
-use crate::slot::Group;
-use crate::slot::{
-    Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string,
-};
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
 /// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count: otherwise a single

@@ -9,11 +9,11 @@ use std::path::Path;
 use std::ptr;
 
 use rustix::process::geteuid;
+use sandbox::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 use wire::event::USER_ID_FIRST;
 use wire::{SandboxLevel, bytes_text};
 
 use crate::core::JobDetails;
-use crate::slot::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;

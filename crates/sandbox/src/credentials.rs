@@ -20,12 +20,12 @@ pub struct Credentials {
 }
 
 /// Name and home directory of users that exist only in the cluster. The home is the run's private `/tmp`.
-pub(crate) const CLUSTER_USER_NAME: &str = "ziggurat";
-pub(crate) const CLUSTER_USER_HOME: &str = "/tmp";
+pub const CLUSTER_USER_NAME: &str = "ziggurat";
+pub const CLUSTER_USER_HOME: &str = "/tmp";
 
 impl Credentials {
     /// Returns the contents of `/etc/passwd` and `/etc/group` with entries for this user and its group.
-    pub(crate) fn added_to(&self, [passwd, group]: [&str; 2], name: &str) -> [String; 2] {
+    pub fn added_to(&self, [passwd, group]: [&str; 2], name: &str) -> [String; 2] {
         let Self {
             user, group: id, ..
         } = self;
@@ -49,7 +49,7 @@ impl Credentials {
     }
 
     /// Makes this thread the user, with no way back.
-    pub(super) fn assume_for_good(&self) -> Result<(), Errno> {
+    pub(crate) fn assume_for_good(&self) -> Result<(), Errno> {
         self.assume(Uid::from_raw(self.user), Gid::from_raw(self.group))
     }
 
@@ -85,11 +85,11 @@ fn with_entry(file: &str, id: u32, name: &str, rest: &str) -> String {
 /// user, and cannot regain privileges.
 ///
 /// The effective ids change too, not only those for files: parts of `/proc` check the effective user.
-pub(super) struct AsUser;
+pub(crate) struct AsUser;
 
 impl AsUser {
     /// `None` = the user of the slot process, for whom nothing changes.
-    pub(super) fn of(user: Option<&Credentials>) -> Result<Option<AsUser>, Errno> {
+    pub(crate) fn of(user: Option<&Credentials>) -> Result<Option<AsUser>, Errno> {
         let Some(user) = user else { return Ok(None) };
         // Create the guard first, so that an error below restores the ids.
         let acting = AsUser;

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use libc::pid_t;
 use rustix::process::Signal;
 
-use super::clock::now;
-use super::process_tree::{self as tree, ProcessTree};
-use crate::core::RESULT_HOLD;
+use crate::clock::now;
+use crate::outcome::RESULT_HOLD;
+use crate::process_tree::{self as tree, ProcessTree};
 
 /// Interval at which the remaining processes are checked.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) enum Grace {
+pub(crate) enum Grace {
     /// The main process was ended by somebody else's SIGTERM. If that was meant for the whole worker, `Terminate`
     /// follows before this time.
     Expected { until: Instant },
@@ -29,14 +29,14 @@ pub(super) enum Grace {
 }
 
 impl Grace {
-    pub(super) fn expected() -> Self {
+    pub(crate) fn expected() -> Self {
         Self::Expected {
             until: now() + RESULT_HOLD,
         }
     }
 
     /// Sends SIGTERM to these processes.
-    pub(super) fn begin(processes: &ProcessTree) -> Self {
+    pub(crate) fn begin(processes: &ProcessTree) -> Self {
         // The container's process 1 is a child of the runtime, which is a child of this process.
         let is_deaf_init = |(pid, parent): &(&pid_t, &pid_t)| {
             let takes_signal = ["SigCgt:", "SigBlk:", "SigIgn:"]
@@ -54,7 +54,7 @@ impl Grace {
     }
 
     /// True if the run need not wait any longer for its remaining `processes`.
-    pub(super) fn is_over(&self, has_main_ended: bool, processes: &ProcessTree) -> bool {
+    pub(crate) fn is_over(&self, has_main_ended: bool, processes: &ProcessTree) -> bool {
         let have_ended =
             |processes: &ProcessTree| !processes.keys().any(|pid| tree::is_alive(*pid));
         match self {

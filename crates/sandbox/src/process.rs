@@ -26,22 +26,22 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use wire::SandboxLevel;
 
-use super::clock::now;
-use super::credentials::AsUser;
-use super::grace::{self, Grace};
-use super::group::{CpuTime, Group, GroupExit, Memory, OomScore};
-use super::host_file::{self, ErrorFile};
-use super::pack::{self, PackOrder, PackScope};
-use super::process_tree::{self as tree, ProcessTree};
-use super::protocol::{
+use crate::clock::now;
+use crate::credentials::AsUser;
+use crate::grace::{self, Grace};
+use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
+use crate::host_file::{self, ErrorFile};
+use crate::outcome::{RunEnd, Usage};
+use crate::pack::{self, PackOrder, PackScope};
+use crate::process_tree::{self as tree, ProcessTree};
+use crate::protocol::{
     ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram,
     first_frame, frame_size,
 };
-use super::sandbox::{Entered, Sandbox};
-use super::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
-use super::spawn::{EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
-use super::streams::{Overflow, Streams};
-use crate::core::{RunEnd, Usage};
+use crate::sandbox::{Entered, Sandbox};
+use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
+use crate::spawn::{EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
+use crate::streams::{Overflow, Streams};
 
 /// How long a `Started` report is delayed. If the run ends in that time, both reports are sent together and wake the
 /// worker only once.

@@ -5,6 +5,6 @@
     clippy::disallowed_methods,
     reason = "a slot process measures for itself; the worker's clock is not in it"
 )]
-pub(super) fn now() -> std::time::Instant {
+pub(crate) fn now() -> std::time::Instant {
     std::time::Instant::now()
 }

@@ -21,8 +21,8 @@ use rustix::mount::{
     open_tree, unmount,
 };
 
-use super::credentials::{AsUser, Credentials};
-use super::sandbox::{PRIVATE, descriptor_path};
+use crate::credentials::{AsUser, Credentials};
+use crate::sandbox::{PRIVATE, descriptor_path};
 
 /// Maximum number of entries that stay visible in a covered directory. Each takes a mount.
 const ENTRIES_MAX: usize = 20_000;
@@ -30,7 +30,7 @@ const PLACE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC
 
 /// The file systems in memory in which a sandbox creates mount points.
 #[derive(Debug, Default)]
-pub(super) struct MountPoints {
+pub(crate) struct MountPoints {
     /// Their root directories. The first is that of the sandbox.
     covers: Vec<OwnedFd>,
 }
@@ -45,7 +45,7 @@ enum Entrance {
 
 impl MountPoints {
     /// Returns the directory at `path` below `start`, and makes it if necessary.
-    pub(super) fn make(
+    pub(crate) fn make(
         &mut self,
         start: &Path,
         path: &Path,
@@ -69,7 +69,7 @@ impl MountPoints {
     }
 
     /// Forgets the file systems that were unmounted together with a directory above them.
-    pub(super) fn forget_unmounted(&mut self) {
+    pub(crate) fn forget_unmounted(&mut self) {
         // The path of an unmounted file system is that of its own root.
         let is_mounted = |cover: &OwnedFd| {
             std::fs::read_link(descriptor_path(cover)).is_ok_and(|path| path != Path::new("/"))
@@ -240,7 +240,7 @@ fn make_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 }
 
 /// Returns the directory at `path` below the private `/tmp`, and makes it as the job's user.
-pub(super) fn make_in_tmp(
+pub(crate) fn make_in_tmp(
     tmp: &OwnedFd,
     path: &Path,
     user: Option<&Credentials>,
@@ -260,7 +260,7 @@ pub(super) fn make_in_tmp(
 }
 
 /// Mounts `source`, with the mounts below it, on `point`. Returns the root of the new mount.
-pub(super) fn bind(source: &OwnedFd, point: &OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn bind(source: &OwnedFd, point: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_RECURSIVE;
@@ -280,7 +280,7 @@ fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
 }
 
 /// Changes the mount with this root directory.
-pub(super) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()> {
+pub(crate) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()> {
     let access = if is_writable {
         MountFlags::empty()
     } else {

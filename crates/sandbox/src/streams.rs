@@ -12,7 +12,7 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::buffer::spare_capacity;
 use rustix::event::{EventfdFlags, epoll, eventfd};
@@ -20,8 +20,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, ioctl_fionbio, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 
-use super::credentials::{AsUser, Credentials};
-use crate::lock;
+use crate::credentials::{AsUser, Credentials};
 
 /// Bytes per read: the usual capacity of a pipe.
 const READ_SIZE: usize = 64 * 1024;
@@ -36,14 +35,14 @@ const PIPES: usize = 2;
 
 /// Why the output of a run cannot be stored completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overflow {
+pub(crate) enum Overflow {
     Limit,
     /// The disk is full, or does not work.
     Disk,
 }
 
 /// The streams of the slot's runs, one run after another.
-pub(super) struct Streams {
+pub(crate) struct Streams {
     /// Files that contain output of an earlier run.
     used: Vec<CString>,
     /// The current run's streams, unless the thread has them.
@@ -78,7 +77,7 @@ struct Pipe {
 }
 
 impl Streams {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
             used: Vec::new(),
             current: None,
@@ -119,7 +118,7 @@ impl Streams {
     }
 
     /// Begins a run that may write `size_max` bytes in total. Empties the files of earlier runs.
-    pub(super) fn begin(&mut self, size_max: u64) -> io::Result<()> {
+    pub(crate) fn begin(&mut self, size_max: u64) -> io::Result<()> {
         let truncate =
             OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         for path in self.used.drain(..) {
@@ -138,12 +137,12 @@ impl Streams {
     }
 
     /// Returns the writing end of a new pipe whose content goes to the file at `path`.
-    pub(super) fn pipe_to(&mut self, path: CString) -> io::Result<OwnedFd> {
+    pub(crate) fn pipe_to(&mut self, path: CString) -> io::Result<OwnedFd> {
         self.add_pipe(Some(path), None, None)
     }
 
     /// Like `pipe_to`, for a file that is open already. Its bytes do not count towards the limit.
-    pub(super) fn pipe_to_open(
+    pub(crate) fn pipe_to_open(
         &mut self,
         file: File,
         user: Option<Credentials>,
@@ -170,7 +169,7 @@ impl Streams {
     }
 
     /// Hands the pipes to the thread. Called if the run has not ended shortly after its start.
-    pub(super) fn watch(&mut self) -> io::Result<()> {
+    pub(crate) fn watch(&mut self) -> io::Result<()> {
         if !self.has_thread {
             if let Err(error) = self.start_thread() {
                 // The run may have used up the slot's process limit. The next call tries again.
@@ -199,22 +198,22 @@ impl Streams {
     }
 
     /// Readable when the current run must be killed because its output cannot be stored.
-    pub(super) fn alarm(&self) -> BorrowedFd<'_> {
+    pub(crate) fn alarm(&self) -> BorrowedFd<'_> {
         self.alarm.as_fd()
     }
 
     /// Resets the alarm. Returns true if it was set.
-    pub(super) fn take_alarm(&self) -> bool {
+    pub(crate) fn take_alarm(&self) -> bool {
         rustix::io::read(&*self.alarm, &mut [0; 8]).is_ok()
     }
 
     /// True if the current run has pipes that the thread does not read yet.
-    pub(super) fn are_unwatched(&self) -> bool {
+    pub(crate) fn are_unwatched(&self) -> bool {
         self.current.is_some()
     }
 
     /// Stores the rest of the current run's output and closes its pipes. All processes of the run must have ended.
-    pub(super) fn end(&mut self) -> Option<Overflow> {
+    pub(crate) fn end(&mut self) -> Option<Overflow> {
         let mut streams = self.current.take().or_else(|| lock(&self.watched).take())?;
         streams.store(&mut self.buffer);
         let used = streams.pipes.into_iter().filter(|pipe| pipe.file.is_some());
@@ -298,6 +297,11 @@ impl Pipe {
         }
         Ok(self.file.as_ref().expect("just opened"))
     }
+}
+
+/// Locks a mutex, even if a thread has panicked while it held the lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

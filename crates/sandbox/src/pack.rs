@@ -24,14 +24,14 @@ use rustix::process::{
 };
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
 
-use super::c_text::CText;
-use super::credentials::Credentials;
-use super::group::GroupExit;
+use crate::c_text::CText;
+use crate::credentials::Credentials;
+use crate::group::GroupExit;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 
 /// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a batch system sends to
 /// all processes at once.
-pub(super) const STOP: Signal = Signal::XCPU;
+pub(crate) const STOP: Signal = Signal::XCPU;
 
 /// Which files of a run are packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
@@ -102,21 +102,21 @@ pub struct PackOrder {
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.
-pub(super) struct PackFiles {
-    pub(super) pack: File,
+pub(crate) struct PackFiles {
+    pub(crate) pack: File,
     /// The directory that programs see as `/zg`, without the inputs.
-    pub(super) slot: OwnedFd,
+    pub(crate) slot: OwnedFd,
     /// The changes that a container has made to its image.
-    pub(super) container: Option<OwnedFd>,
+    pub(crate) container: Option<OwnedFd>,
     /// See `PackOrder::inputs`.
-    pub(super) inputs: Option<OwnedFd>,
+    pub(crate) inputs: Option<OwnedFd>,
     /// True if this process sees the files as the program did.
-    pub(super) is_in_sandbox: bool,
+    pub(crate) is_in_sandbox: bool,
 }
 
 /// Starts the packer and returns its process id. It exits with 0 if the pack is complete with its manifest. With
 /// `exit`, it leaves the slot's control group, so that it does not use the memory of a running program.
-pub(super) fn start(
+pub(crate) fn start(
     order: &PackOrder,
     files: PackFiles,
     exit: Option<&GroupExit>,

@@ -52,17 +52,17 @@ use rustix::thread::{
 use wire::SandboxLevel;
 use wire::job::as_path;
 
-use super::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
-use super::foreign;
-use super::mount_point::{self, MountPoints};
-use super::pack::{PackFiles, PackOrder, WorkingDirectory};
-use super::protocol::{ShownDirectory, SlotSettings, StartProgram};
+use crate::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
+use crate::foreign;
+use crate::mount_point::{self, MountPoints};
+use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
+use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
 
 /// Where programs see the directory of their slot.
-pub(crate) const SLOT: &str = "/zg";
+pub const SLOT: &str = "/zg";
 /// The user database, in the order of `Credentials::added_to`.
-pub(crate) const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
+pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// Directories that everybody may write to, and that are private file systems in memory.
 const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
 /// The paths of the private directory for temporary files.
@@ -98,14 +98,14 @@ const DROPPED: &[CapabilitySet] = &[
 /// From linux/shm.h.
 const SHM_INFO: i32 = 14;
 
-pub(super) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// `enter` forks, and returns one of these in each process.
 #[expect(
     clippy::large_enum_variant,
     reason = "there is one value, which is used at once"
 )]
-pub(super) enum Entered {
+pub(crate) enum Entered {
     /// The original process. Its child is process 1 of the sandbox: once it has ended, no process is left there.
     Outside(Pid),
     /// Process 1 of the sandbox, or the original process at level `none`.
@@ -114,7 +114,7 @@ pub(super) enum Entered {
 
 /// A sandbox, seen from its process 1. At level `none` it changes nothing.
 #[derive(Debug)]
-pub(super) struct Sandbox {
+pub(crate) struct Sandbox {
     level: SandboxLevel,
     /// The slot's directory on the machine.
     slot: PathBuf,
@@ -153,7 +153,7 @@ struct SandboxMounts {
 
 impl Sandbox {
     /// Creates a sandbox and forks a child into it. This process must have only one thread.
-    pub(super) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
+    pub(crate) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
         let SlotSettings {
             level,
             directory,
@@ -212,7 +212,7 @@ impl Sandbox {
     }
 
     /// Returns the path by which this process reaches a file of the machine.
-    pub(super) fn host_path(&self, path: &CStr) -> CString {
+    pub(crate) fn host_path(&self, path: &CStr) -> CString {
         match &self.host {
             Some(host) => {
                 let prefix = format!("/proc/self/fd/{}", host.as_raw_fd());
@@ -225,7 +225,7 @@ impl Sandbox {
 
     /// Opens a path of the machine that a job has named. The caller has taken on the job's user. The call does not wait
     /// for a pipe or a lease, and follows no link to the open files of a process.
-    pub(super) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::CLOEXEC;
         let flags = if flags.contains(OFlags::PATH) {
             flags
@@ -249,7 +249,7 @@ impl Sandbox {
     }
 
     /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is followed.
-    pub(super) fn open_input(
+    pub(crate) fn open_input(
         &self,
         files: &CStr,
         path: &CStr,
@@ -270,7 +270,7 @@ impl Sandbox {
     }
 
     /// Opens the files that the packer starts with.
-    pub(super) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
+    pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let pack = rustix::fs::open(
             &*self.host_path(&order.pack),
@@ -342,7 +342,7 @@ impl Sandbox {
     }
 
     /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
-    pub(super) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
+    pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
         }
@@ -672,7 +672,7 @@ impl Sandbox {
 
     /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues of the last
     /// run.
-    pub(super) fn clean_memory(&mut self) -> io::Result<()> {
+    pub(crate) fn clean_memory(&mut self) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
         }
@@ -835,7 +835,7 @@ fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
 }
 
-pub(super) fn descriptor_path(file: &OwnedFd) -> String {
+pub(crate) fn descriptor_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

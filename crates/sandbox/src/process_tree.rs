@@ -21,7 +21,7 @@ const STOP_PASSES_MAX: u32 = 64;
 const GENERATIONS_MAX: u32 = 10_000;
 
 /// Processes, each with the parent it was found under.
-pub(super) type ProcessTree = BTreeMap<pid_t, pid_t>;
+pub(crate) type ProcessTree = BTreeMap<pid_t, pid_t>;
 
 /// Fields of `/proc/<pid>/stat`.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ struct ProcessStat {
 }
 
 /// Returns all descendants of the process `root`, including zombies.
-pub(super) fn descendants(root: pid_t) -> ProcessTree {
+pub(crate) fn descendants(root: pid_t) -> ProcessTree {
     let mut tree = ProcessTree::new();
     let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
@@ -51,7 +51,7 @@ pub(super) fn descendants(root: pid_t) -> ProcessTree {
 /// Returns the disk space on `device` used by deleted files that descendants of `root` have open, in bytes. Walking
 /// directories does not find these files, and they are freed when the last process closes them. Files in a
 /// container's overlay count too: they are on the same disk, but have the device number of the overlay.
-pub(super) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
+pub(crate) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
     let mut seen = BTreeSet::new();
     let mut held = 0;
     for pid in descendants(root).into_keys() {
@@ -77,7 +77,7 @@ pub(super) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
 
 /// Returns the memory that descendants of this process use, in bytes. The result is a cheap estimate that counts shared
 /// memory once per process. If the estimate exceeds `limit`, the exact usage is returned instead.
-pub(super) fn memory_bytes(limit: u64) -> u64 {
+pub(crate) fn memory_bytes(limit: u64) -> u64 {
     let processes: Vec<pid_t> = descendants(own_pid()).into_keys().collect();
     // A process that has ended uses none.
     let sum = |file: &str, field: &str| {
@@ -110,7 +110,7 @@ fn is_in_overlay(path: &Path) -> bool {
 }
 
 /// The processes that `target` names, if `main` is the program of a run.
-pub(super) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
+pub(crate) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
     let mut program = ProcessTree::from([(main, own_pid())]);
     if target == wire::SignalTarget::Program {
         return program;
@@ -133,7 +133,7 @@ pub(super) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
 }
 
 /// Sends a signal once to all processes in the tree.
-pub(super) fn signal(tree: &ProcessTree, signal: Signal) {
+pub(crate) fn signal(tree: &ProcessTree, signal: Signal) {
     for (pid, parent) in tree {
         signal_one(*pid, *parent, signal);
     }
@@ -141,7 +141,7 @@ pub(super) fn signal(tree: &ProcessTree, signal: Signal) {
 
 /// Kills all descendants of this process except `spared`, and returns those it found. The caller reaps them, and
 /// repeats the call until it finds none.
-pub(super) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
+pub(crate) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
     let root = own_pid();
     let mut found = ProcessTree::new();
     // A stopped process cannot fork, so this catches up with a program that forks faster than it is killed.
@@ -160,7 +160,7 @@ pub(super) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
 
 /// Kills all processes of a session after its slot process has died. Processes that created a session of their own
 /// escape.
-pub(super) fn kill_session(session: pid_t) {
+pub(crate) fn kill_session(session: pid_t) {
     for _ in 0..STOP_PASSES_MAX {
         let mut members = all_processes();
         members.retain(|(_, stat)| stat.session == session && stat.state != b'Z');
@@ -173,7 +173,7 @@ pub(super) fn kill_session(session: pid_t) {
     }
 }
 
-pub(super) fn own_pid() -> pid_t {
+pub(crate) fn own_pid() -> pid_t {
     pid_t::try_from(std::process::id()).expect("a process id is a positive pid_t")
 }
 
@@ -216,18 +216,18 @@ pub fn is_ending(of: u32) -> bool {
 }
 
 /// True unless the process has ended. It may not have been reaped yet.
-pub(super) fn is_alive(pid: pid_t) -> bool {
+pub(crate) fn is_alive(pid: pid_t) -> bool {
     stat_of(pid).is_some_and(|stat| !matches!(stat.state, b'Z' | b'X'))
 }
 
 /// True if the signal is in a set of the process, such as `SigCgt:` for the signals that it handles.
-pub(super) fn has_signal(pid: pid_t, field: &str, signal: Signal) -> bool {
+pub(crate) fn has_signal(pid: pid_t, field: &str, signal: Signal) -> bool {
     let set = status_field(pid, field).and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
     set.is_some_and(|set| set >> (signal.as_raw() - 1) & 1 == 1)
 }
 
 /// True for process 1 of a container.
-pub(super) fn is_init(pid: pid_t) -> bool {
+pub(crate) fn is_init(pid: pid_t) -> bool {
     status_field(pid, "NSpid:").is_some_and(|ids| ids.split_ascii_whitespace().last() == Some("1"))
 }
 

@@ -20,9 +20,9 @@ use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Pid, WaitOptions, fchdir, setpgid, setsid, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 
-use super::container::{ContainerLaunch, LaunchStep, last_errno};
-use super::link::{WORKER_EXECUTABLE, WORKER_NAME};
-use super::protocol::{StartError, StartProgram};
+use crate::container::{ContainerLaunch, LaunchStep, last_errno};
+use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
+use crate::protocol::{StartError, StartProgram};
 
 /// Search path if the environment has no `PATH`; as in glibc.
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
@@ -34,9 +34,9 @@ const SHELL: &CStr = c"/bin/sh";
 const CHILD_STACK_SIZE: usize = 32 * 1024;
 
 const EXIT_CODE_NOT_FOUND: u8 = 127;
-pub(super) const EXIT_CODE_NOT_STARTABLE: u8 = 126;
+pub(crate) const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
-pub(super) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
+pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
     let message = format!(
         "{what} {}: {}",
         path.to_string_lossy(),
@@ -51,14 +51,14 @@ pub(super) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
 
 /// Starts programs in a new process group or session, and with no blocked signals. All signals already have their
 /// default actions in the slot process.
-pub(super) struct Launcher {
+pub(crate) struct Launcher {
     /// True if each program leads a new session, controlled by the terminal on its standard streams.
-    pub(super) has_terminal: bool,
+    pub(crate) has_terminal: bool,
 }
 
 impl Launcher {
     /// Starts the program with these standard streams, and returns its process id.
-    pub(super) fn launch(
+    pub(crate) fn launch(
         &self,
         start: &StartProgram,
         files: &[OwnedFd; 3],
@@ -120,7 +120,7 @@ impl Launcher {
 
     /// Starts `arguments[0]` with no environment and no standard streams except standard error. `WORKER_NAME` stands for
     /// the worker's own executable.
-    pub(super) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
+    pub(crate) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
         let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
         // This descriptor must stay open until the program has started.

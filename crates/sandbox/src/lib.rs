@@ -17,12 +17,14 @@ mod c_text;
 mod clock;
 mod container;
 mod credentials;
+pub mod directory_state;
 mod foreign;
 mod grace;
 pub mod group;
 mod host_file;
 mod link;
 mod mount_point;
+pub mod outcome;
 mod pack;
 pub mod process;
 mod process_tree;
@@ -33,8 +35,8 @@ mod spawn;
 mod streams;
 
 pub use credentials::Credentials;
-pub(crate) use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
-pub(crate) use group::TASKS_MAX;
+pub use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
+pub use group::TASKS_MAX;
 pub use group::{Group, Groups, own_memory_limit};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
@@ -43,5 +45,5 @@ pub use protocol::{
     ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram,
     c_string,
 };
-pub(crate) use sandbox::{SLOT, USER_FILES};
+pub use sandbox::{SLOT, USER_FILES};
 pub use setup::check_kernel;

@@ -14,13 +14,13 @@ use rustix::process::{
 };
 use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
 
-use super::protocol::{Malformed, SlotCommand, SlotSettings, first_frame, frame_size};
+use crate::protocol::{Malformed, SlotCommand, SlotSettings, first_frame, frame_size};
 
 /// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
 const NICENESS: i32 = 5;
 
 /// Size of the read buffer in bytes, enough for a typical `StartProgram`.
-pub(super) const READ_SIZE: usize = 4 * 1024;
+pub(crate) const READ_SIZE: usize = 4 * 1024;
 
 /// Fails if the kernel lacks the newest system call that slot processes need.
 pub fn check_kernel() -> Result<(), String> {
@@ -41,7 +41,7 @@ pub fn check_kernel() -> Result<(), String> {
 }
 
 /// Turns this new process into a slot process, and returns its link, which it received as standard input.
-pub(super) fn prepare() -> io::Result<UnixStream> {
+pub(crate) fn prepare() -> io::Result<UnixStream> {
     isolate_from_signals()?;
     // The worker opens files with close-on-exec, but a library that it uses might not.
     // SAFETY: this process has not opened a file yet, so no owner of one loses it.
@@ -75,7 +75,7 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
 }
 
 /// Waits for the process in the sandbox, and returns its exit code. Passes SIGTERM on to it.
-pub(super) fn wait_for(child: Pid) -> io::Result<i32> {
+pub(crate) fn wait_for(child: Pid) -> io::Result<i32> {
     let awaited = signals(&[libc::SIGCHLD, libc::SIGTERM]);
     loop {
         if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
@@ -89,10 +89,10 @@ pub(super) fn wait_for(child: Pid) -> io::Result<i32> {
 }
 
 /// The SIGTERMs that a slot process receives.
-pub(super) struct Terminations(OwnedFd);
+pub(crate) struct Terminations(OwnedFd);
 
 impl Terminations {
-    pub(super) fn open() -> io::Result<Self> {
+    pub(crate) fn open() -> io::Result<Self> {
         // SAFETY: the set outlives the call, and nothing else owns the new descriptor.
         unsafe {
             let file = libc::signalfd(
@@ -105,7 +105,7 @@ impl Terminations {
     }
 
     /// Takes a pending SIGTERM. Returns true if it came from outside the sandbox, where no program runs.
-    pub(super) fn take(&self) -> bool {
+    pub(crate) fn take(&self) -> bool {
         // SAFETY: the structure consists of integers, and the call writes at most its size.
         unsafe {
             let mut signal: libc::signalfd_siginfo = std::mem::zeroed();
@@ -139,7 +139,7 @@ fn signals(numbers: &[i32]) -> sigset_t {
 }
 
 /// Reads the first command. Returns the bytes that follow it.
-pub(super) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSettings, Vec<u8>)> {
+pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSettings, Vec<u8>)> {
     let mut incoming = Vec::new();
     loop {
         if let Some(body) = first_frame(&incoming).map_err(io::Error::other)? {
@@ -188,7 +188,7 @@ fn isolate_from_signals() -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn all_signals_but(spared: Option<i32>) -> sigset_t {
+pub(crate) fn all_signals_but(spared: Option<i32>) -> sigset_t {
     let mut set = MaybeUninit::uninit();
     // SAFETY: `sigfillset` initialises the set.
     unsafe {

@@ -6,10 +6,10 @@ use std::ffi::{CString, NulError};
 
 use wire::{Record, SandboxLevel, bytes_text, choice_record};
 
-use super::c_text::CText;
-use super::credentials::Credentials;
-use super::pack::PackOrder;
-use crate::core::{RunEnd, Usage};
+use crate::c_text::CText;
+use crate::credentials::Credentials;
+use crate::outcome::{RunEnd, Usage};
+use crate::pack::PackOrder;
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment together.
 pub const FRAME_SIZE_MAX: usize = 8 * 1024 * 1024;
@@ -269,7 +269,7 @@ pub struct Malformed;
 
 /// Returns the body of the first complete frame in `buffer`, or `None` if it is incomplete. The frame occupies
 /// [`frame_size`] bytes.
-pub(super) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
+pub(crate) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let Some(length) = buffer.first_chunk::<LENGTH_SIZE>() else {
         return Ok(None);
     };
@@ -281,7 +281,7 @@ pub(super) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
 }
 
 /// Size of the frame with this body.
-pub(super) fn frame_size(body: &[u8]) -> usize {
+pub(crate) fn frame_size(body: &[u8]) -> usize {
     LENGTH_SIZE + body.len()
 }
 
@@ -332,7 +332,7 @@ impl SlotReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slot::pack::{PackScope, WorkingDirectory};
+    use crate::pack::{PackScope, WorkingDirectory};
 
     fn string(bytes: &[u8]) -> CString {
         CString::new(bytes).expect("no NUL in it")

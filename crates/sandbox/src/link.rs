@@ -22,14 +22,14 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use wire::SandboxLevel;
 
-use super::clock::now;
-use super::group::{Group, Memory};
-use super::pack::PackOrder;
-use super::process_tree as tree;
-use super::protocol::{
+use crate::clock::now;
+use crate::group::{Group, Memory};
+use crate::outcome::RunEnd;
+use crate::pack::PackOrder;
+use crate::process_tree as tree;
+use crate::protocol::{
     RUNS_MAX, SlotCommand, SlotReport, SlotSettings, StartProgram, TooLong, first_frame, frame_size,
 };
-use crate::core::RunEnd;
 
 /// The running executable, even after its file has been replaced by a newer version.
 pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";

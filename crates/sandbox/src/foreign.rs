@@ -13,7 +13,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
 use rustix::process::{getgid, getuid};
 
-use super::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
+use crate::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 
 /// The system's program directories, and the files that programs need to find each other.
 const SYSTEM: &[&str] = &[
@@ -40,7 +40,7 @@ const LINKS: &[(&str, &str)] = &[
 ];
 
 /// Fills the new root directory, except for `/proc`, `/tmp` and `/zg`.
-pub(super) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) -> io::Result<()> {
+pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) -> io::Result<()> {
     for directory in ["etc", "dev/pts", "var"] {
         fs::create_dir_all(root.join(directory))?;
     }
@@ -124,7 +124,7 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
         };
         mount_remount(
             &*point,
-            MountFlags::BIND | MountFlags::RDONLY | super::sandbox::PRIVATE | inherited,
+            MountFlags::BIND | MountFlags::RDONLY | crate::sandbox::PRIVATE | inherited,
             c"",
         )?;
     }
@@ -132,7 +132,7 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
 }
 
 /// Switches on the loopback interface of a new network namespace.
-pub(super) fn start_loopback() -> io::Result<()> {
+pub(crate) fn start_loopback() -> io::Result<()> {
     // SAFETY: a zeroed `ifreq` is valid, it outlives the call, and nothing else owns the new descriptor.
     unsafe {
         let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);

@@ -8,8 +8,8 @@ use std::path::Path;
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::protocol::StartProgram;
-use super::sandbox::Sandbox;
+use crate::protocol::StartProgram;
+use crate::sandbox::Sandbox;
 
 /// For the files of a job that names no umask.
 const UMASK_DEFAULT: u32 = 0o022;
@@ -19,7 +19,7 @@ fn as_path(path: &CStr) -> &Path {
 }
 
 /// Opens the file of `--host-stdin`.
-pub(super) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
+pub(crate) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
     let file = sandbox.open_for_job(as_path(path), OFlags::RDONLY)?;
     // The descriptor of a directory would lead out of the sandbox.
     if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode).is_dir() {
@@ -30,7 +30,7 @@ pub(super) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errn
 }
 
 /// Opens the file of `--stdout` or `--stderr`.
-pub(super) fn open_output(
+pub(crate) fn open_output(
     sandbox: &Sandbox,
     path: &CStr,
     start: &StartProgram,
@@ -71,16 +71,16 @@ fn is_plain(file: &OwnedFd) -> Result<bool, Errno> {
 
 /// The file of `--stderr` of the current run, if it is a plain file. It is the first place where its user looks.
 #[derive(Default)]
-pub(super) struct ErrorFile(Option<OwnedFd>);
+pub(crate) struct ErrorFile(Option<OwnedFd>);
 
 impl ErrorFile {
-    pub(super) fn of(start: &StartProgram, stderr: &OwnedFd) -> Self {
+    pub(crate) fn of(start: &StartProgram, stderr: &OwnedFd) -> Self {
         let is_kept = start.stderr_file.is_some() && is_plain(stderr) == Ok(true);
         Self(is_kept.then(|| stderr.try_clone().ok()).flatten())
     }
 
     /// Appends a line. If that fails, the run's result still has the cause.
-    pub(super) fn note(&self, line: &str) {
+    pub(crate) fn note(&self, line: &str) {
         if let Some(file) = &self.0 {
             let _ = rustix::io::write(file, line.as_bytes());
         }

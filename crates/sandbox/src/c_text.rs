@@ -5,7 +5,7 @@ use std::ffi::CString;
 use bilrost::DecodeErrorKind;
 use bilrost::encoding::{EmptyState, ForOverwrite, Proxiable};
 
-pub(super) struct CText;
+pub(crate) struct CText;
 
 bilrost::encoding_implemented_via_value_encoding!(CText);
 bilrost::implement_core_empty_state_rules!(CText);

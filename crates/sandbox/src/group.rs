@@ -21,11 +21,11 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
 
-use super::clock::now;
+use crate::clock::now;
 
 /// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a fork bomb from
 /// exhausting the machine.
-pub(crate) const TASKS_MAX: u32 = 4096;
+pub const TASKS_MAX: u32 = 4096;
 /// How long to wait for killed members of a group to end.
 const END_TIME_MAX: Duration = Duration::from_secs(2);
 /// Interval of checking a group whose members were killed.
@@ -293,12 +293,12 @@ impl Group {
     }
 
     /// Moves this process into the group.
-    pub(super) fn enter(&self) -> io::Result<()> {
+    pub(crate) fn enter(&self) -> io::Result<()> {
         self.0.iter().try_for_each(|directory| enter(directory))
     }
 
     /// Moves this process, the last member, out of the group and removes the group. `worker` has started it.
-    pub(super) fn leave(&self, worker: Pid) {
+    pub(crate) fn leave(&self, worker: Pid) {
         for directory in &self.0 {
             let Some(parent) = worker_parent(directory) else {
                 continue;
@@ -315,7 +315,7 @@ impl Group {
     }
 
     /// Opens the way out of the group, for a process that no longer sees the control groups.
-    pub(super) fn exit(&self) -> GroupExit {
+    pub(crate) fn exit(&self) -> GroupExit {
         let open = |outside: PathBuf| {
             fs::File::options()
                 .write(true)
@@ -334,7 +334,7 @@ impl Group {
     }
 
     /// Kills all members of the group.
-    pub(super) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         // Prevents new processes while the members are killed.
         self.0.iter().for_each(|directory| prevent_forks(directory));
         let deadline = now() + END_TIME_MAX;
@@ -372,12 +372,12 @@ impl Group {
     }
 
     /// Returns the limit on the group's CPU time, or `None` if no hierarchy has one.
-    pub(super) fn cpu_time(&self) -> Option<CpuTime> {
+    pub(crate) fn cpu_time(&self) -> Option<CpuTime> {
         self.0.iter().find_map(|directory| CpuTime::open(directory))
     }
 
     /// Returns the group's memory controller, or `None` if no hierarchy has one.
-    pub(super) fn memory(&self) -> io::Result<Option<Memory>> {
+    pub(crate) fn memory(&self) -> io::Result<Option<Memory>> {
         for directory in &self.0 {
             if let Some(memory) = Memory::open(directory)? {
                 return Ok(Some(memory));
@@ -421,11 +421,11 @@ fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// The open lists of members of the worker's own groups.
 #[derive(Debug)]
-pub(super) struct GroupExit(Vec<fs::File>);
+pub(crate) struct GroupExit(Vec<fs::File>);
 
 impl GroupExit {
     /// Moves this process out of its slot's group. If that fails, the slot's limits still apply to it.
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         for members in &self.0 {
             let _ = write(members, "0");
         }
@@ -434,7 +434,7 @@ impl GroupExit {
 
 /// The limit on the CPU time of a slot's group.
 #[derive(Debug)]
-pub(super) struct CpuTime {
+pub(crate) struct CpuTime {
     file: fs::File,
     /// The suffix that follows the quota in the limit file.
     period: String,
@@ -464,7 +464,7 @@ impl CpuTime {
     }
 
     /// Sets the limit in thousandths of a CPU.
-    pub(super) fn limit(&mut self, milli: Option<u32>) -> io::Result<()> {
+    pub(crate) fn limit(&mut self, milli: Option<u32>) -> io::Result<()> {
         if self.limit.replace(milli) == Some(milli) {
             return Ok(());
         }
@@ -481,7 +481,7 @@ impl CpuTime {
 
 /// The memory controller of a slot's group. Its files stay open, so that a check takes only a microsecond.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     /// The limit files, in the order in which they must be written to lower the limit.
     limits: Vec<fs::File>,
     unlimited: &'static str,
@@ -543,7 +543,7 @@ impl Memory {
     }
 
     /// Sets the memory limit of the group in bytes.
-    pub(super) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
+    pub(crate) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
         if bytes.is_some() {
             // Reset the peak. Some kernels cannot do that, and report the peak since the group was created.
             self.peak.iter().for_each(|peak| drop(write(peak, "0")));
@@ -568,7 +568,7 @@ impl Memory {
     }
 
     /// Returns true if the kernel has killed a member for lack of memory since the last call.
-    pub(super) fn has_killed(&mut self) -> bool {
+    pub(crate) fn has_killed(&mut self) -> bool {
         let known = self.kills;
         let line = |text: &str| {
             text.lines()
@@ -579,7 +579,7 @@ impl Memory {
     }
 
     /// Returns the peak memory usage since a limit was last set, in bytes.
-    pub(super) fn peak(&self) -> u64 {
+    pub(crate) fn peak(&self) -> u64 {
         self.peak
             .as_ref()
             .and_then(|peak| read(peak, |text| text.trim().parse().ok()))
@@ -589,14 +589,14 @@ impl Memory {
 
 /// Makes the kernel prefer a program over the slot process when it must kill a process for lack of memory.
 #[derive(Debug)]
-pub(super) struct OomScore {
+pub(crate) struct OomScore {
     file: fs::File,
     own: String,
 }
 
 impl OomScore {
     /// Returns `None` if the kernel does not support it.
-    pub(super) fn open() -> Option<OomScore> {
+    pub(crate) fn open() -> Option<OomScore> {
         let path = "/proc/self/oom_score_adj";
         let own = fs::read_to_string(path).ok()?;
         Some(OomScore {
@@ -608,7 +608,7 @@ impl OomScore {
     /// Calls `start` so that the new process is the first one killed when memory runs out. Children inherit the OOM
     /// score, so this process raises its own score and restores it afterwards. Lowering the score of the slot process
     /// instead would require a privilege.
-    pub(super) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
+    pub(crate) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
         let Some(oom_score) = this else {
             return start();
         };

@@ -11,11 +11,11 @@ use rustix::fs::{Mode, OFlags, RawDir, fgetxattr, fstat};
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
-pub(crate) const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
+pub const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 
 /// The state of a path where a directory is expected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DirState {
+pub enum DirState {
     Empty,
     /// It has entries, or cannot be read.
     Filled,
@@ -26,7 +26,7 @@ pub(crate) enum DirState {
 
 /// Checks the directory at `path`. This is called several times after every run, so it is as cheap as possible: one
 /// open, two reads, and no allocation.
-pub(crate) fn directory_state(path: &Path) -> io::Result<DirState> {
+pub fn directory_state(path: &Path) -> io::Result<DirState> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match rustix::fs::open(path, flags, Mode::empty()) {
         Ok(directory) => directory,
@@ -54,7 +54,7 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
 }
 
 /// True if this is an empty directory with this mode and no default ACL, which would give new files other modes.
-pub(crate) fn is_untouched(path: &Path, mode: u32) -> bool {
+pub fn is_untouched(path: &Path, mode: u32) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else {
         return false;
@@ -67,7 +67,7 @@ pub(crate) fn is_untouched(path: &Path, mode: u32) -> bool {
 /// The state of a set of directories at one point in time. The kernel updates a directory's `ctime` whenever its
 /// entries, owner, mode or attributes change, so one system call per directory is enough to detect a change.
 #[derive(Debug)]
-pub(crate) struct Snapshot(Vec<(PathBuf, Stamp)>);
+pub struct Snapshot(Vec<(PathBuf, Stamp)>);
 
 /// Inode number and `ctime` in seconds and nanoseconds.
 type Stamp = (u64, i64, i64);
@@ -80,7 +80,7 @@ fn stamp(path: &Path) -> Option<Stamp> {
 impl Snapshot {
     /// Records the state of the directories. Returns `None` if a later change could leave a `ctime` unchanged. This
     /// happens if the last change was less than a clock tick ago, or if the file system stores only whole seconds.
-    pub(crate) fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
+    pub fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
         // The clock that the kernel uses for file time stamps.
         let now = clock_gettime(ClockId::RealtimeCoarse);
         let is_distinct = |(_, seconds, nanoseconds): &Stamp| {
@@ -94,7 +94,7 @@ impl Snapshot {
     }
 
     /// True if none of the directories has changed since the snapshot was taken.
-    pub(crate) fn is_current(&self) -> bool {
+    pub fn is_current(&self) -> bool {
         self.0
             .iter()
             .all(|(path, known)| stamp(path) == Some(*known))

@@ -34,7 +34,7 @@ const INPUTS_MARK: [&CStr; 2] = [
 
 /// The operation that failed in the new process.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LaunchStep {
+pub(crate) enum LaunchStep {
     Isolate,
     Mount,
     Execute,
@@ -45,21 +45,21 @@ impl LaunchStep {
 }
 
 /// Everything that the new process needs, prepared before the fork.
-pub(super) struct ContainerLaunch<'a> {
-    pub(super) program: &'a CStr,
+pub(crate) struct ContainerLaunch<'a> {
+    pub(crate) program: &'a CStr,
     /// `arguments` and `variables` both end in a null pointer.
-    pub(super) arguments: &'a [*const c_char],
-    pub(super) variables: &'a [*const c_char],
-    pub(super) files: &'a [OwnedFd; 3],
+    pub(crate) arguments: &'a [*const c_char],
+    pub(crate) variables: &'a [*const c_char],
+    pub(crate) files: &'a [OwnedFd; 3],
     /// See `StartProgram::container`.
-    pub(super) directory: &'a CStr,
+    pub(crate) directory: &'a CStr,
     /// See `StartProgram::inputs`.
-    pub(super) inputs: Option<&'a CStr>,
+    pub(crate) inputs: Option<&'a CStr>,
 }
 
 impl ContainerLaunch<'_> {
     /// Returns the process id once the program has been executed, or the operation that failed.
-    pub(super) fn start(&self) -> Result<pid_t, (LaunchStep, Errno)> {
+    pub(crate) fn start(&self) -> Result<pid_t, (LaunchStep, Errno)> {
         let (reader, writer) =
             pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = self.inputs.map(inputs_options);
@@ -145,6 +145,6 @@ fn inputs_options(inputs: &CStr) -> CString {
     CString::new([b"lowerdir=", inputs.to_bytes(), rest].concat()).expect("both contain no NUL")
 }
 
-pub(super) fn last_errno() -> Errno {
+pub(crate) fn last_errno() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).expect("a failed system call sets errno")
 }
