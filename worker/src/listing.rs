@@ -14,7 +14,7 @@ use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::segment::Segment;
-use wire::{ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash};
+use wire::{ChunkRange, DecodeError, Duration, EntryKind, FileAddress, FileId, Hash};
 
 use crate::lock;
 use crate::supply::{CachePin, FileCache, InputError, Supplier};
@@ -50,8 +50,8 @@ type StoredPiece = (FileId, Option<(u64, u64)>);
 
 impl Listing {
     /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for example, a tree.
-    pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, String>> {
-        let results = ArrayResults::decode(bytes)?.map_err(|error| error.to_string());
+    pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, DecodeError>> {
+        let results = ArrayResults::decode(bytes)?;
         Some(results.map(|results| Self {
             file,
             results,
@@ -113,7 +113,7 @@ impl Listing {
             .filter_map(|(_, bundle)| bundle.index())
             .collect();
         for ((chunk, bundle), index) in bundles.iter().zip(from.read_all(&addresses)?) {
-            let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
+            let index = OutputIndex::decode(&index)?;
             for (entry, place) in bundle.places(&index.outputs) {
                 let path = [self.name(*chunk).as_bytes(), b"/", &entry.name].concat();
                 found.push((path, entry.clone(), place));
@@ -157,7 +157,7 @@ impl Listing {
             piece: Some((0, wanted.length)),
         };
         let bytes = from.read_all(&[address])?.pop().unwrap_or_default();
-        let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
+        let segment = Segment::decode(&bytes)?;
         if segment.job != self.results.job || segment.range() != wanted.range {
             return Err(format!(
                 "file {} is not the expected segment of this job",
@@ -187,7 +187,7 @@ pub fn outputs_of_all(
         .unzip();
     let mut outputs = Vec::new();
     for (bundle, index) in bundles.into_iter().zip(from.read_all(&addresses)?) {
-        let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
+        let index = OutputIndex::decode(&index)?;
         outputs.extend(
             bundle
                 .places(&index.outputs)

@@ -129,7 +129,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), identity.node);
     match &runtime {
         Ok(runtime) => tracing::info!(?runtime, "this worker runs containers"),
-        Err(why) => tracing::info!(why, "this worker runs no containers"),
+        Err(why) => tracing::info!(why = why.to_string(), "this worker runs no containers"),
     }
     let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;

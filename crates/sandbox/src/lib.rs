@@ -42,8 +42,8 @@ pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
-    ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram,
-    c_string,
+    ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,
+    StartProgram, c_path, c_string,
 };
 pub use sandbox::{SLOT, USER_FILES};
-pub use setup::check_kernel;
+pub use setup::{UnsupportedKernel, check_kernel};

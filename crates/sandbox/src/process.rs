@@ -63,6 +63,17 @@ const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 
+/// Why `StartProgram::sweeper` has not succeeded.
+#[derive(Debug, thiserror::Error)]
+enum SweepError {
+    #[error("the cleanup command timed out")]
+    TimedOut,
+    #[error("the cleanup command failed")]
+    Failed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// Interval at which a run is checked for exceeding its memory limit. Polling is needed because the process that the
 /// kernel kills may not be a child of this one, and the rest of the run must not continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -891,12 +902,12 @@ impl SlotProcess {
     }
 
     /// Runs the sweeper command of the last run, if it is still pending, and waits for it.
-    fn sweep(&mut self) -> Result<(), String> {
+    fn sweep(&mut self) -> Result<(), SweepError> {
         if self.unswept.is_empty() {
             return Ok(());
         }
         let pid = self.launcher.launch_plain(&self.unswept);
-        let pid = pid.map_err(|errno| io::Error::from(errno).to_string())?;
+        let pid = pid.map_err(io::Error::from)?;
         let deadline = now() + SWEEP_TIME_MAX;
         loop {
             match waitpid(Pid::from_raw(pid), WaitOptions::NOHANG) {
@@ -904,16 +915,15 @@ impl SlotProcess {
                 Ok(None) => {
                     // It is reaped later as a stray.
                     self.strays.extend(tree::kill_descendants(&self.strays));
-                    return Err("the cleanup command timed out".into());
+                    return Err(SweepError::TimedOut);
                 }
                 Ok(Some((_, status))) if status.exit_status() == Some(0) => {
                     self.unswept.clear();
                     return Ok(());
                 }
-                Ok(Some(_)) | Err(_) => return Err("the cleanup command failed".into()),
+                Ok(Some(_)) | Err(_) => return Err(SweepError::Failed),
             }
-            self.wait(false, Some(KILL_CHECK_INTERVAL))
-                .map_err(|error| error.to_string())?;
+            self.wait(false, Some(KILL_CHECK_INTERVAL))?;
         }
     }
 

@@ -2,7 +2,9 @@
 //!
 //! The link is a socket pair. Each frame is a little-endian `u32` length, followed by that many bytes of a record.
 
-use std::ffi::{CString, NulError};
+use std::ffi::CString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use wire::{Record, SandboxLevel, bytes_text, choice_record};
 
@@ -247,13 +249,20 @@ pub struct StartError {
     pub message: String,
 }
 
-/// Converts an argument or path for a [`StartProgram`].
-pub fn c_string(bytes: impl Into<Vec<u8>>) -> Result<CString, String> {
-    CString::new(bytes).map_err(|error: NulError| {
-        let value = bytes_text(&error.into_vec());
-        format!("'{value}' contains a NUL byte")
-    })
+/// Converts an argument or variable for a [`StartProgram`].
+pub fn c_string(bytes: impl Into<Vec<u8>>) -> Result<CString, NulByte> {
+    CString::new(bytes).map_err(|error| NulByte(error.into_vec()))
 }
+
+/// Converts a path for a [`StartProgram`].
+pub fn c_path(path: &Path) -> Result<CString, NulByte> {
+    c_string(path.as_os_str().as_bytes())
+}
+
+/// A text cannot be passed to the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{}' contains a NUL byte", bytes_text(.0))]
+pub struct NulByte(Vec<u8>);
 
 /// The command does not fit into a frame. To the user, this is equivalent to the kernel's E2BIG.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -22,8 +22,18 @@ const NICENESS: i32 = 5;
 /// Size of the read buffer in bytes, enough for a typical `StartProgram`.
 pub(crate) const READ_SIZE: usize = 4 * 1024;
 
+/// The kernel lacks a system call that slot processes need.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a worker needs close_range and openat2 of Linux 5.9 or later, but on {release} they fail: {error}"
+)]
+pub struct UnsupportedKernel {
+    release: String,
+    error: io::Error,
+}
+
 /// Fails if the kernel lacks the newest system call that slot processes need.
-pub fn check_kernel() -> Result<(), String> {
+pub fn check_kernel() -> Result<(), UnsupportedKernel> {
     // SAFETY: no descriptor has this number, so nothing is closed.
     let closed =
         check(unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) } as i32);
@@ -34,10 +44,15 @@ pub fn check_kernel() -> Result<(), String> {
         Mode::empty(),
         ResolveFlags::empty(),
     );
-    closed.and(opened.map(drop).map_err(io::Error::from)).map_err(|error| {
-        let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        format!("a worker needs close_range and openat2 of Linux 5.9 or later, but on {release} they fail: {error}")
-    })
+    closed
+        .and(opened.map(drop).map_err(io::Error::from))
+        .map_err(|error| {
+            let release = rustix::system::uname()
+                .release()
+                .to_string_lossy()
+                .into_owned();
+            UnsupportedKernel { release, error }
+        })
 }
 
 /// Turns this new process into a slot process, and returns its link, which it received as standard input.

@@ -64,6 +64,38 @@ enum Sequence {
     Later,
 }
 
+/// Why assigned chunks are refused.
+#[derive(Debug, thiserror::Error)]
+enum AssignError {
+    #[error("the queue is full: it has {QUEUED_RANGES_MAX} ranges")]
+    QueueFull,
+    #[error("job {0} is still active from a request in the original protocol")]
+    SeedJob(JobId),
+    #[error("{JOBS_MAX} jobs have chunks on this worker")]
+    TooManyJobs,
+    #[error("job {0} is unknown to this worker")]
+    UnknownJob(JobId),
+    #[error("{0}")]
+    Malformed(String),
+    #[error("chunks {}+{} are out of range: job {job} has {chunk_count}", range.first, range.count)]
+    OutOfRange {
+        job: JobId,
+        range: ChunkRange,
+        chunk_count: u32,
+    },
+}
+
+impl AssignError {
+    fn code(&self) -> ErrorCode {
+        match self {
+            Self::QueueFull | Self::SeedJob(_) | Self::TooManyJobs => ErrorCode::Busy,
+            Self::UnknownJob(_) => ErrorCode::UnknownJob,
+            Self::Malformed(_) => ErrorCode::Malformed,
+            Self::OutOfRange { .. } => ErrorCode::InvalidRequest,
+        }
+    }
+}
+
 impl Worker {
     pub(super) fn on_worker_request(
         &mut self,
@@ -87,48 +119,15 @@ impl Worker {
             Sequence::Later => return,
             Sequence::Again => {}
             Sequence::Next => {
-                let range = ChunkRange::new(request.first, request.count);
-                if range.count == 0 {
-                    self.set_limits(request, now);
-                } else {
-                    if let Err((code, detail)) =
-                        self.ensure_job(job, range, request, body, now, actions)
-                    {
-                        // Resending would not fix a malformed job, so the command counts as executed.
-                        if code == ErrorCode::Malformed {
-                            self.assignment.seen = sequence;
-                            self.on_unreadable(job);
-                        }
-                        return self.refuse(
-                            from,
-                            code,
-                            Some(kind),
-                            sequence,
-                            job,
-                            &detail,
-                            actions,
-                        );
+                if let Err(error) = self.assign(request, body, now, actions) {
+                    // Resending would not fix a malformed job, so the command counts as executed.
+                    if matches!(error, AssignError::Malformed(_)) {
+                        self.assignment.seen = sequence;
+                        self.on_unreadable(job);
                     }
-                    self.set_limits(request, now);
-                    let seal = Seal {
-                        first: range.first.into(),
-                        count: range.count.into(),
-                        mac: request.seal,
-                    };
-                    let origin = Origin { epoch, seal };
-                    let queued = Queued {
-                        job,
-                        range,
-                        attempt: request.attempt,
-                        origin,
-                        since: now,
-                    };
-                    self.accept(
-                        queued,
-                        Some(request.behind).filter(|behind| *behind > 0),
-                        now,
-                        actions,
-                    );
+                    let code = error.code();
+                    let detail = error.to_string();
+                    return self.refuse(from, code, Some(kind), sequence, job, &detail, actions);
                 }
                 self.assignment.seen = sequence;
             }
@@ -144,6 +143,45 @@ impl Worker {
         self.send_to_load_balancers(accepted, &[], actions);
         // One credit at the end of the turn acknowledges all its commands.
         self.reported.is_known_to_all = false;
+    }
+
+    /// Applies the limits of a request, and queues its chunks if it has any.
+    fn assign(
+        &mut self,
+        request: &WorkerRequest,
+        body: &[u8],
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), AssignError> {
+        let range = ChunkRange::new(request.first, request.count);
+        if range.count == 0 {
+            self.set_limits(request, now);
+            return Ok(());
+        }
+
+        let job = request.job_uuid;
+        self.ensure_job(job, range, request, body, now, actions)?;
+        self.set_limits(request, now);
+
+        let seal = Seal {
+            first: range.first.into(),
+            count: range.count.into(),
+            mac: request.seal,
+        };
+        let origin = Origin {
+            epoch: request.epoch,
+            seal,
+        };
+        let queued = Queued {
+            job,
+            range,
+            attempt: request.attempt,
+            origin,
+            since: now,
+        };
+        let behind = Some(request.behind).filter(|behind| *behind > 0);
+        self.accept(queued, behind, now, actions);
+        Ok(())
     }
 
     /// Returns the chunks of a job that this worker cannot decode. The next credit tells the load balancers.
@@ -164,45 +202,32 @@ impl Worker {
         body: &[u8],
         now: Instant,
         actions: &mut Vec<Action>,
-    ) -> Result<(), (ErrorCode, String)> {
+    ) -> Result<(), AssignError> {
         if self.queue.range_count() >= QUEUED_RANGES_MAX {
-            return Err((
-                ErrorCode::Busy,
-                format!("the queue is full: it has {QUEUED_RANGES_MAX} ranges"),
-            ));
+            return Err(AssignError::QueueFull);
         }
         if self.jobs.is_seed(id) {
-            return Err((
-                ErrorCode::Busy,
-                format!("job {id} is still active from a request in the original protocol"),
-            ));
+            return Err(AssignError::SeedJob(id));
         }
         if self.jobs.at(id).is_none() {
             if request.is_known {
-                return Err((
-                    ErrorCode::UnknownJob,
-                    format!("job {id} is unknown to this worker"),
-                ));
+                return Err(AssignError::UnknownJob(id));
             }
             if !self.jobs.has_room() {
-                return Err((
-                    ErrorCode::Busy,
-                    format!("{JOBS_MAX} jobs have chunks on this worker"),
-                ));
+                return Err(AssignError::TooManyJobs);
             }
-            let details =
-                JobDetails::decode(request, body).map_err(|error| (ErrorCode::Malformed, error))?;
+            let details = JobDetails::decode(request, body).map_err(AssignError::Malformed)?;
             self.add_job(details, None, now, actions);
         }
         let chunk_count = self.jobs.at(id).expect("it was added above").chunk_count;
         if range.is_within(chunk_count) {
             return Ok(());
         }
-        let detail = format!(
-            "chunks {}+{} are out of range: job {id} has {chunk_count}",
-            range.first, range.count
-        );
-        Err((ErrorCode::InvalidRequest, detail))
+        Err(AssignError::OutOfRange {
+            job: id,
+            range,
+            chunk_count,
+        })
     }
 
     /// Applies the memory limit and the time limit of a request to its job. The time limit also applies to chunks that

@@ -10,8 +10,8 @@ use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::{
-    Contacts, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead, OutputStream, PeerId,
-    SessionStep, WallTime, WorkerRequest,
+    Contacts, ErrorCode, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead,
+    OutputStream, PeerId, SessionStep, WallTime, WorkerRequest,
 };
 
 use super::settings::ServerAddress;
@@ -333,6 +333,15 @@ impl Take {
     }
 }
 
+/// The masters have refused a query, and repeating it does not help.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail}")]
+pub struct Refusal {
+    /// `None` if this build does not know the code.
+    pub code: Option<ErrorCode>,
+    pub detail: String,
+}
+
 /// An action for the shell. Actions are performed in order.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
@@ -344,7 +353,7 @@ pub enum Action {
     Answered {
         request: u64,
         /// The body of the answer, or the reason for the refusal.
-        answer: Result<Vec<u8>, String>,
+        answer: Result<Vec<u8>, Refusal>,
     },
     /// Connect to a master. Answered by `ConnectingMaster`.
     ConnectMaster {

@@ -7,7 +7,7 @@ use wire::query::AnyQuestion;
 use wire::{Answer, Error, ErrorCode, Query, Record, bytes_text};
 
 use super::Worker;
-use super::event::Action;
+use super::event::{Action, Refusal};
 
 /// Unanswered queries, by number.
 #[derive(Debug, Default)]
@@ -72,7 +72,10 @@ impl Worker {
         if !is_early && self.questions.0.remove(&error.request).is_some() {
             actions.push(Action::Answered {
                 request: error.request,
-                answer: Err(bytes_text(detail)),
+                answer: Err(Refusal {
+                    code,
+                    detail: bytes_text(detail),
+                }),
             });
         }
     }

@@ -28,8 +28,9 @@ use wire::{Duration, Instant, JobId};
 
 use super::order_queue::OrderQueue;
 use super::runs::container::{ContainerRuntime, Images};
+use super::runs::error::NoRuntime;
 use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
-use crate::core::{Disturbance, Event};
+use crate::core::{Disturbance, Event, Refusal};
 use crate::mount::Mount;
 use crate::supply::Supplier;
 use cache::{Cache, CacheLimits};
@@ -73,7 +74,7 @@ impl InputState {
     /// Opens the cache, mounts the inputs, notes the mount point in the directory, and starts the stagers.
     pub(super) fn open(
         startup: &mut Startup<'_>,
-        runtime: Result<ContainerRuntime, String>,
+        runtime: Result<ContainerRuntime, NoRuntime>,
     ) -> Result<Self, ShellError> {
         let Startup {
             config,
@@ -232,7 +233,7 @@ impl InputState {
     }
 
     /// Passes the masters' answer to the stager that has asked.
-    pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, String>) {
+    pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, Refusal>) {
         if let Some(asker) = self.open_questions.remove(&request) {
             // An error means that the thread has ended.
             let _ = asker.send(answer);

@@ -2,6 +2,7 @@
 
 pub(super) mod container;
 pub(super) mod current_run;
+pub(super) mod error;
 pub(super) mod gpus;
 mod life;
 pub(super) mod program;

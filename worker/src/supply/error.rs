@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 
 use content::{FetchError, StoreError};
+use wire::DecodeError;
 
 use crate::core::Disturbance;
 
@@ -22,6 +23,11 @@ impl InputError {
             why: why.to_string(),
             kind: Disturbance::Temporary,
         }
+    }
+
+    /// An error that trying again does not mend.
+    pub fn lasting(why: impl Display) -> Self {
+        why.to_string().into()
     }
 
     /// Puts the name of the input in front of the reason.
@@ -56,6 +62,12 @@ impl From<io::Error> for InputError {
             }
             _ => error.to_string().into(),
         }
+    }
+}
+
+impl From<DecodeError> for InputError {
+    fn from(error: DecodeError) -> Self {
+        Self::lasting(error)
     }
 }
 

@@ -504,7 +504,10 @@ impl Scenario {
                 let answer = answer
                     .as_ref()
                     .map(|answer| format!("{} bytes", answer.len()));
-                format!("answer {request}: {}", answer.unwrap_or_else(String::clone))
+                format!(
+                    "answer {request}: {}",
+                    answer.unwrap_or_else(|refusal| refusal.to_string())
+                )
             }
             Action::UseStorage { nodes } => format!("{} storage nodes", nodes.len()),
             Action::AddJob { details } => format!("add {}", name(details.id)),

@@ -36,7 +36,10 @@ pub(super) fn sweep(
                     mount.iter().for_each(|mount| mount.close_idle_files());
                     tracing::info!(count, "removed deleted files from the cache");
                 }
-                Err(why) => tracing::warn!(why, "cannot check which cached files still exist"),
+                Err(why) => tracing::warn!(
+                    why = why.to_string(),
+                    "cannot check which cached files still exist"
+                ),
             }
             thread::sleep(interval - record_time);
             files = cache.files();

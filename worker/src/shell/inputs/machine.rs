@@ -1,22 +1,36 @@
 //! Checks that this machine can run the software that a job brings along. Otherwise a program might start, and silently
 //! use other software.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use wire::SandboxLevel;
 use wire::job::{JobSpec, MountKind, SystemPython, as_path};
 
+/// Why this machine cannot run the software of a job.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Unfit {
+    #[error("its software is built for {needed}, but this worker has {own} processors")]
+    Architecture { needed: String, own: &'static str },
+    #[error("{} is not on this worker, and cannot be mounted without a sandbox", .0.display())]
+    MissingDirectory(PathBuf),
+    #[error(
+        "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
+    )]
+    Python { needed: String, found: String },
+}
+
 /// Returns why the job cannot run here. If it can, returns a note for its user, if there is one.
-pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String>, String> {
+pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String>, Unfit> {
     let (project, own) = (&spec.project, std::env::consts::ARCH);
     if let Some(other) = project
         .architecture
         .as_ref()
         .filter(|architecture| *architecture != own)
     {
-        return Err(format!(
-            "its software is built for {other}, but this worker has {own} processors"
-        ));
+        return Err(Unfit::Architecture {
+            needed: other.clone(),
+            own,
+        });
     }
     project.interpreters.iter().try_for_each(check_python)?;
     if level != SandboxLevel::None {
@@ -28,13 +42,10 @@ pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String
         .iter()
         .filter(|mount| mount.kind != MountKind::Folder)
     {
-        let path = mount.path().display();
         if !mount.path().is_dir() {
-            return Err(format!(
-                "{path} is not on this worker, and cannot be mounted without a sandbox"
-            ));
+            return Err(Unfit::MissingDirectory(mount.path().to_owned()));
         }
-        paths.push(path.to_string());
+        paths.push(mount.path().display().to_string());
     }
     Ok((!paths.is_empty()).then(|| {
         format!(
@@ -44,16 +55,17 @@ pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String
     }))
 }
 
-fn check_python(python: &SystemPython) -> Result<(), String> {
+fn check_python(python: &SystemPython) -> Result<(), Unfit> {
     let (path, needed) = (as_path(&python.path), &python.version);
-    let has = match path.canonicalize() {
+    let found = match path.canonicalize() {
         Ok(real) if has_version(&real, needed) => return Ok(()),
         Ok(real) => format!("{} is {} on this worker", path.display(), real.display()),
         Err(_) => format!("this worker has no {}", path.display()),
     };
-    Err(format!(
-        "its venv needs Python {needed}, but {has}. Use an environment with its own Python, such as conda's"
-    ))
+    Err(Unfit::Python {
+        needed: needed.clone(),
+        found,
+    })
 }
 
 /// True if the name of an interpreter has this version or, if it has none, the name of its library.
@@ -93,6 +105,9 @@ mod tests {
     fn another_processor_does_not_fit() {
         let mut spec = JobSpec::default();
         spec.project.architecture = Some("m68k".into());
-        assert!(check(&spec, SandboxLevel::Full).is_err_and(|why| why.contains("built for m68k")));
+        assert!(
+            check(&spec, SandboxLevel::Full)
+                .is_err_and(|why| why.to_string().contains("built for m68k"))
+        );
     }
 }

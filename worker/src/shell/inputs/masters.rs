@@ -13,14 +13,41 @@ use wire::query::{
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
 use wire::segment::SegmentRecord;
-use wire::{FileId, JobId};
+use wire::{DecodeError, ErrorCode, FileId, JobId};
+
+use crate::core::Refusal;
+use crate::supply::InputError;
 
 /// Maximum number of earlier attempts of a chunk whose files are used.
 const ATTEMPTS_MAX: u32 = 100;
 /// Number of files in one query: 512 KiB.
 const FILES_PER_QUERY: usize = 32_768;
 
-type AnswerSender = mpsc::Sender<Result<Vec<u8>, String>>;
+type AnswerSender = mpsc::Sender<Result<Vec<u8>, Refusal>>;
+
+/// Why a query has no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("the worker is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+}
+
+impl QueryError {
+    /// True if the masters do not know the job that the query names.
+    pub(super) fn is_unknown_job(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.code == Some(ErrorCode::UnknownJob))
+    }
+}
+
+impl From<QueryError> for InputError {
+    fn from(error: QueryError) -> Self {
+        Self::lasting(error)
+    }
+}
 
 /// A query and the channel for its answer.
 pub(crate) struct MasterQuestion {
@@ -47,8 +74,7 @@ impl MasterQueries {
         }
     }
 
-    pub(super) fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, String> {
-        let stops = |_| "the worker is stopping".to_owned();
+    pub(super) fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, QueryError> {
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
         let question = MasterQuestion {
@@ -58,17 +84,18 @@ impl MasterQueries {
         };
         self.questions
             .send(question)
-            .map_err(|_| stops(mpsc::RecvError))?;
-        let body = answers.recv().map_err(stops)??;
-        Q::read_answer(&body).map_err(|error| error.to_string())
+            .map_err(|_| QueryError::Stopping)?;
+
+        let body = answers.recv().map_err(|_| QueryError::Stopping)??;
+        Ok(Q::read_answer(&body)?)
     }
 
-    pub(crate) fn job(&self, job: JobId) -> Result<JobRecord, String> {
+    pub(crate) fn job(&self, job: JobId) -> Result<JobRecord, QueryError> {
         self.ask(GetJob { job })
     }
 
     /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
-    pub(crate) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
+    pub(crate) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, QueryError> {
         let mut records = self
             .ask(ListChunks {
                 job,
@@ -80,7 +107,11 @@ impl MasterQueries {
 
     /// Returns the segments (archived chunk records) of a job, starting with the one that contains chunk `first`. The
     /// query also makes the masters write any segments that are still missing.
-    pub(crate) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
+    pub(crate) fn segments(
+        &self,
+        job: JobId,
+        first: u32,
+    ) -> Result<Vec<SegmentRecord>, QueryError> {
         self.list_segments(job, first, true)
     }
 
@@ -90,7 +121,7 @@ impl MasterQueries {
         job: JobId,
         first: u32,
         wants_all: bool,
-    ) -> Result<Vec<SegmentRecord>, String> {
+    ) -> Result<Vec<SegmentRecord>, QueryError> {
         let mut segments = Vec::new();
         let mut start = u64::from(first);
         loop {
@@ -108,7 +139,7 @@ impl MasterQueries {
     }
 
     /// Fails unless the trees among the job's inputs may show all these files.
-    pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), String> {
+    pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), InputError> {
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckShown {
                 job,
@@ -120,14 +151,15 @@ impl MasterQueries {
                 return Err(format!(
                     "it lists file {}, which the job's owner has not stored",
                     files[hidden]
-                ));
+                )
+                .into());
             }
         }
         Ok(())
     }
 
     /// Returns those of these files that the cluster no longer has.
-    pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, String> {
+    pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, QueryError> {
         let mut deleted = Vec::new();
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckStored {
@@ -150,7 +182,7 @@ impl MasterQueries {
         job: JobId,
         chunk: u32,
         attempt: u32,
-    ) -> Result<Vec<Bundle>, String> {
+    ) -> Result<Vec<Bundle>, QueryError> {
         let page = Paging {
             start: None,
             limit: Some(ATTEMPTS_MAX),

@@ -24,7 +24,7 @@ use wire::{Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
 use super::cache::Cache;
 use super::keys::JobKeys;
 use super::layout::InputLayout;
-use super::machine;
+use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
 use super::secrets::RecentSecrets;
 use super::volumes;
@@ -93,7 +93,7 @@ pub(crate) struct StagedJob {
     /// Set if the job is cached.
     pub(super) keys: Option<JobKeys>,
     /// Why this machine cannot run the job's software.
-    pub(crate) unfit: Option<String>,
+    pub(crate) unfit: Option<Unfit>,
     /// A message for the standard error of each run.
     pub(crate) note: Option<String>,
 }
@@ -331,7 +331,7 @@ impl Stager {
         }
         let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
         let files: Vec<FileId> = tree.files().iter().map(TreeFile::file).collect();
-        Ok(masters.check_shown(job.id, &files)?)
+        masters.check_shown(job.id, &files)
     }
 
     pub(super) fn masters(&self) -> Result<&MasterQueries, InputError> {

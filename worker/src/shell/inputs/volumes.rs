@@ -22,9 +22,20 @@ use wire::{JobId, JobState, WallTime};
 
 use super::masters::MasterQueries;
 use crate::shell::directory::Directory;
+use crate::shell::runs::error::FileError;
+use crate::supply::InputError;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
+
+/// Why a volume cannot be created or mounted.
+#[derive(Debug, thiserror::Error)]
+enum VolumeError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("{program}: {stderr}")]
+    ProgramFailed { program: String, stderr: String },
+}
 
 /// Returns the mount point of a volume.
 pub(crate) fn mount_point(directory: &Directory, service: &Service, volume: &Volume) -> PathBuf {
@@ -35,7 +46,11 @@ pub(crate) fn mount_point(directory: &Directory, service: &Service, volume: &Vol
 }
 
 /// Creates and mounts the volumes of a container.
-pub(crate) fn provide(directory: &Directory, job: JobId, service: &Service) -> Result<(), String> {
+pub(crate) fn provide(
+    directory: &Directory,
+    job: JobId,
+    service: &Service,
+) -> Result<(), InputError> {
     for volume in &service.volumes {
         let at = mount_point(directory, service, volume);
         let made = note_user(&at, job, service.until).and_then(|()| make(&at, volume.size));
@@ -54,7 +69,7 @@ fn volume_of(at: &Path) -> &Path {
 }
 
 /// Records the end of the reservation, in microseconds since 1970, and adds a job to the volume's users.
-fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), String> {
+fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), VolumeError> {
     let users = volume_of(at).join("users");
     let before = fs::read_to_string(&users).unwrap_or_else(|_| format!("{}\n", until.0));
     if before.contains(&job.to_string()) {
@@ -62,12 +77,12 @@ fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), String> {
     }
     let written =
         fs::create_dir_all(at).and_then(|()| fs::write(&users, format!("{before}{job}\n")));
-    written.map_err(|error| format!("{}: {error}", users.display()))
+    Ok(written.map_err(FileError::at(&users))?)
 }
 
-fn make(at: &Path, size: u64) -> Result<(), String> {
+fn make(at: &Path, size: u64) -> Result<(), VolumeError> {
     let volume = volume_of(at);
-    let failed = |error: io::Error| format!("{}: {error}", volume.display());
+    let failed = &FileError::at(volume);
     if is_mounted(at).map_err(failed)? {
         return Ok(());
     }
@@ -93,24 +108,24 @@ fn make(at: &Path, size: u64) -> Result<(), String> {
     )?;
     // Containers expect an empty directory.
     let _ = fs::remove_dir(at.join("lost+found"));
-    fs::set_permissions(at, Permissions::from_mode(0o755)).map_err(failed)
+    Ok(fs::set_permissions(at, Permissions::from_mode(0o755)).map_err(failed)?)
 }
 
 fn is_mounted(at: &Path) -> io::Result<bool> {
     Ok(fs::metadata(at)?.dev() != fs::metadata(at.join(".."))?.dev())
 }
 
-fn execute(command: &mut Command) -> Result<(), String> {
-    let name = command.get_program().to_string_lossy().into_owned();
+fn execute(command: &mut Command) -> Result<(), VolumeError> {
+    let program = command.get_program().to_string_lossy().into_owned();
     let output = command
         .output()
-        .map_err(|error| format!("{name}: {error}"))?;
-    let why = String::from_utf8_lossy(&output.stderr);
+        .map_err(FileError::at(Path::new(&program)))?;
     if output.status.success() {
-        Ok(())
-    } else {
-        Err(format!("{name}: {}", why.trim()))
+        return Ok(());
     }
+
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(VolumeError::ProgramFailed { program, stderr })
 }
 
 /// Unmounts all volumes. Their files stay for the next start of the worker.
@@ -146,9 +161,10 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
                 .is_ok_and(|job| job.state == JobState::Canceled)
         };
         let is_gone = |job: JobId| {
-            masters
-                .job(job)
-                .map_or_else(|why| why.contains("no job"), |job| job.state.is_terminal())
+            masters.job(job).map_or_else(
+                |error| error.is_unknown_job(),
+                |job| job.state.is_terminal(),
+            )
         };
         let jobs: Vec<JobId> = lines.filter_map(|job| job.parse().ok()).collect();
         jobs.iter().copied().any(is_canceled) || is_over && jobs.into_iter().all(is_gone)

@@ -5,14 +5,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
-use sandbox::{PackOrder, PackScope, WorkingDirectory, c_string};
+use sandbox::{NulByte, PackOrder, PackScope, WorkingDirectory, c_path, c_string};
 use wire::SandboxLevel;
 
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
@@ -32,6 +31,15 @@ pub(crate) struct OutputLimits {
     pub(crate) size_max: u64,
     /// No pack grows while its disk has fewer free bytes.
     pub(crate) free_bytes_min: u64,
+}
+
+/// Why the packer could not be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PackError {
+    #[error(transparent)]
+    Order(#[from] NulByte),
+    #[error(transparent)]
+    Slot(#[from] io::Error),
 }
 
 impl Shell {
@@ -54,12 +62,9 @@ impl Shell {
             &self.directory,
             self.outputs.limits,
         );
-        if let Err(why) = order.and_then(|order| {
-            self.runs
-                .slots
-                .pack(index, order)
-                .map_err(|error| error.to_string())
-        }) {
+        if let Err(why) =
+            order.and_then(|order| self.runs.slots.pack(index, order).map_err(PackError::Slot))
+        {
             self.finish_collecting(index, Some(Err(why)));
         }
     }
@@ -152,7 +157,7 @@ impl Shell {
 
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if no packer was
     /// needed, and an error if none could be started.
-    fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), String>>) {
+    fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), PackError>>) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
             READ_SIZE_MAX
         } else {
@@ -223,12 +228,11 @@ pub(crate) fn pack_order(
     scope: PackScope,
     directory: &Directory,
     limits: OutputLimits,
-) -> Result<PackOrder, String> {
-    let path = |path: &Path| c_string(path.as_os_str().as_bytes());
+) -> Result<PackOrder, PackError> {
     let working_directory = match &current.foreign_directory {
         None => WorkingDirectory::Slot,
-        Some(foreign) if current.image.is_some() => WorkingDirectory::Container(path(foreign)?),
-        Some(foreign) => WorkingDirectory::Machine(path(foreign)?),
+        Some(foreign) if current.image.is_some() => WorkingDirectory::Container(c_path(foreign)?),
+        Some(foreign) => WorkingDirectory::Machine(c_path(foreign)?),
     };
     let has_links = links_inputs(
         current.level != SandboxLevel::None,
@@ -247,7 +251,7 @@ pub(crate) fn pack_order(
     Ok(PackOrder {
         number,
         user: current.ids.clone(),
-        pack: path(&directory.outbox(number, "pack"))?,
+        pack: c_path(&directory.outbox(number, "pack"))?,
         scope,
         directory: working_directory,
         patterns: current
@@ -257,7 +261,7 @@ pub(crate) fn pack_order(
             .map(c_string)
             .collect::<Result<_, _>>()?,
         inputs: inputs
-            .map(|files| path(&files.join("zg/work")))
+            .map(|files| c_path(&files.join("zg/work")))
             .transpose()?,
         folders: current
             .run
@@ -265,7 +269,7 @@ pub(crate) fn pack_order(
             .spec
             .project
             .folder_paths()
-            .map(path)
+            .map(c_path)
             .collect::<Result<_, _>>()?,
         input_links: input_links.collect::<Result<_, _>>()?,
         objects: current

@@ -18,7 +18,7 @@ use sandbox::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE,
 use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, SandboxLevel, WallTime, Writer};
 
-use super::collect::{OutputLimits, collect_streams, pack_order, scope_of};
+use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope_of};
 use super::outbox::{READ_SIZE_MAX, RunOutputs};
 use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::shell::directory::Directory;
@@ -179,7 +179,7 @@ fn collect(
     );
     let packed = scope.map(|scope| {
         let order = pack_order(slot, current, current.run.id, scope, directory, limits)?;
-        pack(slot, order).map_err(|error| error.to_string())
+        pack(slot, order).map_err(PackError::Slot)
     });
     let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
     match packed {

@@ -50,6 +50,9 @@ const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// other outputs are confirmed and deleted, which frees space.
 const FULL_TRIES_MAX: u32 = 4;
 
+/// The main loop has closed its channels, so the uploader ends.
+struct WorkerStopping;
+
 /// Outputs that were uploaded.
 #[derive(Debug)]
 pub(crate) struct Uploaded {
@@ -137,23 +140,23 @@ impl Uploader {
         Ok(orders)
     }
 
-    /// Waits for outputs, or until the next retry is due. An error means that the worker is stopping.
+    /// Waits for outputs, or until the next retry is due.
     fn next_outputs(
         &self,
         waiting: &channel::Receiver<Arc<RunOutputs>>,
-    ) -> Result<Option<Arc<RunOutputs>>, ()> {
+    ) -> Result<Option<Arc<RunOutputs>>, WorkerStopping> {
         if self.postponed.is_empty() {
-            return waiting.recv().map(Some).map_err(drop);
+            return waiting.recv().map(Some).map_err(|_| WorkerStopping);
         }
         match waiting.recv_timeout(self.retry_at.since(self.clock.now())) {
             Ok(outputs) => Ok(Some(outputs)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(()),
+            Err(RecvTimeoutError::Disconnected) => Err(WorkerStopping),
         }
     }
 
     /// Retries outputs that storage had no room for.
-    fn retry(&mut self) -> Result<(), ()> {
+    fn retry(&mut self) -> Result<(), WorkerStopping> {
         if self.postponed.is_empty() || self.clock.now() < self.retry_at {
             return Ok(());
         }
@@ -166,9 +169,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads outputs of one job, in as few files as the size limit allows. An error means that the worker is
-    /// stopping.
-    fn store(&mut self, of_job: &[Arc<RunOutputs>]) -> Result<(), ()> {
+    /// Uploads outputs of one job, in as few files as the size limit allows.
+    fn store(&mut self, of_job: &[Arc<RunOutputs>]) -> Result<(), WorkerStopping> {
         let (live, ended): (Vec<_>, Vec<_>) =
             of_job.iter().cloned().partition(|outputs| outputs.is_live);
         live.iter().try_for_each(|outputs| self.save(outputs))?;
@@ -188,7 +190,7 @@ impl Uploader {
     }
 
     /// Uploads the outputs that a running program has written so far. If that fails, the next save includes them.
-    fn save(&mut self, outputs: &RunOutputs) -> Result<(), ()> {
+    fn save(&mut self, outputs: &RunOutputs) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
         file.add(outputs, self.output_size_max);
@@ -204,12 +206,16 @@ impl Uploader {
                 }],
             }
         });
-        self.done.send(uploaded).map_err(drop)
+        self.done.send(uploaded).map_err(|_| WorkerStopping)
     }
 
-    fn finish(&mut self, file: ResultFile, together: &[Arc<RunOutputs>]) -> Result<(), ()> {
+    fn finish(
+        &mut self,
+        file: ResultFile,
+        together: &[Arc<RunOutputs>],
+    ) -> Result<(), WorkerStopping> {
         match self.upload_file(file) {
-            Ok(uploaded) => self.done.send(uploaded).map_err(drop),
+            Ok(uploaded) => self.done.send(uploaded).map_err(|_| WorkerStopping),
             // One of the outputs is unreadable, still changing, or too large for the free space. Upload each
             // separately, so that the others succeed.
             Err(_) => together
@@ -220,7 +226,7 @@ impl Uploader {
 
     /// Uploads the outputs of one run after `tries` failed attempts. If that fails, uploads a part of them or
     /// postpones them.
-    fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), ()> {
+    fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
         file.add(&outputs, self.output_size_max);
@@ -244,7 +250,7 @@ impl Uploader {
                 self.upload_rest(run, outputs.bundle_streams(why, self.output_size_max))
             }
         };
-        self.done.send(uploaded).map_err(drop)
+        self.done.send(uploaded).map_err(|_| WorkerStopping)
     }
 
     /// Uploads the streams of a run whose complete outputs could not be stored.

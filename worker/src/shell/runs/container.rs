@@ -21,11 +21,12 @@ use node::disk::free_bytes;
 use node::remove::remove_tree;
 use sandbox::{
     Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
-    WORKER_EXECUTABLE, WORKER_NAME, c_string,
+    WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
 use serde_json::Value;
 use wire::{Executor, FileId, JobId, NodeId};
 
+use super::error::{FileError, NoRuntime, ProgramError, UnusableImage};
 use super::program::ChunkRun;
 use crate::core::RunEnd;
 use crate::lock;
@@ -69,10 +70,10 @@ const NOT_STARTED: i32 = engine::REFUSED;
 /// An image that was unpacked, or found to be unusable.
 #[derive(Debug)]
 pub(crate) struct UnpackedImage {
-    runtime: Result<ContainerRuntime, String>,
+    runtime: Result<ContainerRuntime, NoRuntime>,
     root: PathBuf,
     /// The image, or why it cannot be used.
-    pub(crate) image: Result<Image, String>,
+    pub(crate) image: Result<Image, UnusableImage>,
     /// Environment variables from the image, by name and value.
     pub(crate) variables: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -88,7 +89,7 @@ pub(crate) enum ContainerRuntime {
 /// The images of all current jobs.
 #[derive(Debug)]
 pub(crate) struct Images {
-    runtime: Result<ContainerRuntime, String>,
+    runtime: Result<ContainerRuntime, NoRuntime>,
     directory: PathBuf,
     /// Disk space to leave free, in bytes.
     free_bytes_min: u64,
@@ -102,9 +103,26 @@ struct ImageEntry {
     unpacked: Arc<Mutex<Option<Arc<UnpackedImage>>>>,
 }
 
+/// Why an image was not unpacked. All but `Invalid` are problems of this machine.
+#[derive(Debug, thiserror::Error)]
+enum UnpackError {
+    #[error(transparent)]
+    Invalid(ImageError),
+    #[error(transparent)]
+    Machine(ImageError),
+    #[error(
+        "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
+    )]
+    NoRoom { room: u64 },
+    #[error(transparent)]
+    Directory(#[from] FileError),
+    #[error("{0}")]
+    Engine(String),
+}
+
 impl Images {
     pub(crate) fn new(
-        runtime: Result<ContainerRuntime, String>,
+        runtime: Result<ContainerRuntime, NoRuntime>,
         directory: PathBuf,
         free_bytes_min: u64,
     ) -> Self {
@@ -133,20 +151,27 @@ impl Images {
             entry.unpacked.clone()
         };
         let mut unpacked = lock(&unpacked);
-        if unpacked.is_none() {
-            let image = match &self.runtime {
-                Ok(_) => self.unpack(file, &open()?)?,
-                Err(why) => Err(why.clone()),
-            };
-            if let Err(why) = &image {
-                tracing::warn!(%file, why, "cannot use a container image");
-            }
-            *unpacked = Some(Arc::new(UnpackedImage::new(
-                self.runtime.clone(),
-                self.path(file).join("rootfs"),
-                image,
-            )));
+        if unpacked.is_some() {
+            return Ok(());
         }
+
+        let image = match &self.runtime {
+            Ok(_) => match self.unpack(file, &open()?) {
+                Ok(image) => Ok(image),
+                Err(UnpackError::Invalid(error)) => Err(UnusableImage::Invalid(Arc::new(error))),
+                Err(error) => return Err(InputError::lasting(error)),
+            },
+            Err(why) => Err(UnusableImage::NoRuntime(why.clone())),
+        };
+        if let Err(why) = &image {
+            tracing::warn!(%file, why = why.to_string(), "cannot use a container image");
+        }
+
+        *unpacked = Some(Arc::new(UnpackedImage::new(
+            self.runtime.clone(),
+            self.path(file).join("rootfs"),
+            image,
+        )));
         Ok(())
     }
 
@@ -191,45 +216,47 @@ impl Images {
         self.directory.join(file.to_string())
     }
 
-    fn unpack(&self, file: FileId, archive: &File) -> Result<Result<Image, String>, String> {
+    fn unpack(&self, file: FileId, archive: &File) -> Result<Image, UnpackError> {
         let path = self.path(file);
         let new = path.with_extension("new");
-        let in_directory = |error: io::Error| format!("{}: {error}", new.display());
-        remove_tree(&new).map_err(in_directory)?;
+        remove_tree(&new).map_err(FileError::at(&new))?;
+
         // Use at most half of the free space: the other stager may be unpacking too, and programs write files.
         let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
         let limits = UnpackLimits {
             bytes_max: LIMITS.bytes_max.min(room),
             ..LIMITS
         };
-        let unpacked = match image::unpack(archive, &new, limits) {
-            Ok(image) => {
-                if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
-                    let imported = engine.import(&file.to_string(), &new.join("rootfs"));
-                    remove_tree(&new).map_err(in_directory)?;
-                    return imported.map(|()| Ok(image));
-                }
-                fs::rename(&new, &path).map_err(in_directory)?;
-                return Ok(Ok(image));
+        let image = match image::unpack(archive, &new, limits) {
+            Ok(image) => image,
+            Err(error) => {
+                remove_tree(&new).map_err(FileError::at(&new))?;
+                return Err(match error {
+                    ImageError::TooLarge { what: "bytes", .. } if room < LIMITS.bytes_max => {
+                        UnpackError::NoRoom { room }
+                    }
+                    error if error.is_of_machine() => UnpackError::Machine(error),
+                    error => UnpackError::Invalid(error),
+                });
             }
-            Err(ImageError::TooLarge { what: "bytes", .. }) if room < LIMITS.bytes_max => {
-                Err(format!(
-                    "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
-                ))
-            }
-            Err(error) if error.is_of_machine() => Err(error.to_string()),
-            Err(error) => Ok(Err(error.to_string())),
         };
-        remove_tree(&new).map_err(in_directory)?;
-        unpacked
+
+        if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
+            let imported = engine.import(&file.to_string(), &new.join("rootfs"));
+            remove_tree(&new).map_err(FileError::at(&new))?;
+            imported.map_err(UnpackError::Engine)?;
+        } else {
+            fs::rename(&new, &path).map_err(FileError::at(&new))?;
+        }
+        Ok(image)
     }
 }
 
 impl UnpackedImage {
     fn new(
-        runtime: Result<ContainerRuntime, String>,
+        runtime: Result<ContainerRuntime, NoRuntime>,
         root: PathBuf,
-        image: Result<Image, String>,
+        image: Result<Image, UnusableImage>,
     ) -> Self {
         let mut variables = Vec::new();
         if let Ok(image) = &image {
@@ -265,13 +292,10 @@ impl UnpackedImage {
         slot: &Path,
         directory: &Directory,
         edits: &ContainerEdits,
-    ) -> Result<StartProgram, String> {
+    ) -> Result<StartProgram, ProgramError> {
         let spec = &run.job.spec;
-        let runtime = self.runtime.as_ref().map_err(String::clone)?;
-        let image = self
-            .image
-            .as_ref()
-            .map_err(|why| format!("cannot use the image: {why}"))?;
+        let runtime = self.runtime.as_ref().map_err(NoRuntime::clone)?;
+        let image = self.image.as_ref().map_err(UnusableImage::clone)?;
         // With inputs, crun starts with an overlay mounted here; see `sandbox::container`.
         let zg = if start.inputs.is_none() || self.has_engine() {
             slot.join("zg")
@@ -299,7 +323,7 @@ impl UnpackedImage {
                     is_writable: false,
                 });
             }
-            Ok::<(), String>(())
+            Ok::<(), ProgramError>(())
         };
         show(&start.inputs, "/work", "/zg/in")?;
         show(&start.program_directory, "", "/zg/bin")?;
@@ -339,7 +363,7 @@ impl UnpackedImage {
             arguments.splice(..arguments.len().min(1), [c_text(&start.program)?]);
         }
         if arguments.is_empty() {
-            return Err("the image has no command of its own: specify one".into());
+            return Err(ProgramError::ImageWithoutCommand);
         }
         let working_directory = c_text(&start.directory)?;
         // The container runs as the user of the job's account. Only operators' containers run as the image says.
@@ -367,8 +391,7 @@ impl UnpackedImage {
             );
             for (path, content) in USER_FILES.into_iter().zip(contents) {
                 let source = slot.join(Path::new(path).file_name().expect("it has a name"));
-                write_for_all(&source, &content)
-                    .map_err(|error| format!("{}: {error}", source.display()))?;
+                write_for_all(&source, &content).map_err(FileError::at(&source))?;
                 mounts.push(BindMount {
                     source: text(source)?,
                     path: path.into(),
@@ -391,12 +414,10 @@ impl UnpackedImage {
             edits,
         };
         let at = slot.join(CONTAINER);
-        let in_directory = |error: io::Error| format!("{}: {error}", at.display());
         let own = OWN.iter().map(|name| slot.join(name));
         own.chain(volumes)
             .try_for_each(|path| give(&path, &user))
-            .map_err(in_directory)?;
-        let path = |path: &Path| c_string(path.as_os_str().as_bytes());
+            .map_err(FileError::at(&at))?;
         match runtime {
             ContainerRuntime::Crun(program) => {
                 self.prepare(
@@ -404,13 +425,13 @@ impl UnpackedImage {
                     &directory.mount_points(),
                     &container.config(&at.join("root")),
                 )
-                .map_err(in_directory)?;
+                .map_err(FileError::at(&at))?;
                 Ok(StartProgram {
-                    program: path(program)?,
+                    program: c_path(program)?,
                     arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
                     variables: Vec::new(),
-                    directory: path(slot)?,
-                    container: Some(path(&at)?),
+                    directory: c_path(slot)?,
+                    container: Some(c_path(&at)?),
                     ..start
                 })
             }
@@ -418,9 +439,9 @@ impl UnpackedImage {
                 if !spec.outputs.patterns.is_empty()
                     && !Path::new(&working_directory).starts_with(SLOT) =>
             {
-                Err(format!(
-                    "outputs in {working_directory} are lost with the Docker Engine of this worker: write them to $ZG_OUTPUT_DIR"
-                ))
+                Err(ProgramError::OutputsInEngine {
+                    directory: working_directory,
+                })
             }
             ContainerRuntime::Docker(engine) => {
                 let file = self
@@ -439,8 +460,8 @@ impl UnpackedImage {
                 );
                 remove_tree(&at)
                     .and_then(|()| fs::create_dir(&at))
-                    .map_err(in_directory)?;
-                fs::write(at.join(SETTINGS), request).map_err(in_directory)?;
+                    .map_err(FileError::at(&at))?;
+                fs::write(at.join(SETTINGS), request).map_err(FileError::at(&at))?;
                 let name = engine.container(&slot_name(slot));
                 let command = |what: &str| {
                     let socket = engine.socket.as_os_str().as_bytes();
@@ -461,7 +482,7 @@ impl UnpackedImage {
                     arguments: command("run")?,
                     sweeper: command("remove")?,
                     variables: Vec::new(),
-                    directory: path(&at)?,
+                    directory: c_path(&at)?,
                     // The engine enforces the limit.
                     memory: None,
                     ..start
@@ -479,22 +500,18 @@ impl UnpackedImage {
         mut words: Vec<CString>,
         variable: CString,
         slot: &Path,
-    ) -> Result<StartProgram, String> {
+    ) -> Result<StartProgram, ProgramError> {
         let has_terminal = start.stdout.is_empty();
         let (file, host, container): (CString, CString, CString);
-        let (program, own, directory) = match self.runtime.as_ref().map_err(String::clone)? {
+        let (program, own, directory) = match self.runtime.as_ref().map_err(NoRuntime::clone)? {
             ContainerRuntime::Crun(program) => {
                 let at = slot.join(CONTAINER);
                 let process = at.join(format!("{session}.json"));
                 beside(&at, &words, &variable, has_terminal)
                     .and_then(|settings| fs::write(&process, settings))
-                    .map_err(|error| {
-                        format!(
-                            "cannot write the settings of the command: {}: {error}",
-                            process.display()
-                        )
-                    })?;
-                file = c_string(process.as_os_str().as_bytes())?;
+                    .map_err(FileError::at(&process))
+                    .map_err(ProgramError::SessionSettings)?;
+                file = c_path(&process)?;
                 let [name, manager, state, log, .., chunk] = RUNTIME_ARGUMENTS;
                 let own = vec![
                     name,
@@ -507,7 +524,7 @@ impl UnpackedImage {
                     chunk,
                 ];
                 words.clear();
-                (c_string(program.as_os_str().as_bytes())?, own, at)
+                (c_path(program)?, own, at)
             }
             ContainerRuntime::Docker(engine) => {
                 host = c_string([b"unix://", engine.socket.as_os_str().as_bytes()].concat())?;
@@ -525,7 +542,7 @@ impl UnpackedImage {
         ]
         .map(CString::from)
         .into();
-        let directory = c_string(directory.as_os_str().as_bytes())?;
+        let directory = c_path(&directory)?;
         Ok(StartProgram {
             program,
             arguments: own.into_iter().map(CString::from).chain(words).collect(),
@@ -558,10 +575,11 @@ impl UnpackedImage {
     }
 
     /// Removes the slot's container from the Docker Engine, where it may still run after the slot process has died.
-    pub(crate) fn remove_container(&self, slot: &Path) -> Result<(), String> {
+    pub(crate) fn remove_container(&self, slot: &Path) -> io::Result<()> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
                 engine::remove(&engine.socket, &engine.container(&slot_name(slot)))
+                    .map_err(io::Error::other)
             }
             Ok(ContainerRuntime::Crun(_)) | Err(_) => Ok(()),
         }
@@ -663,10 +681,10 @@ fn reset(at: &Path) -> io::Result<()> {
 
 impl ContainerRuntime {
     /// Finds the container runtime. The error says why jobs with an image cannot run here.
-    pub(crate) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, String> {
+    pub(crate) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, NoRuntime> {
         // Only root can make the container's user the owner of the slot's directories.
         if !rustix::process::geteuid().is_root() {
-            return Err("this worker runs no containers: it must run as root".into());
+            return Err(NoRuntime::NotRoot);
         }
         if let Some(socket) = docker_socket {
             let engine = Engine {
@@ -674,19 +692,16 @@ impl ContainerRuntime {
                 owner: format!("ziggurat-{node}"),
             };
             // A killed worker may have left containers.
-            engine
-                .sweep()
-                .map_err(|why| format!("this worker runs no containers: {why}"))?;
+            engine.sweep().map_err(NoRuntime::Engine)?;
             return Ok(Self::Docker(engine));
         }
         let search = std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
         let found = std::env::split_paths(&search)
             .map(|directory| directory.join(RUNTIME))
             .find(|path| path.is_file());
-        let program = found.ok_or_else(|| {
-            format!("this worker runs no containers: install the package {RUNTIME} and restart the worker")
-        })?;
-        Ok(Self::Crun(program))
+        found
+            .map(Self::Crun)
+            .ok_or(NoRuntime::NotInstalled(RUNTIME))
     }
 
     pub(crate) fn executor(&self) -> Executor {
@@ -698,17 +713,15 @@ impl ContainerRuntime {
 }
 
 /// Converts to UTF-8, which the runtime's settings require.
-fn text(string: impl AsRef<OsStr>) -> Result<String, String> {
+fn text(string: impl AsRef<OsStr>) -> Result<String, ProgramError> {
     let string = string.as_ref();
-    string.to_str().map(str::to_owned).ok_or_else(|| {
-        format!(
-            "'{}' is not UTF-8, which containers require",
-            string.display()
-        )
-    })
+    string
+        .to_str()
+        .map(str::to_owned)
+        .ok_or_else(|| ProgramError::NotUtf8(string.to_owned()))
 }
 
-fn c_text(string: &CStr) -> Result<String, String> {
+fn c_text(string: &CStr) -> Result<String, ProgramError> {
     text(OsStr::from_bytes(string.to_bytes()))
 }
 
@@ -791,7 +804,7 @@ mod tests {
             .image
             .clone()
             .expect_err("it is unusable");
-        assert!(why.contains("docker save"), "{why}");
+        assert!(why.to_string().contains("docker save"), "{why}");
 
         let released = |job| {
             let mut discarded = Vec::new();
@@ -806,7 +819,11 @@ mod tests {
     #[test]
     fn without_a_container_runtime_no_image_is_fetched_and_chunks_fail_with_the_reason() {
         let dir = tempfile::tempdir().expect("a directory");
-        let images = Images::new(Err("no crun".into()), dir.path().to_owned(), 0);
+        let images = Images::new(
+            Err(NoRuntime::NotInstalled("crun")),
+            dir.path().to_owned(),
+            0,
+        );
         let file = FileId([1; 16]);
         images
             .fetch(JobId([1; 16]), file, || panic!("no runtime needs it"))
@@ -835,7 +852,10 @@ mod tests {
             &directory,
             &ContainerEdits::default(),
         );
-        assert_eq!(contained.expect_err("nothing runs it"), "no crun");
+        assert_eq!(
+            contained.expect_err("nothing runs it").to_string(),
+            "this worker runs no containers: install the package crun and restart the worker"
+        );
     }
 
     #[test]

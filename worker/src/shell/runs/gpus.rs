@@ -4,6 +4,7 @@
 //! differ, and indexes change with the set of devices that a program can open. So programs get UUIDs.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -20,6 +21,29 @@ const CONTROL_DEVICES: [&str; 4] = [
     "nvidia-uvm-tools",
     "nvidia-modeset",
 ];
+
+/// A container cannot get a GPU, because no CDI file describes it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) struct UndescribedGpu {
+    device: PathBuf,
+    /// The errors of the CDI files that could not be read.
+    unreadable: Vec<String>,
+}
+
+impl fmt::Display for UndescribedGpu {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let device = self.device.display();
+        let remedy = "run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
+        write!(
+            to,
+            "no CDI file of this worker describes {device}: {remedy}"
+        )?;
+        for error in &self.unreadable {
+            write!(to, "; {error}")?;
+        }
+        Ok(())
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Gpu {
@@ -133,7 +157,7 @@ impl Gpus {
     }
 
     /// What a container needs to use these GPUs. The CDI files are read each time, because a new driver changes them.
-    pub(crate) fn edits_for(&self, positions: &[u32]) -> Result<ContainerEdits, String> {
+    pub(crate) fn edits_for(&self, positions: &[u32]) -> Result<ContainerEdits, UndescribedGpu> {
         if positions.is_empty() {
             return Ok(ContainerEdits::default());
         }
@@ -143,13 +167,9 @@ impl Gpus {
             .collect();
         let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
         let specs = DeviceSpecs::read(&self.cdi_directories);
-        specs.edits_for(&files).map_err(|missing| {
-            let remedy = "run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
-            let missing = format!(
-                "no CDI file of this worker describes {}: {remedy}",
-                missing.display()
-            );
-            [&[missing], &specs.errors[..]].concat().join("; ")
+        specs.edits_for(&files).map_err(|missing| UndescribedGpu {
+            device: missing.to_path_buf(),
+            unreadable: specs.errors.clone(),
         })
     }
 }

@@ -10,7 +10,7 @@ use wire::{JobId, SandboxLevel};
 use super::container;
 use super::current_run::CurrentRun;
 use super::program::{ChunkRun, SlotPlace, working_directory};
-use super::slots::SlotNeeds;
+use super::slots::{CommandError, SlotNeeds};
 use super::user::UnixUser;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
@@ -222,7 +222,7 @@ impl Shell {
             return self.slot_failed(index, &error);
         }
         if let Err(why) = slot.open_port(self.runs.host) {
-            return self.give_up(index, why);
+            return self.give_up(index, why.to_string());
         }
         let current = slot.current.as_ref().expect("the slot has a run");
         let place = SlotPlace {
@@ -242,8 +242,8 @@ impl Shell {
                 let program = start.program.to_string_lossy().into_owned();
                 self.runs.slots.current(index).ids.clone_from(&start.user);
                 match self.runs.slots.start(index, start) {
-                    Ok(true) => return,
-                    Ok(false) => {
+                    Ok(()) => return,
+                    Err(CommandError::TooLong) => {
                         format!("cannot run {program}: its arguments and environment are too long")
                     }
                     Err(error) => format!("cannot run {program}: {error}"),
@@ -379,7 +379,7 @@ impl Shell {
                     if let Err(why) = state.remove_leftover_container() {
                         tracing::warn!(
                             slot,
-                            why,
+                            why = why.to_string(),
                             "cannot remove a container: trying again before the slot is used"
                         );
                     }

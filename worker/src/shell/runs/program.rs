@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use content::PathPattern;
 use sandbox::{
-    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string,
+    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path,
+    c_string,
 };
 use wire::job::{
     ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH,
@@ -22,6 +23,7 @@ use wire::secret::{AssignmentProof, SecretValues};
 use wire::{Hash, JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
+use super::error::ProgramError;
 use super::gpus::Gpus;
 use super::gpus::VISIBLE_DEVICES;
 use super::user::{UnixUser, own_name};
@@ -177,9 +179,11 @@ impl ChunkRun {
     }
 
     /// The directories to mount in a sandbox, each after those that it lies in.
-    fn shown_directories(&self, directory: &Directory) -> Result<Vec<ShownDirectory>, String> {
+    fn shown_directories(
+        &self,
+        directory: &Directory,
+    ) -> Result<Vec<ShownDirectory>, ProgramError> {
         let project = &self.job.spec.project;
-        let path = |path: &Path| c_string(path.as_os_str().as_bytes());
         let (mut inner, mut outer) = (Vec::new(), Vec::new());
         for mount in project
             .mounts
@@ -192,7 +196,7 @@ impl ChunkRun {
                 self.job.id
             };
             let (files, source) = (
-                Some(path(&directory.files(inputs))?),
+                Some(c_path(&directory.files(inputs))?),
                 c_string([ROOT_PATH, &mount.path].concat())?,
             );
             match project.inner_path(mount) {
@@ -200,13 +204,13 @@ impl ChunkRun {
                     inner.push(ShownDirectory {
                         files,
                         source,
-                        at: path(&Path::new(WORK_DIRECTORY).join(within))?,
+                        at: c_path(&Path::new(WORK_DIRECTORY).join(within))?,
                     });
                 }
                 None => outer.push(ShownDirectory {
                     files,
                     source,
-                    at: path(mount.path())?,
+                    at: c_path(mount.path())?,
                 }),
             }
         }
@@ -214,7 +218,7 @@ impl ChunkRun {
             outer.push(ShownDirectory {
                 files: None,
                 source: c_string(WORK_DIRECTORY)?,
-                at: path(folder)?,
+                at: c_path(folder)?,
             });
         }
         inner.sort_by_key(|shown| shown.at.count_bytes());
@@ -296,14 +300,12 @@ impl ChunkRun {
     }
 
     /// Replaces the columns and placeholders in a path or variable of the job.
-    fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, String> {
-        self.values()
-            .with_placeholders(pattern)
-            .map_err(|error| error.to_string())
+    fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, ProgramError> {
+        Ok(self.values().with_placeholders(pattern)?)
     }
 
     /// Replaces the placeholders in a path of the job, and makes it absolute.
-    fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, String> {
+    fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, ProgramError> {
         let path = self.expand(pattern)?;
         // A relative path is relative to the directory that the job was submitted from.
         let submit_dir = self
@@ -363,7 +365,7 @@ impl BaseEnvironment {
         directory: &Directory,
         slot: &SlotPlace<'_>,
         image: Option<&UnpackedImage>,
-    ) -> Result<StartProgram, String> {
+    ) -> Result<StartProgram, ProgramError> {
         let (job, spec) = (&run.job, &run.job.spec);
         let zg = if slot.has_sandbox || image.is_some() {
             PathBuf::from(SLOT)
@@ -407,7 +409,9 @@ impl BaseEnvironment {
         let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
         let file_of = |pattern: &Option<Vec<u8>>| match pattern {
             None => Ok(None),
-            Some(pattern) => path(run.path_on_machine(pattern)?).map(Some),
+            Some(pattern) => path(run.path_on_machine(pattern)?)
+                .map(Some)
+                .map_err(ProgramError::from),
         };
         let mut start = StartProgram {
             run: run.id,
@@ -484,7 +488,7 @@ impl BaseEnvironment {
                 }
             };
             let linked = run.input_names().into_iter().try_for_each(link);
-            linked.map_err(|error| format!("cannot link the inputs: {error}"))?;
+            linked.map_err(ProgramError::LinkInputs)?;
         }
         if let Some(image) = image {
             // The client displays the same name as `container_id` in a chunk's details.
@@ -517,7 +521,7 @@ impl BaseEnvironment {
         image: Option<&UnpackedImage>,
         (session, command): (u64, &SessionCommand),
         streams: SessionStreams,
-    ) -> Result<StartProgram, String> {
+    ) -> Result<StartProgram, ProgramError> {
         let (path, has_sandbox) = slot;
         let zg = if has_sandbox || image.is_some() {
             PathBuf::from(SLOT)
@@ -548,7 +552,7 @@ impl BaseEnvironment {
                 .into_os_string()
                 .into_vec(),
         )?;
-        let program = words.first().cloned().ok_or("the command is empty")?;
+        let program = words.first().cloned().ok_or(ProgramError::EmptyCommand)?;
         let user = run.user.as_ref().map(|user| user.ids.clone());
         Ok(StartProgram {
             program,
@@ -567,7 +571,7 @@ impl BaseEnvironment {
         zg: &Path,
         directory: &Directory,
         image: Option<&UnpackedImage>,
-    ) -> Result<Vec<CString>, String> {
+    ) -> Result<Vec<CString>, ProgramError> {
         let spec = &run.job.spec;
         let mut variables = Environment::default();
         // Containers do not inherit variables of this machine.
@@ -684,13 +688,13 @@ impl BaseEnvironment {
         variables
             .0
             .into_iter()
-            .map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat()))
+            .map(|(name, value)| Ok(c_string([&name[..], b"=", &value[..]].concat())?))
             .collect()
     }
 }
 
 /// Makes this worker's executable the program of a transfer, or puts it before a program that needs objects.
-fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, String> {
+fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, ProgramError> {
     let columns = &run.job.spec.project.object_columns;
     let mut words: Vec<Vec<u8>> = vec![WORKER_NAME.into(), b"transfer".into()];
     if run.job.spec.is_transfer() {
@@ -734,7 +738,7 @@ pub(crate) fn working_directory(
     run: &ChunkRun,
     zg: &Path,
     image: Option<&UnpackedImage>,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, ProgramError> {
     if let Some(cwd) = &run.job.spec.host.cwd {
         return run.path_on_machine(cwd);
     }

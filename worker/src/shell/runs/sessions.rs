@@ -22,7 +22,9 @@ use wire::{
     TerminalSize,
 };
 
+use super::error::ProgramError;
 use super::program::SessionStreams;
+use super::slots::CommandError;
 use crate::core::SlotIndex;
 use crate::shell::Shell;
 
@@ -32,6 +34,19 @@ const SESSIONS_MAX: usize = 64;
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How long to wait for more output after a command has ended.
 const REST_TIME: Duration = Duration::from_millis(200);
+
+/// Why a session cannot be opened.
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    #[error("too many sessions on this worker: the limit is {SESSIONS_MAX}")]
+    TooMany,
+    #[error("cannot open the standard streams of the command: {0}")]
+    Streams(io::Error),
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+}
 
 /// All sessions, by number.
 #[derive(Debug, Default)]
@@ -147,7 +162,7 @@ impl Shell {
         session: u64,
         command: &SessionCommand,
         has_terminal: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), SessionError> {
         let at = self.runs.slots.at(slot);
         let streams = self.runs.sessions.open(
             session,
@@ -166,11 +181,7 @@ impl Shell {
             (session, command),
             streams,
         )?;
-        match self.runs.slots.join(slot, session, start) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err("the command is too long".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        Ok(self.runs.slots.join(slot, session, start)?)
     }
 }
 
@@ -183,26 +194,23 @@ impl Sessions {
         (slot, run): (SlotIndex, u64),
         directory: &Path,
         now: Instant,
-    ) -> Result<SessionStreams, String> {
+    ) -> Result<SessionStreams, SessionError> {
         if self.by_number.len() >= SESSIONS_MAX {
             // Drop ended sessions: their clients may never read the remaining output.
             self.by_number
                 .retain(|_, session| session.exit_code.is_none());
         }
         if self.by_number.len() >= SESSIONS_MAX {
-            return Err(format!(
-                "too many sessions on this worker: the limit is {SESSIONS_MAX}"
-            ));
+            return Err(SessionError::TooMany);
         }
-        let (session, streams) = match has_terminal {
-            false => ShellSession::with_pipes(
-                &directory.join(format!("session-{number}")),
-                (slot, run),
-                now,
-            ),
-            true => ShellSession::with_terminal((slot, run), now),
-        }
-        .map_err(|error| format!("cannot open the standard streams of the command: {error}"))?;
+
+        let opened = if has_terminal {
+            ShellSession::with_terminal((slot, run), now)
+        } else {
+            let name = directory.join(format!("session-{number}"));
+            ShellSession::with_pipes(&name, (slot, run), now)
+        };
+        let (session, streams) = opened.map_err(SessionError::Streams)?;
         self.by_number.insert(number, session);
         Ok(streams)
     }

@@ -47,6 +47,14 @@ const SLOT_MEMORY: u64 = 4 << 20;
 /// The directories that programs find in `/zg`. The last three are mount points.
 const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
+/// The port of a reserved container cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot open the container's port at {address}: {source}")]
+pub(crate) struct PortError {
+    address: SocketAddr,
+    source: io::Error,
+}
+
 /// One slot.
 #[derive(Debug)]
 pub(crate) struct Slot {
@@ -116,6 +124,15 @@ impl SlotNeeds {
             is_foreign: false,
         }
     }
+}
+
+/// Why a slot process was not told to start a program.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("the command is too long")]
+    TooLong,
+    #[error(transparent)]
+    Link(#[from] io::Error),
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
@@ -414,7 +431,7 @@ impl SlotPool {
             link.close();
             return Ok(false);
         }
-        slot.remove_leftover_container().map_err(io::Error::other)?;
+        slot.remove_leftover_container()?;
         if is_of_other {
             for name in ["zg", "overlay", CONTAINER] {
                 sweeper.discard(&slot.path.join(name))?;
@@ -491,8 +508,12 @@ impl SlotPool {
         self.update_epoll(index)
     }
 
-    /// Starts a run in its slot, which is ready. Returns false if the command is too long for any program.
-    pub(crate) fn start(&mut self, index: SlotIndex, start: StartProgram) -> io::Result<bool> {
+    /// Starts a run in its slot, which is ready.
+    pub(crate) fn start(
+        &mut self,
+        index: SlotIndex,
+        start: StartProgram,
+    ) -> Result<(), CommandError> {
         let link = self
             .at(index)
             .link
@@ -502,23 +523,23 @@ impl SlotPool {
         if link.wants_write() {
             self.update_epoll(index)?;
         }
-        Ok(is_started)
+        is_started.then_some(()).ok_or(CommandError::TooLong)
     }
 
-    /// Starts a session command alongside the slot's program. Returns false if the command is too long.
+    /// Starts a session command alongside the slot's program.
     pub(crate) fn join(
         &mut self,
         index: SlotIndex,
         session: u64,
         start: StartProgram,
-    ) -> io::Result<bool> {
+    ) -> Result<(), CommandError> {
         let is_started = self
             .at(index)
             .link
             .as_mut()
             .is_some_and(|link| link.join(session, start).is_ok());
         self.update_epoll(index)?;
-        Ok(is_started)
+        is_started.then_some(()).ok_or(CommandError::TooLong)
     }
 
     /// Updates the epoll entry of a link, so that it reports writability only while commands are queued.
@@ -655,7 +676,7 @@ impl Slot {
     }
 
     /// Opens the port of a reserved container on this address of the machine.
-    pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), String> {
+    pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), PortError> {
         let current = self.current.as_mut().expect("the slot has a run");
         let service = current
             .run
@@ -674,14 +695,11 @@ impl Slot {
             .container_port()
             .expect("it is a reserved container");
         let port = Port::open(address, inside, image.process_finder(&self.path));
-        current.port =
-            Some(port.map_err(|error| {
-                format!("cannot open the container's port at {address}: {error}")
-            })?);
+        current.port = Some(port.map_err(|source| PortError { address, source })?);
         Ok(())
     }
 
-    pub(crate) fn remove_leftover_container(&mut self) -> Result<(), String> {
+    pub(crate) fn remove_leftover_container(&mut self) -> io::Result<()> {
         self.leftover_container
             .as_ref()
             .map_or(Ok(()), |image| image.remove_container(&self.path))?;

@@ -18,6 +18,21 @@ use crate::core::JobDetails;
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;
 
+/// Why this worker has no user for the programs of a job.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UserError {
+    #[error("this worker runs the jobs of other accounts only in a sandbox")]
+    ForeignWithoutSandbox,
+    #[error("this worker runs as root without a sandbox, so it runs only programs of operators")]
+    RootWithoutSandbox,
+    #[error("user {name} has id {found} on this worker, not {id}")]
+    OtherId { name: String, found: u32, id: u32 },
+    #[error("there is no user {name} on this worker")]
+    Unknown { name: String },
+    #[error("cannot look up user {name}: {source}")]
+    Lookup { name: String, source: io::Error },
+}
+
 /// The user that a program runs as.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct UnixUser {
@@ -29,12 +44,12 @@ pub(crate) struct UnixUser {
 impl UnixUser {
     /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
     /// user.
-    pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
+    pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, UserError> {
         if job.is_foreign
             && (job.spec.uses_machine()
                 || level == SandboxLevel::None && job.spec.inputs.image.is_none())
         {
-            return Err("this worker runs the jobs of other accounts only in a sandbox".into());
+            return Err(UserError::ForeignWithoutSandbox);
         }
         let Some(id) = job.user_id else {
             return Ok(None);
@@ -45,12 +60,10 @@ impl UnixUser {
         }
         if level == SandboxLevel::None && !has_image {
             // Other users cannot enter the worker's directory.
-            let why =
-                "this worker runs as root without a sandbox, so it runs only programs of operators";
             return if is_operator {
                 Ok(None)
             } else {
-                Err(why.into())
+                Err(UserError::RootWithoutSandbox)
             };
         }
         let Some(user_name) = &job.user_name else {
@@ -69,12 +82,13 @@ impl UnixUser {
         let name = bytes_text(user_name);
         match find(user_name) {
             Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
-            Ok(Some(found)) => Err(format!(
-                "user {name} has id {} on this worker, not {id}",
-                found.ids.user
-            )),
-            Ok(None) => Err(format!("there is no user {name} on this worker")),
-            Err(error) => Err(format!("cannot look up user {name}: {error}")),
+            Ok(Some(found)) => Err(UserError::OtherId {
+                name,
+                found: found.ids.user,
+                id,
+            }),
+            Ok(None) => Err(UserError::Unknown { name }),
+            Err(source) => Err(UserError::Lookup { name, source }),
         }
     }
 }
