@@ -102,6 +102,7 @@ impl WorkerOptions {
             no_guest,
             idle,
         } = self;
+
         let mut arguments = Vec::new();
         arguments.extend(cpus.map(|cpus| format!("--cpus={cpus}")));
         arguments.extend(mem.map(|bytes| format!("--mem={bytes}B")));
@@ -122,6 +123,7 @@ impl WorkerOptions {
             })
         };
         arguments.extend(idle.map(|idle| format!("--idle={}", limit(idle))));
+
         let flags = [
             ("--trust-all-accounts", trust_all_accounts),
             ("--guest", guest),
@@ -217,6 +219,7 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
         }
         return shell::run(&options.load(&common.settings(Role::Worker)?)?);
     }
+
     // The directory is removed when this function returns.
     let (dir, settings, allocation) = match &common.settings {
         Some(settings) => (None, settings.clone(), None),
@@ -239,6 +242,7 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
             (Some(dir), own.settings(), invitation.allocation)
         }
     };
+
     let mut config = options.load(&settings)?;
     config.mount_dir = config.mount_dir.or_else(|| dir.as_ref()?.mount_dir());
     config.guest = Some(GuestSettings {

@@ -62,6 +62,7 @@ impl BatchJob {
         let after = |start: WallTime, seconds: u64| {
             WallTime(start.0.saturating_add(seconds.saturating_mul(1_000_000)))
         };
+
         let Some(id) = variable("SLURM_JOB_ID") else {
             let id = variable("PBS_JOBID")?.split('.').next()?.to_owned();
             let (cpus, ends_at) = (
@@ -77,6 +78,7 @@ impl BatchJob {
                 ends_at,
             });
         };
+
         // The batch script has the job's whole share of its node. A task of srun shares that with the step's others.
         let on_node = cpus_of(&["SLURM_CPUS_ON_NODE"]);
         let is_one_of_several = number("SLURM_STEP_NUM_TASKS") > number("SLURM_STEP_NUM_NODES");
@@ -85,6 +87,7 @@ impl BatchJob {
         } else {
             on_node
         };
+
         let part = |mib: u64| {
             mib.saturating_mul(cpus.unwrap_or(1).into()) / u64::from(on_node.or(cpus).unwrap_or(1))
         };
@@ -93,6 +96,7 @@ impl BatchJob {
             .map(part)
             .or_else(per_cpu)
             .map(|mib| mib.saturating_mul(MIB));
+
         let ends_at = number("SLURM_JOB_END_TIME").map(|seconds| after(WallTime(0), seconds));
         Some(Self {
             id,
@@ -112,6 +116,7 @@ impl BatchJob {
         if !self.is_slurm {
             return Err("PBS_WALLTIME is not a number of seconds".into());
         }
+
         // Slurm before 23.02 has no variable for the end.
         let mut squeue = Command::new("squeue");
         squeue
@@ -123,6 +128,7 @@ impl BatchJob {
             .recv_timeout(SQUEUE_TIMEOUT)
             .map_err(|_| "squeue does not answer")?;
         let output = output.map_err(|error| format!("cannot run squeue: {error}"))?;
+
         let text = String::from_utf8_lossy(&output.stdout);
         match text.lines().next().unwrap_or_default().trim() {
             "UNLIMITED" | "NOT_SET" => Ok(None),
@@ -172,10 +178,12 @@ pub(crate) fn fit(config: &mut Config, job: Option<&BatchJob>) -> Result<(), Str
         Some(machine_memory()),
     ];
     config.memory = config.memory.or(limits.into_iter().flatten().min());
+
     let Some(job) = job else { return Ok(()) };
     if !job.has_gpus {
         config.gpus.get_or_insert_default();
     }
+
     let now = Clock.wall();
     let given = config
         .until
@@ -216,6 +224,7 @@ impl GuestDir {
                 &NodeId::random().to_string()[..8]
             ));
             fs::DirBuilder::new().mode(0o700).create(&path)?;
+
             // The file gets its name once it is locked, so that no other guest takes this directory for abandoned.
             let (fresh, named) = (
                 path.join("new"),
@@ -230,6 +239,7 @@ impl GuestDir {
             }
             Ok(Self { path, _lock: lock })
         };
+
         create().map_err(|error| {
             format!(
                 "cannot create a directory in {}: {error}; use --dir",

@@ -108,6 +108,7 @@ impl Listing {
                 bundles.extend(bundle.map(|bundle| (record.chunk, bundle)));
             }
         }
+
         let addresses: Vec<FileAddress> = bundles
             .iter()
             .filter_map(|(_, bundle)| bundle.index())
@@ -119,6 +120,7 @@ impl Listing {
                 found.push((path, entry.clone(), place));
             }
         }
+
         let bytes = compose(&found, from)?;
         let sparse = found
             .into_iter()
@@ -151,6 +153,7 @@ impl Listing {
         {
             return Ok(segment.clone());
         }
+
         let wanted = &self.results.segments[position];
         let address = FileAddress {
             file: wanted.file,
@@ -165,6 +168,7 @@ impl Listing {
             )
             .into());
         }
+
         let segment = Arc::new(segment);
         *lock(&self.segment) = Some((position, segment.clone()));
         Ok(segment)
@@ -185,6 +189,7 @@ pub fn outputs_of_all(
         .iter()
         .filter_map(|bundle| Some((bundle, bundle.index()?)))
         .unzip();
+
     let mut outputs = Vec::new();
     for (bundle, index) in bundles.into_iter().zip(from.read_all(&addresses)?) {
         let index = OutputIndex::decode(&index)?;
@@ -240,6 +245,7 @@ pub fn restore(
         )
         .into());
     }
+
     if is_cached {
         read_with_holes(entry, place, from, |_, _| Ok(()))?;
     } else {
@@ -252,6 +258,7 @@ pub fn restore(
         from.cache.update_size(file);
         restored.inspect_err(|_| store.abort(upload))?;
     }
+
     let mut proven = lock(&PROVEN);
     if proven.len() == PROVEN_MAX {
         proven.clear();
@@ -273,6 +280,7 @@ fn read_with_holes(
         hasher.update(bytes);
         write(at, bytes)
     };
+
     let mut at = 0;
     let mut stored_at = place
         .and_then(|place| place.piece)
@@ -294,6 +302,7 @@ fn read_with_holes(
             at += length;
         }
     }
+
     if hasher.finish() == entry.hash {
         Ok(())
     } else {
@@ -382,6 +391,7 @@ impl StoredReader<'_> {
             );
         }
         drop(tx);
+
         let mut lengths = vec![0; addresses.len()];
         for (position, length) in rx {
             lengths[position] = length?;
@@ -397,6 +407,7 @@ impl StoredReader<'_> {
         {
             return Err(format!("file {} has only {file_length} bytes", address.file).into());
         }
+
         let cached = self
             .cache
             .store()
@@ -426,6 +437,7 @@ impl StoredReader<'_> {
             self.timeout,
         );
         let length = length?;
+
         let cached = self
             .cache
             .store()

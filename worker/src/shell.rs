@@ -5,7 +5,7 @@
 //! have their own state; the other modules serve all three.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,8 @@ use sandbox::Groups;
 use wire::WallTime;
 use wire::record::WorkerOffer;
 use wire::{
-    Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply,
+    Duration, FixedPart, Instant, JobId, MasterAddress, NodeId, PeerId, Role, SandboxLevel,
+    SessionReply,
 };
 
 use crate::config::Config;
@@ -43,6 +44,7 @@ use inputs::stage::StageOrder;
 use outputs::{OutputState, ReadRequest};
 use runs::RunState;
 use runs::container::ContainerRuntime;
+use runs::error::NoRuntime;
 use runs::gpus::Gpus;
 use runs::program::ChunkRun;
 use storage::StorageList;
@@ -80,16 +82,13 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let directory = Directory::open(&config.dir)
         .map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
-    let certificate = Certificate::load(&config.certificate)?;
-    let binds = config.bind.iter().map(|address| Bind {
-        address: address.clone(),
-        class: PeerClass::Control,
-    });
-    let mut endpoint = Endpoint::open(EndpointConfig {
-        binds: binds.collect(),
-        certificates_dir: config.certificates_dir.clone(),
-        ..EndpointConfig::new(identity.node, identity.boot, certificate.clone())
-    })?;
+    let ourselves = LocalIdentity {
+        node: identity.node,
+        boot: identity.boot,
+        certificate: Certificate::load(&config.certificate)?,
+    };
+
+    let endpoint = open_endpoint(config, &ourselves)?;
     let bell = endpoint.bell();
     let stop = signal::Stop::install(&bell);
     let about = About {
@@ -98,145 +97,17 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         dir: config.dir.clone(),
     };
     let exporter = Exporter::start(config.metrics, about, bell.clone())?;
-    let clock = Clock::new();
-    let announcer = Announcer::new(
-        config.address.as_deref(),
-        config.masters.iter().map(|master| &*master.endpoint),
-    );
-    let bound = endpoint.bound().first().cloned().unwrap_or_default();
-    let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
 
-    let host = endpoint.bound().first().and_then(|bound| {
-        Some(
-            bound
-                .strip_prefix("tcp://")?
-                .parse::<SocketAddr>()
-                .ok()?
-                .ip(),
-        )
-    });
-    let host = host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let groups = match config.groups.then(|| Groups::open(identity.node)) {
-        Some(Ok(groups)) => groups,
-        Some(Err(error)) => {
-            tracing::warn!(%error, "cannot create control groups: programs run without memory limits");
-            Groups::none()
-        }
-        None => Groups::none(),
-    };
-    // Open the control groups first. That kills the processes left by an earlier worker, which could otherwise still
-    // start a container.
-    let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), identity.node);
-    match &runtime {
-        Ok(runtime) => tracing::info!(?runtime, "this worker runs containers"),
-        Err(why) => tracing::info!(why = why.to_string(), "this worker runs no containers"),
-    }
-    let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
-    let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-    let mut cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
-    let gpus = Arc::new(Gpus::find(config)?);
-    let offer = offer(config, &gpus, &groups, clock.wall())?;
-    let ends_at = offer
-        .ends_at
-        .map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
-    let common = settings(config, &identity, &certificate, control.clone());
-    // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
-    if config.guest.is_some() && (common.slots as usize) < cpus.len() {
-        cpus.clear();
-    }
-    let settings = CoreConfig {
-        generation: endpoint.generation(),
-        containers,
-        masters,
-        cpus,
-        offer,
-        ends_at,
-        ..common
-    };
-    let mut startup = Startup {
+    let startup = Startup {
         config,
-        ourselves: LocalIdentity {
-            node: identity.node,
-            boot: identity.boot,
-            certificate,
-        },
+        ourselves,
         directory,
         storage: StorageList::of_settings(&config.storage),
         gate: Arc::new(Mutex::new(())),
-        bell,
+        bell: bell.clone(),
     };
-    let inputs = InputState::open(&mut startup, runtime)?;
-    let mut sweeper = Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
-    let runs = RunState::open(
-        &startup,
-        &settings,
-        gpus,
-        groups,
-        inputs.mount.as_deref(),
-        host,
-        &mut sweeper,
-    )
-    .map_err(slots_failed)?;
-    let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
-        .map_err(cannot_start_threads)?;
-    let now = clock.now();
-    let serves_one_account = runs.level != SandboxLevel::Full && !config.trust_all_accounts;
-    if serves_one_account {
-        tracing::info!(
-            "this worker cannot change its user, so it runs only the jobs of those who invited it"
-        );
-    }
-    let announced = if control.is_empty() {
-        announcer.endpoint(None, "tcp://0.0.0.0:0")
-    } else {
-        control.clone()
-    };
-    let host = announced
-        .strip_prefix("tcp://")
-        .and_then(|address| address.rsplit_once(':'))
-        .map_or("", |(host, _)| host);
-    let offer = wire::record::WorkerOffer {
-        isolates: runs.isolates,
-        host: host.into(),
-        ..settings.offer.clone()
-    };
-    let settings = CoreConfig {
-        sandbox: runs.level,
-        serves_one_account,
-        left,
-        offer,
-        ..settings
-    };
+    let mut shell = Shell::open(startup, endpoint, stop)?;
 
-    tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
-    println!(
-        "ready: {}",
-        if control.is_empty() {
-            "this worker has no port"
-        } else {
-            &control
-        }
-    );
-    let fixed = settings.load_balancers.clone();
-    let mut shell = Shell {
-        core: Worker::new(settings, now),
-        endpoint,
-        clock,
-        now,
-        fixed,
-        connections: BTreeMap::new(),
-        stop,
-        directory: startup.directory,
-        disk: DiskMonitor::new(config.dir.clone(), config.free_bytes_min),
-        sweeper,
-        storage: startup.storage,
-        jobs: BTreeMap::new(),
-        runs,
-        inputs,
-        outputs,
-        pending: VecDeque::new(),
-        actions: Vec::new(),
-    };
     let mut membership = Ok(());
     let mut probe = node::disk::StallProbe::start(&config.dir).map_err(cannot_start_threads)?;
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
@@ -253,37 +124,17 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
             shell.endpoint.traffic().write_metrics(to);
         });
     }
+
     tracing::info!(
         "worker stops: {}",
         shell.core.end_reason().unwrap_or("it was told to")
     );
     shell.wind_down()?;
-    let Shell {
-        core,
-        mut endpoint,
-        runs,
-        inputs,
-        directory,
-        ..
-    } = shell;
-    drop(runs);
-    // A worker that restarts stays registered, so that it is shown as lost if it does not come back.
-    let is_restarting = membership
+    let must_restart = membership
         .as_ref()
-        .is_err_and(|why| why.is::<node::StartInstalled>())
-        && !stop.requested();
-    for (to, frame) in if is_restarting {
-        core.stopped_notices()
-    } else {
-        core.farewell()
-    } {
-        // If this message is lost, the peers detect the missing heartbeats.
-        let _ = endpoint.send(to, frame);
-    }
-    inputs.images.close();
-    inputs::volumes::unmount_all(&directory);
-    drop(inputs);
-    endpoint.close(LINGER);
+        .is_err_and(|why| why.is::<node::StartInstalled>());
+    shell.close(must_restart);
+
     match membership {
         // A guest has given up its key, and a signal must not be forgotten.
         Err(why)
@@ -296,12 +147,163 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
 }
 
-fn settings(
-    config: &Config,
-    identity: &NodeIdentity,
-    certificate: &Certificate,
-    endpoint: String,
-) -> CoreConfig {
+fn open_endpoint(config: &Config, identity: &LocalIdentity) -> Result<Endpoint, ShellError> {
+    let binds = config.bind.iter().map(|address| Bind {
+        address: address.clone(),
+        class: PeerClass::Control,
+    });
+    Ok(Endpoint::open(EndpointConfig {
+        binds: binds.collect(),
+        certificates_dir: config.certificates_dir.clone(),
+        ..EndpointConfig::new(identity.node, identity.boot, identity.certificate.clone())
+    })?)
+}
+
+impl Shell {
+    /// Finds out what this machine offers, starts the slots and the helper threads, and prints that the worker is ready.
+    fn open(
+        mut startup: Startup<'_>,
+        mut endpoint: Endpoint,
+        stop: signal::Stop,
+    ) -> Result<Self, ShellError> {
+        let config = startup.config;
+        let node = startup.ourselves.node;
+        let clock = Clock::new();
+        let announcer = Announcer::new(
+            config.address.as_deref(),
+            config.masters.iter().map(|master| &*master.endpoint),
+        );
+        let bound = endpoint.bound().first().cloned().unwrap_or_default();
+        let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
+
+        // Open the control groups first. That kills the processes left by an earlier worker, which could otherwise still
+        // start a container.
+        let groups = open_groups(config, node);
+        let runtime = find_runtime(config, node);
+        let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
+        let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
+        let cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
+        let gpus = Arc::new(Gpus::find(config)?);
+        let offer = offer(config, &gpus, &groups, clock.wall())?;
+        let ends_at = offer
+            .ends_at
+            .map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
+        let mut settings = CoreConfig {
+            generation: endpoint.generation(),
+            containers,
+            masters,
+            cpus,
+            offer,
+            ends_at,
+            ..settings(config, &startup.ourselves, control.clone())
+        };
+        // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
+        if config.guest.is_some() && (settings.slots as usize) < settings.cpus.len() {
+            settings.cpus.clear();
+        }
+
+        let inputs = InputState::open(&mut startup, runtime)?;
+        let mut sweeper =
+            Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
+        let mount = inputs.mount.as_deref();
+        let host = bound_address(&bound);
+        let runs = RunState::open(&startup, &settings, gpus, groups, mount, host, &mut sweeper)
+            .map_err(slots_failed)?;
+        let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
+            .map_err(cannot_start_threads)?;
+
+        let now = clock.now();
+        settings.left = left;
+        settings.sandbox = runs.level;
+        settings.serves_one_account = serves_one_account(config, runs.level);
+        settings.offer.isolates = runs.isolates;
+        settings.offer.host = announced_host(&announcer, &control);
+        print_ready(config, &settings);
+
+        let fixed = settings.load_balancers.clone();
+        Ok(Self {
+            core: Worker::new(settings, now),
+            endpoint,
+            clock,
+            now,
+            fixed,
+            connections: BTreeMap::new(),
+            stop,
+            directory: startup.directory,
+            disk: DiskMonitor::new(config.dir.clone(), config.free_bytes_min),
+            sweeper,
+            storage: startup.storage,
+            jobs: BTreeMap::new(),
+            runs,
+            inputs,
+            outputs,
+            pending: VecDeque::new(),
+            actions: Vec::new(),
+        })
+    }
+}
+
+fn open_groups(config: &Config, node: NodeId) -> Groups {
+    if !config.groups {
+        return Groups::none();
+    }
+    Groups::open(node).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot create control groups: programs run without memory limits");
+        Groups::none()
+    })
+}
+
+fn find_runtime(config: &Config, node: NodeId) -> Result<ContainerRuntime, NoRuntime> {
+    let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), node);
+    match &runtime {
+        Ok(runtime) => tracing::info!(?runtime, "this worker runs containers"),
+        Err(why) => tracing::info!(why = why.to_string(), "this worker runs no containers"),
+    }
+    runtime
+}
+
+/// The IP address in a bound endpoint, or the unspecified address if it has none.
+fn bound_address(bound: &str) -> IpAddr {
+    bound
+        .strip_prefix("tcp://")
+        .and_then(|address| address.parse::<SocketAddr>().ok())
+        .map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
+}
+
+/// The host at which other machines reach this one. `control` is empty if the worker has no port.
+fn announced_host(announcer: &Announcer, control: &str) -> String {
+    let announced = if control.is_empty() {
+        announcer.endpoint(None, "tcp://0.0.0.0:0")
+    } else {
+        control.to_owned()
+    };
+    let host = announced
+        .strip_prefix("tcp://")
+        .and_then(|address| address.rsplit_once(':'))
+        .map_or("", |(host, _)| host);
+    host.to_owned()
+}
+
+fn serves_one_account(config: &Config, level: SandboxLevel) -> bool {
+    let serves_one_account = level != SandboxLevel::Full && !config.trust_all_accounts;
+    if serves_one_account {
+        tracing::info!(
+            "this worker cannot change its user, so it runs only the jobs of those who invited it"
+        );
+    }
+    serves_one_account
+}
+
+fn print_ready(config: &Config, settings: &CoreConfig) {
+    tracing::info!(node = %settings.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
+    if settings.endpoint.is_empty() {
+        println!("ready: this worker has no port");
+    } else {
+        println!("ready: {}", settings.endpoint);
+    }
+}
+
+fn settings(config: &Config, identity: &LocalIdentity, endpoint: String) -> CoreConfig {
     let available = thread::available_parallelism().map_or(1, |cpus| cpus.get());
     let cpus = if config.cpus.is_empty() {
         available
@@ -317,9 +319,10 @@ fn settings(
             })
             .collect()
     };
+
     CoreConfig {
         name: config.name.clone(),
-        public_key: certificate.public,
+        public_key: identity.certificate.public,
         endpoint,
         pid: std::process::id(),
         memory: config.memory.unwrap_or_else(machine_memory),
@@ -346,6 +349,7 @@ fn offer(
     if let Some(model) = gpus.model() {
         labels.entry("gpu".into()).or_insert(model);
     }
+
     let offer = WorkerOffer {
         isolates: false,
         host: String::new(),
@@ -434,15 +438,47 @@ impl Shell {
         while self.core.running_count() > 0 {
             self.turn()?;
         }
+
         let uploads_end = self.clock.now() + UPLOAD_WAIT;
         while self.core.is_uploading() && self.clock.now() < uploads_end {
             self.turn()?;
         }
+
         let deadline = self.clock.now() + CONFIRMATION_WAIT;
         while self.core.unconfirmed_count() > 0 && self.clock.now() < deadline {
             self.turn()?;
         }
         Ok(())
+    }
+
+    /// Ends the slot processes, notifies the peers, and unmounts the inputs.
+    fn close(self, must_restart: bool) {
+        let Shell {
+            core,
+            mut endpoint,
+            runs,
+            inputs,
+            directory,
+            stop,
+            ..
+        } = self;
+        drop(runs);
+
+        // A worker that restarts stays registered, so that it is shown as lost if it does not come back.
+        let notices = if must_restart && !stop.requested() {
+            core.stopped_notices()
+        } else {
+            core.farewell()
+        };
+        for (to, frame) in notices {
+            // If this message is lost, the peers detect the missing heartbeats.
+            let _ = endpoint.send(to, frame);
+        }
+
+        inputs.images.close();
+        inputs::volumes::unmount_all(&directory);
+        drop(inputs);
+        endpoint.close(LINGER);
     }
 
     fn turn(&mut self) -> Result<(), ShellError> {
@@ -461,6 +497,7 @@ impl Shell {
         self.endpoint
             .wait_with(deadline, Some(self.runs.slots.as_fd()));
         self.now = self.clock.now();
+
         // This comes before all timers, which would release the results that the signal puts in doubt.
         if self.stop.requested() {
             self.step(Event::Stop)?;
@@ -474,12 +511,14 @@ impl Shell {
             self.end_unused_sessions();
         }
         self.measure_runs()?;
+
         // Handle ended programs first: they free slots for new chunks.
         let ended = self.runs.slots.take_events().map_err(slots_failed)?;
         self.check_inputs(&ended)?;
         for (slot, event) in ended {
             self.on_slot_event(slot, event)?;
         }
+
         let mut messages = Vec::new();
         self.endpoint
             .drain(EVENTS_PER_TURN_MAX, &mut |from, _, frames| {
@@ -491,6 +530,7 @@ impl Shell {
                 self.step(Event::Received { from: *from, frame })?;
             }
         }
+
         self.poll_inputs()?;
         self.poll_outputs()?;
         self.step(Event::Tick {
@@ -512,6 +552,7 @@ impl Shell {
                 connected.push((*peer, connection.endpoint.clone()));
             }
         }
+
         for (peer, endpoint) in connected {
             self.step(Event::Connected {
                 peer,
@@ -621,16 +662,13 @@ impl Shell {
                 gpus,
             } => {
                 let run = ChunkRun::new(run, self.details(job), chunk, attempt);
-                self.start(
-                    slot,
-                    ChunkRun {
-                        memory,
-                        cpus_milli,
-                        gpus,
-                        ..run
-                    },
-                    cpus,
-                );
+                let run = ChunkRun {
+                    memory,
+                    cpus_milli,
+                    gpus,
+                    ..run
+                };
+                self.start(slot, run, cpus);
             }
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
             Action::Save {

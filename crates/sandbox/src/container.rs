@@ -63,6 +63,7 @@ impl ContainerLaunch<'_> {
         let (reader, writer) =
             pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = self.inputs.map(inputs_options);
+
         // SAFETY: the child makes only system calls, so it does not matter what the other thread was doing.
         let pid = unsafe { libc::fork() };
         if pid < 0 {
@@ -76,12 +77,14 @@ impl ContainerLaunch<'_> {
             // SAFETY: `_exit` runs no code that belongs to the parent.
             unsafe { libc::_exit(1) }
         }
+
         drop(writer);
         let mut message = [0; 5];
         // The pipe closes without data when the program is executed.
         if rustix::io::read(&reader, &mut message) != Ok(message.len()) {
             return Ok(pid);
         }
+
         let _ = waitpid(Pid::from_raw(pid), WaitOptions::empty());
         let [step, errno @ ..] = message;
         Err((
@@ -101,6 +104,7 @@ impl ContainerLaunch<'_> {
                 libc::dup2(file.as_raw_fd(), target);
             }
         }
+
         let isolated = setpgid(None, None)
             // SAFETY: only unsharing the descriptor table would be unsafe.
             .and_then(|()| unsafe { unshare_unsafe(UnshareFlags::NEWNS) })
@@ -114,6 +118,7 @@ impl ContainerLaunch<'_> {
         if let Err(errno) = isolated {
             return (LaunchStep::Isolate, errno);
         }
+
         let mount_overlay =
             |options: &CStr| mount(c"zg", c"root", c"overlay", MountFlags::NODEV, options);
         if let Err(errno) = mount_overlay(VOLATILE_OPTIONS).or_else(|_| mount_overlay(OPTIONS)) {
@@ -127,6 +132,7 @@ impl ContainerLaunch<'_> {
         }
         // Fails on machines without control groups, which have nothing to hide.
         let _ = mount(c"zg", GROUPS, c"tmpfs", MountFlags::empty(), None);
+
         // SAFETY: the strings live as long as this process, and both lists end in a null pointer.
         unsafe {
             libc::execve(

@@ -54,10 +54,12 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
             ),
         )?;
     }
+
     for path in SYSTEM {
         show(Path::new(path), root)?;
     }
     protect_mounts(root)?;
+
     // The slot denies the GPUs that are not the job's.
     let names = fs::read_dir("/dev")?
         .flatten()
@@ -70,6 +72,7 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
     for (path, target) in LINKS {
         symlink(target, root.join(path))?;
     }
+
     let (user, group) = (getuid().as_raw(), getgid().as_raw());
     let name = if user == 0 { "root" } else { CLUSTER_USER_NAME };
     fs::write(
@@ -89,6 +92,7 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
     let Ok(metadata) = fs::symlink_metadata(&from) else {
         return Ok(());
     };
+
     if metadata.is_symlink() {
         return symlink(fs::read_link(&from)?, &to);
     }
@@ -116,6 +120,7 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
         let Some(mount) = is_shown.then(|| statvfs(&*point).ok()).flatten() else {
             continue;
         };
+
         // A user namespace cannot clear the flags that the mount has inherited.
         let inherited = if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
             MountFlags::NOEXEC
@@ -140,6 +145,7 @@ pub(crate) fn start_loopback() -> io::Result<()> {
             return Err(io::Error::last_os_error());
         }
         let socket = OwnedFd::from_raw_fd(socket);
+
         let mut request: libc::ifreq = std::mem::zeroed();
         request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
         request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;

@@ -88,6 +88,7 @@ impl Groups {
                 opened?;
             }
         }
+
         for parent in &groups.parents {
             let shared = parent.path.join(SHARED_GROUP);
             fs::create_dir_all(&shared).map_err(|error| with_path(error, &shared))?;
@@ -120,6 +121,7 @@ impl Groups {
         if let Some(parent) = self.parents.iter_mut().find(|parent| parent.path == path) {
             return parent.enable(base, controller);
         }
+
         if path.is_dir() {
             kill_and_remove(&path);
         }
@@ -129,6 +131,7 @@ impl Groups {
             }
             Ok(()) | Err(_) => (),
         }
+
         // From here on, dropping `self` removes it.
         self.parents.push(ParentGroup {
             path,
@@ -155,6 +158,7 @@ impl Groups {
         let Some(memory) = &mut self.shared else {
             return Ok(());
         };
+
         // Version 2 would kill programs to get below the limit.
         if memory.limit.flatten().is_none_or(|before| bytes < before) {
             let used = self
@@ -167,6 +171,7 @@ impl Groups {
                 )));
             }
         }
+
         if memory.limit == Some(Some(bytes)) {
             Ok(())
         } else {
@@ -180,6 +185,7 @@ impl Groups {
         if self.parents.is_empty() {
             return Ok(None);
         }
+
         let name = if is_shared {
             format!("{SHARED_GROUP}/{slot}")
         } else {
@@ -191,6 +197,7 @@ impl Groups {
                 .map(|parent| parent.path.join(&name))
                 .collect(),
         );
+
         for directory in &group.0 {
             fs::create_dir_all(directory).map_err(|error| with_path(error, directory))?;
             if let Some(mut memory) = Memory::open(directory)? {
@@ -229,6 +236,7 @@ impl ParentGroup {
         if !is_version_2(base) {
             return Ok(());
         }
+
         let wanted = format!("+{controller}");
         let of_base = base.join(CHILD_CONTROLLERS);
         let is_enabled = fs::read_to_string(&of_base)?
@@ -253,6 +261,7 @@ impl ParentGroup {
             })?;
             self.enabled.as_mut().expect("set above").push(controller);
         }
+
         let own = self.path.join(CHILD_CONTROLLERS);
         fs::write(&own, &wanted).map_err(|error| with_path(error, &own))
     }
@@ -528,6 +537,7 @@ impl Memory {
         } else {
             return Ok(None);
         };
+
         let events =
             fs::File::open(directory.join(events)).map_err(|error| with_path(error, directory))?;
         let mut memory = Memory {
@@ -551,6 +561,7 @@ impl Memory {
         if self.limit.replace(bytes) == Some(bytes) {
             return Ok(());
         }
+
         let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
         // The limit of memory plus swap cannot be below that of memory alone. Raising needs one order and lowering
         // the other; the kernel rejects the wrong order without harm.

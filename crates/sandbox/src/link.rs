@@ -117,6 +117,7 @@ impl SlotLink {
                 .collect(),
         );
         let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
+
         // Both ends close on exec. The child receives its end as standard input, and no other open file.
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
@@ -127,6 +128,7 @@ impl SlotLink {
             .stdout(Stdio::null())
             .stderr(Stdio::inherit())
             .spawn()?;
+
         let mut link = SlotLink {
             socket,
             child,
@@ -262,6 +264,7 @@ impl SlotLink {
         if self.reports.is_empty() {
             self.read();
         }
+
         if let Some(report) = self.reports.pop_front() {
             match &report {
                 SlotReport::Ready => {
@@ -285,6 +288,7 @@ impl SlotLink {
             }
             return Some(SlotEvent::Reported(report));
         }
+
         match self.state {
             LinkState::Open | LinkState::Reaped => None,
             LinkState::Closed => {
@@ -454,6 +458,7 @@ fn kill_rest(pid: Pid, level: SandboxLevel, group: Option<&Group>) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
+
     let _ = kill_process(pid, Signal::KILL);
     match group {
         Some(group) => group.kill(),
@@ -474,6 +479,7 @@ impl Drop for SlotLink {
         if self.state == LinkState::Reaped {
             return;
         }
+
         self.close();
         let deadline = now() + LEAVE_TIME_MAX;
         while self.state == LinkState::Open {
@@ -484,6 +490,7 @@ impl Drop for SlotLink {
             self.reports.clear();
             self.read();
         }
+
         if self.state == LinkState::Open {
             kill_rest(self.child_pid(), self.level, self.group.as_ref());
         }

@@ -131,6 +131,7 @@ pub(crate) fn start(
             Ok(pid)
         };
     }
+
     let packed = catch_unwind(AssertUnwindSafe(|| {
         if let Some(exit) = exit {
             exit.leave();
@@ -153,6 +154,7 @@ fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
             .map(AsRawFd::as_raw_fd),
     );
     close_all_but(needed)?;
+
     if let Some(user) = user {
         user.assume_for_good()?;
     }
@@ -170,6 +172,7 @@ fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
             inheritable: CapabilitySet::empty(),
         },
     )?;
+
     set_no_new_privs(true)?;
     // A change of the user resets both of these, so they come last.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -125,6 +125,7 @@ pub fn run() -> ! {
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
+
     let directories = settings
         .group
         .iter()
@@ -136,6 +137,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
     let cpu_time = group.as_ref().and_then(Group::cpu_time);
     let exit = group.as_ref().map(Group::exit);
+
     let sandbox = match Sandbox::enter(&settings)? {
         Entered::Outside(child) => {
             // The worker must notice when the child closes its end.
@@ -148,6 +150,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         // The process outside the sandbox is responsible for removing the group.
         *group = None;
     }
+
     let mut slot = SlotProcess::new(link, incoming, memory, cpu_time, exit, sandbox)?;
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
@@ -284,6 +287,7 @@ impl SlotProcess {
         // Commands may have arrived together with the settings.
         self.execute_received()?;
         self.start_next();
+
         loop {
             // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
@@ -292,30 +296,16 @@ impl SlotProcess {
                 .running
                 .as_ref()
                 .is_some_and(|running| running.memory_max.is_some());
-            let is_ending = self
-                .running
-                .as_ref()
-                .is_some_and(|running| running.grace.is_some())
-                || self
-                    .packer
-                    .as_ref()
-                    .is_some_and(|packer| packer.kill_at.is_some());
-            let timeouts = [
-                (is_new, OUTPUT_DELAY),
-                (has_delayed, STARTED_DELAY),
-                (is_ending, grace::CHECK_INTERVAL),
-                (checks_memory, MEMORY_CHECK_INTERVAL),
-            ];
-            let timeout = timeouts
-                .into_iter()
-                .find_map(|(applies, timeout)| applies.then_some(timeout));
+            let timeout = self.timeout(is_new, has_delayed, checks_memory);
             let [is_readable, is_signaled] = self.wait(true, timeout)?;
+
             if is_signaled && self.terminations.take() {
                 self.report(&SlotReport::Signaled);
             }
             if is_readable && !self.receive()? {
                 return Ok(());
             }
+
             self.reap();
             if is_new
                 && self
@@ -335,11 +325,34 @@ impl SlotProcess {
             {
                 self.kill_packer();
             }
+
             self.start_next();
             if (has_delayed && !is_new || self.is_urgent) && !self.flush()? || self.is_spoiled {
                 return Ok(());
             }
         }
+    }
+
+    /// The time until the loop has something to do without being woken.
+    fn timeout(&self, is_new: bool, has_delayed: bool, checks_memory: bool) -> Option<Duration> {
+        let is_ending = self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.grace.is_some())
+            || self
+                .packer
+                .as_ref()
+                .is_some_and(|packer| packer.kill_at.is_some());
+
+        let timeouts = [
+            (is_new, OUTPUT_DELAY),
+            (has_delayed, STARTED_DELAY),
+            (is_ending, grace::CHECK_INTERVAL),
+            (checks_memory, MEMORY_CHECK_INTERVAL),
+        ];
+        timeouts
+            .into_iter()
+            .find_map(|(applies, timeout)| applies.then_some(timeout))
     }
 
     /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout expires. Returns whether
@@ -368,6 +381,7 @@ impl SlotProcess {
         let timeout = timeout
             .as_ref()
             .map_or(std::ptr::null(), std::ptr::from_ref);
+
         // SAFETY: all pointers stay valid until the call returns.
         let ready = unsafe { libc::ppoll(files.as_mut_ptr(), count, timeout, &self.waiting_mask) };
         if ready < 0 {
@@ -490,6 +504,7 @@ impl SlotProcess {
                 self.exit.as_ref().filter(|_| is_live),
             )
         };
+
         match start() {
             Ok(pid) => {
                 self.packer = Some(RunningPacker {
@@ -551,23 +566,25 @@ impl SlotProcess {
     }
 
     fn launch_beside(&self, start: &StartProgram) -> Result<pid_t, StartError> {
-        let (launcher, outputs, flags) = match start.stdout.is_empty() {
-            true => (
+        let (launcher, outputs, flags) = if start.stdout.is_empty() {
+            (
                 &self.joiner,
                 [&start.stdin; 2],
                 [OFlags::RDWR, OFlags::RDWR],
-            ),
-            false => (
+            )
+        } else {
+            (
                 &self.launcher,
                 [&start.stdout, &start.stderr],
                 [OFlags::RDONLY, OFlags::WRONLY],
-            ),
+            )
         };
         let files = [
             open("cannot read", &self.sandbox, &start.stdin, flags[0])?,
             open("cannot write to", &self.sandbox, outputs[0], flags[1])?,
             open("cannot write to", &self.sandbox, outputs[1], flags[1])?,
         ];
+
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
         if let Some(user) = user {
@@ -575,6 +592,7 @@ impl SlotProcess {
             let (user, group) = (Uid::from_raw(user.user), Gid::from_raw(user.group));
             rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
         }
+
         let launch = || {
             let _acting = AsUser::of(user).map_err(as_user)?;
             launcher.launch(start, &files)
@@ -654,6 +672,7 @@ impl SlotProcess {
             };
             return self.report(&SlotReport::Failed { run, error });
         }
+
         if let Err(why) = self.sweep() {
             // The leftover container may write to the same files.
             let message = format!("cannot clean up after the previous run: {why}");
@@ -664,6 +683,7 @@ impl SlotProcess {
             };
             return self.report(&SlotReport::Failed { run, error });
         }
+
         if let Some(memory) = &mut self.memory
             && let Err(error) = memory.limit(start.memory)
         {
@@ -681,6 +701,7 @@ impl SlotProcess {
             };
             return self.report(&SlotReport::Failed { run, error });
         }
+
         match self.launch(start) {
             Ok(main) => {
                 self.running = Some(RunningProgram {
@@ -708,11 +729,6 @@ impl SlotProcess {
     }
 
     fn launch(&mut self, start: &StartProgram) -> Result<pid_t, StartError> {
-        let in_slot = |error: io::Error| StartError {
-            exit_code: EXIT_CODE_NOT_STARTABLE,
-            errno: error.raw_os_error().unwrap_or_default(),
-            message: format!("cannot prepare the slot: {error}"),
-        };
         self.sandbox
             .prepare(start)
             .map_err(|error| match error.kind() {
@@ -724,54 +740,21 @@ impl SlotProcess {
             })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
-        let mut stdin = match &start.stdin_files {
-            Some(files) => self
-                .sandbox
-                .open_input(files, &start.stdin, OFlags::RDONLY)
-                .map_err(|errno| {
-                    not_startable("cannot read standard input from", &start.stdin, errno)
-                })?,
-            None if start.stdin.to_bytes() == b"/dev/null" => {
-                self.null.try_clone().map_err(in_slot)?
-            }
-            None => open(
-                "cannot read standard input from",
-                &self.sandbox,
-                &start.stdin,
-                OFlags::RDONLY,
-            )?,
-        };
+        let mut stdin = self.open_stdin(start)?;
+
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
         if let Some(file) = &start.stdin_file {
             stdin = host_file::open_input(&self.sandbox, file)
                 .map_err(|errno| not_startable("cannot read standard input from", file, errno))?;
         }
-        let mut output = |what: &str, spool: &CStr, file: Option<&CStr>| {
-            // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
-            let Some(file) = file else {
-                return self
-                    .streams
-                    .pipe_to(self.sandbox.host_path(spool))
-                    .map_err(in_slot);
-            };
-            let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
-                not_startable(&format!("cannot write standard {what} to"), file, errno)
-            })?;
-            if start.is_runtime {
-                self.streams
-                    .pipe_to_open(opened.into(), start.user.clone())
-                    .map_err(in_slot)
-            } else {
-                Ok(opened)
-            }
-        };
         let files = [
             stdin,
-            output("output", &start.stdout, start.stdout_file.as_deref())?,
-            output("error", &start.stderr, start.stderr_file.as_deref())?,
+            self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?,
+            self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?,
         ];
         drop(acting);
+
         self.error_file = ErrorFile::of(start, &files[2]);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
         self.is_exposed = user.is_none();
@@ -779,6 +762,49 @@ impl SlotProcess {
             let _acting = AsUser::of(user).map_err(as_user)?;
             self.launcher.launch(start, &files)
         })
+    }
+
+    /// Opens the standard input that the worker has provided.
+    fn open_stdin(&self, start: &StartProgram) -> Result<OwnedFd, StartError> {
+        let what = "cannot read standard input from";
+        match &start.stdin_files {
+            Some(files) => self
+                .sandbox
+                .open_input(files, &start.stdin, OFlags::RDONLY)
+                .map_err(|errno| not_startable(what, &start.stdin, errno)),
+            None if start.stdin.to_bytes() == b"/dev/null" => {
+                self.null.try_clone().map_err(in_slot)
+            }
+            None => open(what, &self.sandbox, &start.stdin, OFlags::RDONLY),
+        }
+    }
+
+    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller has taken on the
+    /// run's user, so that the program can reopen a pipe as `/dev/stdout`.
+    fn open_output(
+        &mut self,
+        start: &StartProgram,
+        what: &str,
+        spool: &CStr,
+        file: Option<&CStr>,
+    ) -> Result<OwnedFd, StartError> {
+        let Some(file) = file else {
+            return self
+                .streams
+                .pipe_to(self.sandbox.host_path(spool))
+                .map_err(in_slot);
+        };
+
+        let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
+            not_startable(&format!("cannot write standard {what} to"), file, errno)
+        })?;
+        if start.is_runtime {
+            self.streams
+                .pipe_to_open(opened.into(), start.user.clone())
+                .map_err(in_slot)
+        } else {
+            Ok(opened)
+        }
     }
 
     /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
@@ -791,9 +817,12 @@ impl SlotProcess {
         if !self.is_exposed && self.cpus == start.cpus {
             return Ok(());
         }
+
         self.cpus.clone_from(&start.cpus);
         let mut set = CpuSet::new();
-        start.cpus.iter().for_each(|cpu| set.set(*cpu as usize));
+        for cpu in &start.cpus {
+            set.set(*cpu as usize);
+        }
         Ok(sched_setaffinity(
             None,
             if start.cpus.is_empty() {
@@ -814,6 +843,7 @@ impl SlotProcess {
                 eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
             }
         }
+
         self.kill_all();
         let error_file = std::mem::take(&mut self.error_file);
         if is_out_of_memory {
@@ -822,6 +852,7 @@ impl SlotProcess {
         let overflow = self.streams.end();
         // Discard a late alarm: the run has already ended.
         self.streams.take_alarm();
+
         let Some(RunningProgram {
             run,
             usage,
@@ -845,6 +876,7 @@ impl SlotProcess {
             usage,
             memory_peak_bytes,
         });
+
         // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
         let _ = self.flush();
         if let Err(error) = self.sandbox.clean_memory() {
@@ -884,6 +916,7 @@ impl SlotProcess {
                 eprintln!("zg-worker slot: cannot wait: {error}");
             }
         }
+
         self.kill_packer();
         let Some(running) = &mut self.running else {
             return;
@@ -892,6 +925,7 @@ impl SlotProcess {
         if running.end.is_none() {
             running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
         }
+
         let sweeper = std::mem::take(&mut running.sweeper);
         if !sweeper.is_empty() {
             self.unswept = sweeper;
@@ -908,6 +942,7 @@ impl SlotProcess {
         }
         let pid = self.launcher.launch_plain(&self.unswept);
         let pid = pid.map_err(io::Error::from)?;
+
         let deadline = now() + SWEEP_TIME_MAX;
         loop {
             match waitpid(Pid::from_raw(pid), WaitOptions::NOHANG) {
@@ -959,10 +994,12 @@ impl SlotProcess {
                 is_interrupted,
             });
         }
+
         if let Some((run, session)) = self.joined.remove(&pid) {
-            let exit_code = match libc::WIFSIGNALED(status) {
-                true => 128 + libc::WTERMSIG(status) as u8,
-                false => libc::WEXITSTATUS(status) as u8,
+            let exit_code = if libc::WIFSIGNALED(status) {
+                128 + libc::WTERMSIG(status) as u8
+            } else {
+                libc::WEXITSTATUS(status) as u8
             };
             self.report(&SlotReport::Joined {
                 run,
@@ -970,6 +1007,7 @@ impl SlotProcess {
                 exit_code: Some(exit_code),
             });
         }
+
         let Some(running) = &mut self.running else {
             return;
         };
@@ -1020,6 +1058,14 @@ impl SlotProcess {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+fn in_slot(error: io::Error) -> StartError {
+    StartError {
+        exit_code: EXIT_CODE_NOT_STARTABLE,
+        errno: error.raw_os_error().unwrap_or_default(),
+        message: format!("cannot prepare the slot: {error}"),
     }
 }
 

@@ -183,6 +183,7 @@ impl Sandbox {
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
         }
+
         unshare(*level, *is_foreign)?;
         // SAFETY: this process has one thread, so no other one can hold a lock that the child would wait for.
         let child = unsafe { libc::fork() };
@@ -192,6 +193,7 @@ impl Sandbox {
         if let Some(child) = Pid::from_raw(child) {
             return Ok(Entered::Outside(child));
         }
+
         set_parent_process_death_signal(Some(Signal::KILL))?;
         sandbox.host = Some(make_root(
             &sandbox.slot,
@@ -202,6 +204,7 @@ impl Sandbox {
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;
+
         // Setuid programs such as sudo must not grant privileges.
         set_no_new_privs(true)?;
         for capability in DROPPED {
@@ -237,6 +240,7 @@ impl Sandbox {
         } else {
             0
         });
+
         let opened = match &self.host {
             Some(host) => open_in_root(host, path, flags, mode)?,
             None => openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)?,
@@ -278,6 +282,7 @@ impl Sandbox {
             Mode::RUSR | Mode::WUSR,
         )?
         .into();
+
         let container = match order.directory {
             WorkingDirectory::Container(_) => {
                 open_path(&self.on_host(&self.slot.join("container/upper"))).ok()
@@ -289,6 +294,7 @@ impl Sandbox {
             .inputs
             .as_ref()
             .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
+
         Ok(PackFiles {
             pack,
             slot,
@@ -321,6 +327,7 @@ impl Sandbox {
         if self.user_files == Some(identify()) {
             return Ok(());
         }
+
         let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
         for (path, content) in USER_FILES
             .iter()
@@ -337,6 +344,7 @@ impl Sandbox {
             // A machine without the file has no place for the mount. Programs still have `USER`.
             let _ = mount_bind_recursive(&copy, *path);
         }
+
         self.user_files = Some(identify());
         Ok(())
     }
@@ -346,10 +354,12 @@ impl Sandbox {
         if self.host.is_none() {
             return Ok(());
         }
+
         self.shuffle_pids();
         if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
             self.add_user(user)?;
         }
+
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
         let view = SandboxMounts {
             inputs: start.inputs.clone(),
@@ -364,6 +374,7 @@ impl Sandbox {
                 start.changes
             },
         };
+
         // The machine may have lost a mount point, and with it the mount.
         if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
@@ -375,6 +386,7 @@ impl Sandbox {
             self.show(&view, start.user.as_ref())?;
             self.view = view;
         }
+
         let is_of_machine = !directory.starts_with(SLOT)
             && !start.shown.iter().any(|shown| shown.at == start.directory);
         if !start.host_tmp
@@ -406,6 +418,7 @@ impl Sandbox {
                 )?;
             }
         }
+
         if let Some(previous) = &view.previous {
             self.bind(previous, "/zg/prev".into())?;
             mount_remount(
@@ -420,6 +433,7 @@ impl Sandbox {
         if view.host_tmp {
             self.show_below_tmp(Path::new("/tmp"), user)?;
         }
+
         let mut tmps = BTreeMap::new();
         for shown in &view.shown {
             let at = shown.at.to_string_lossy();
@@ -439,6 +453,7 @@ impl Sandbox {
             Err(Errno::NOENT) => return Ok(()),
             Err(error) => return Err(failed("open", path.display(), error)),
         };
+
         let mount = mount_point::bind(&device, &device)?;
         self.mounted.push(mount.try_clone()?);
         // A user namespace cannot clear the flags that the mount has inherited.
@@ -479,6 +494,7 @@ impl Sandbox {
             }
             None => open_path(as_path(shown.source.to_bytes()))?,
         };
+
         let at = as_path(shown.at.to_bytes());
         let root = Path::new("/");
         let point = match TMP_DIRECTORIES
@@ -497,25 +513,25 @@ impl Sandbox {
                     self.mounted.push(mount.try_clone()?);
                     tmps.insert(tmp, mount);
                 }
+
                 let first = below
                     .iter()
                     .next()
                     .map(|name| Path::new(tmp).join(name))
                     .unwrap_or_default();
-                match host_tmp {
-                    false => mount_point::make_in_tmp(&tmps[tmp], below, user)?,
-                    true if is_directory(&first) => {
-                        self.points.make(Path::new(tmp), below, user)?
-                    }
-                    true => {
-                        return Err(io::Error::other(format!(
-                            "with --host-tmp, {} must exist",
-                            first.display()
-                        )));
-                    }
+                if !host_tmp {
+                    mount_point::make_in_tmp(&tmps[tmp], below, user)?
+                } else if is_directory(&first) {
+                    self.points.make(Path::new(tmp), below, user)?
+                } else {
+                    return Err(io::Error::other(format!(
+                        "with --host-tmp, {} must exist",
+                        first.display()
+                    )));
                 }
             }
         };
+
         let mount = mount_point::bind(&source, &point)?;
         self.mounted.push(mount.try_clone()?);
         if shown.files.is_some() && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -560,6 +576,7 @@ impl Sandbox {
         let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else {
             return Ok(false);
         };
+
         let at = Path::new("/zg/tmp").join(below);
         fs::create_dir_all(&at)?;
         let point = openat2(
@@ -570,10 +587,12 @@ impl Sandbox {
             ResolveFlags::NO_SYMLINKS,
         )?;
         drop(acting);
+
         let mounted = mount_point::bind(&found, &point);
         self.mounted.push(mounted.map_err(|error| {
             io::Error::other(format!("cannot mount {}: {error}", directory.display()))
         })?);
+
         // Cover the hidden paths inside the directory. These mounts are removed together with the directory's mount.
         for path in self
             .hidden
@@ -620,6 +639,7 @@ impl Sandbox {
             self.on_host(&self.slot.join("overlay")),
         );
         let lower = self.host_path(inputs);
+
         // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not survive a crash. Without
         // redirects and metadata-only copies, all changes are ordinary files in the slot's directory.
         let attributes = if self.level == SandboxLevel::User {
@@ -638,6 +658,7 @@ impl Sandbox {
             b",volatile",
         ];
         let options = CString::new(options.concat()).expect("paths contain no NUL");
+
         mount("zg", SLOT, "overlay", PRIVATE, options.as_c_str())
             .map_err(|error| failed("mount an overlay above", inputs.to_string_lossy(), error))?;
         self.mounted.push(open_path(Path::new(SLOT))?);
@@ -687,6 +708,7 @@ impl Sandbox {
             }
             self.memory_state = Snapshot::take(self.memory_directories.clone());
         }
+
         if self.queues.as_ref().is_some_and(QueueDirectory::has_queues) || has_ipc_objects() {
             // SAFETY: only unsharing the descriptor table would be unsafe.
             unsafe { unshare_unsafe(UnshareFlags::NEWIPC) }?;
@@ -712,12 +734,14 @@ fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
         UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
     // SAFETY: only unsharing the descriptor table would be unsafe.
     unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
+
     if level == SandboxLevel::User {
         // Map the user to its own id: programs would behave differently as root.
         fs::write("/proc/self/setgroups", "deny")?;
         fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
     }
+
     if is_foreign {
         foreign::start_loopback()
     } else {
@@ -739,6 +763,7 @@ fn make_root(
     )?;
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
+
     let root = Path::new(NEW_ROOT);
     mount("zg", root, "tmpfs", PRIVATE, c"mode=755")
         .map_err(|error| failed("mount", NEW_ROOT, error))?;
@@ -748,6 +773,29 @@ fn make_root(
         show_machine(root)?
     }
     symlink("zg/tmp", root.join("tmp"))?;
+    mount_private(root, memory_directories)?;
+    hide_block_devices(root)?;
+    protect_groups(root);
+
+    fs::create_dir(root.join("zg"))?;
+    let own = format!("{}/zg", descriptor_path(&slot));
+    mount_bind_recursive(own, root.join("zg")).map_err(|error| failed("mount", SLOT, error))?;
+    for path in hidden {
+        cover(&root.join(path.strip_prefix("/").unwrap_or(path)))?;
+    }
+
+    fs::create_dir(root.join(".host"))?;
+    chdir(root)?;
+    pivot_root(".", ".host").map_err(|error| failed("enter", "the new root directory", error))?;
+    chdir("/")?;
+    let host = open_path(Path::new(HOST))?;
+    cover(Path::new(HOST))?;
+    mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
+    Ok(host)
+}
+
+/// Mounts the file systems of which each sandbox has its own: processes, shared memory and terminals.
+fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> {
     fs::create_dir(root.join("proc"))?;
     mount(
         "proc",
@@ -757,11 +805,13 @@ fn make_root(
         None,
     )
     .map_err(|error| failed("mount", "/proc", error))?;
+
     for directory in memory_directories {
         mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
     }
     // It shows the message queues of the machine.
     cover(&root.join("dev/mqueue"))?;
+
     if root.join("dev/pts").is_dir() {
         // Use private terminals: those of the machine would expose other users' input.
         let options = c"newinstance,ptmxmode=0666,mode=0620";
@@ -774,7 +824,11 @@ fn make_root(
         )
         .map_err(|error| failed("mount", "/dev/pts", error))?;
     }
-    // Hide block devices: a program that runs as root could read the cluster's files from the raw disk.
+    Ok(())
+}
+
+/// Hides block devices: a program that runs as root could read the cluster's files from the raw disk.
+fn hide_block_devices(root: &Path) -> io::Result<()> {
     for directory in ["dev", "dev/mapper"] {
         for device in fs::read_dir(root.join(directory))
             .into_iter()
@@ -786,8 +840,12 @@ fn make_root(
             }
         }
     }
-    // Make control groups read-only, or a program that runs as root could raise its own limits. Version 2 has one mount
-    // point and version 1 has one per controller. Remounting any other path fails harmlessly.
+    Ok(())
+}
+
+/// Makes control groups read-only, or a program that runs as root could raise its own limits.
+fn protect_groups(root: &Path) {
+    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path fails harmlessly.
     let groups = root.join("sys/fs/cgroup");
     let controllers = fs::read_dir(&groups)
         .into_iter()
@@ -801,20 +859,6 @@ fn make_root(
             c"",
         );
     }
-    fs::create_dir(root.join("zg"))?;
-    let own = format!("{}/zg", descriptor_path(&slot));
-    mount_bind_recursive(own, root.join("zg")).map_err(|error| failed("mount", SLOT, error))?;
-    for path in hidden {
-        cover(&root.join(path.strip_prefix("/").unwrap_or(path)))?;
-    }
-    fs::create_dir(root.join(".host"))?;
-    chdir(root)?;
-    pivot_root(".", ".host").map_err(|error| failed("enter", "the new root directory", error))?;
-    chdir("/")?;
-    let host = open_path(Path::new(HOST))?;
-    cover(Path::new(HOST))?;
-    mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
-    Ok(host)
 }
 
 /// Makes the directories of the machine appear in the new root directory, except those that are private to a sandbox.
@@ -890,6 +934,7 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
         if skipped.iter().any(|name| entry.file_name() == *name) {
             continue;
         }
+
         let (from, kind) = (entry.path(), entry.file_type()?);
         let to = root.join(from.strip_prefix("/").expect("the path is absolute"));
         if kind.is_symlink() {
@@ -901,6 +946,7 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
         } else {
             fs::write(&to, "")?
         }
+
         if let Err(error) = mount_bind_recursive(&from, &to) {
             // For example, a file server does not respond. Programs that do not need it can still run.
             eprintln!(

@@ -44,6 +44,7 @@ pub fn check_kernel() -> Result<(), UnsupportedKernel> {
         Mode::empty(),
         ResolveFlags::empty(),
     );
+
     closed
         .and(opened.map(drop).map_err(io::Error::from))
         .map_err(|error| {
@@ -61,6 +62,7 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     // The worker opens files with close-on-exec, but a library that it uses might not.
     // SAFETY: this process has not opened a file yet, so no owner of one loses it.
     check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } as i32)?;
+
     // A separate session shields this process from terminal signals meant for the worker. Fails only if this process
     // already leads a process group, which has the same effect.
     let _ = setsid();
@@ -68,6 +70,7 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     rustix::thread::set_name(c"zg-slot")?;
     // A failure is harmless.
     let _ = nice(NICENESS);
+
     // Keys in the worker's session keyring would pass from one account to the next. Without keyrings, this fails.
     // SAFETY: a null name is valid, and means a new keyring.
     unsafe {
@@ -79,10 +82,12 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     };
     // A working directory would keep its file system from being unmounted.
     chdir(c"/")?;
+
     let link = fcntl_dupfd_cloexec(stdin(), 3)?;
     let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
+
     // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within its session, so the
     // session's niceness must be set too. Other kernels do not have this file.
     let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
@@ -167,6 +172,7 @@ pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSetting
             incoming.drain(..size);
             return Ok((settings, incoming));
         }
+
         let mut bytes = [0; READ_SIZE];
         match link.read(&mut bytes)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),

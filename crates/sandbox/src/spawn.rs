@@ -66,6 +66,7 @@ impl Launcher {
         let program = find_program(start)?;
         let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
         let variables = pointers(start.variables.iter().map(CString::as_c_str));
+
         if let Some(container) = &start.container {
             let launch = ContainerLaunch {
                 program: &program,
@@ -83,6 +84,7 @@ impl Launcher {
                 LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
             });
         }
+
         let directory =
             open_plain(CWD, &start.directory, OFlags::DIRECTORY).map_err(|errno| match errno {
                 Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
@@ -93,6 +95,7 @@ impl Launcher {
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
         }
+
         let spawn = |program, arguments: &[*const c_char]| {
             let (has_terminal, directory, umask) = (self.has_terminal, &directory, start.umask);
             NewProcess {
@@ -107,6 +110,7 @@ impl Launcher {
             }
             .spawn()
         };
+
         let started = match spawn(&program, &arguments) {
             Err(Errno::NOEXEC) => {
                 let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
@@ -125,6 +129,7 @@ impl Launcher {
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
         // This descriptor must stay open until the program has started.
         let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
+
         let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
         let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
         let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
@@ -132,6 +137,7 @@ impl Launcher {
         } else {
             &arguments[0]
         };
+
         let (arguments, variables, files, directory) =
             (&arguments_list[..], &[ptr::null()][..], &files, &directory);
         NewProcess {
@@ -171,6 +177,7 @@ impl NewProcess<'_> {
             this.errno = this.become_program().err();
             EXIT_CODE_NOT_STARTABLE.into()
         }
+
         // `u128` gives the stack its alignment. It grows downwards from its end.
         let mut stack =
             [const { MaybeUninit::<u128>::uninit() }; CHILD_STACK_SIZE / size_of::<u128>()];
@@ -185,6 +192,7 @@ impl NewProcess<'_> {
                 (&raw mut self).cast(),
             )
         };
+
         let child = Pid::from_raw(pid.max(0)).ok_or_else(last_errno)?;
         let Some(errno) = self.errno else {
             return Ok(pid);
@@ -200,6 +208,7 @@ impl NewProcess<'_> {
         } else {
             setpgid(None, None)
         }?;
+
         let [input, output, error] = self.files;
         dup2_stdin(input)?;
         dup2_stdout(output)?;
@@ -212,10 +221,12 @@ impl NewProcess<'_> {
                 Mode::empty(),
             )?)?;
         }
+
         fchdir(self.directory)?;
         if let Some(umask) = self.umask {
             rustix::process::umask(Mode::from_raw_mode(umask));
         }
+
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again. `sigemptyset`
         // overwrites the zeroed mask. The strings outlive the call, and both lists end in a null pointer.
         unsafe {
@@ -249,6 +260,7 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
     if name.contains(&b'/') {
         return Ok(Cow::Borrowed(&start.program));
     }
+
     let search = start
         .variables
         .iter()
@@ -284,6 +296,7 @@ fn explain(start: &StartProgram, errno: Errno) -> StartError {
             return not_startable("cannot enter", &start.directory, errno);
         }
     }
+
     let mut error = not_startable("cannot run", &start.program, errno);
     if errno == Errno::NOENT {
         error.exit_code = EXIT_CODE_NOT_FOUND;

@@ -109,12 +109,14 @@ impl Worker {
         if epoch == 0 && sequence == 0 {
             return self.on_seed_request(from, request, body, now, actions);
         }
+
         let (kind, job) = (Kind::WorkerRequest, request.job_uuid);
         if !self.is_this_boot(request.worker_boot)
             || !self.accepts_epoch(from, kind, sequence, job, epoch, actions)
         {
             return;
         }
+
         match self.sequence(sequence) {
             Sequence::Later => return,
             Sequence::Again => {}
@@ -132,6 +134,7 @@ impl Worker {
                 self.assignment.seen = sequence;
             }
         }
+
         let accepted = WorkerStatus {
             job_uuid: job,
             state: StatusState::Accepted as u8,
@@ -209,6 +212,7 @@ impl Worker {
         if self.jobs.is_seed(id) {
             return Err(AssignError::SeedJob(id));
         }
+
         if self.jobs.at(id).is_none() {
             if request.is_known {
                 return Err(AssignError::UnknownJob(id));
@@ -219,6 +223,7 @@ impl Worker {
             let details = JobDetails::decode(request, body).map_err(AssignError::Malformed)?;
             self.add_job(details, None, now, actions);
         }
+
         let chunk_count = self.jobs.at(id).expect("it was added above").chunk_count;
         if range.is_within(chunk_count) {
             return Ok(());
@@ -239,6 +244,7 @@ impl Worker {
         let Some(job) = self.jobs.at_mut(request.job_uuid) else {
             return;
         };
+
         let time_limit = match request.time_limit_ms {
             0 => return,
             u64::MAX => None,
@@ -247,6 +253,7 @@ impl Worker {
         if job.time_limit == time_limit {
             return;
         }
+
         job.time_limit = time_limit;
         let runs = self
             .slots
@@ -283,6 +290,7 @@ impl Worker {
             self.results
                 .drop_range(id, range, is_settled, &mut self.jobs, now, actions);
         }
+
         let job = self.jobs.at_mut(id).expect("found above");
         let mut missing = ChunkSet::new();
         missing.insert(range);
@@ -293,6 +301,7 @@ impl Worker {
             behind.saturating_sub(job.holding).min(count)
         });
         job.holding = job.holding.saturating_add(more);
+
         for range in missing.ranges() {
             self.queue.push(Queued { range, ..queued });
         }
@@ -316,6 +325,7 @@ impl Worker {
         {
             return;
         }
+
         match self.sequence(sequence) {
             Sequence::Later => return,
             Sequence::Again => {}
@@ -324,6 +334,7 @@ impl Worker {
                 self.assignment.seen = sequence;
             }
         }
+
         let items = merged(
             self.held_items()
                 .filter(|item| item.job() == job)
@@ -336,6 +347,7 @@ impl Worker {
         if !fits_frame::<RetractAnswer>(&body) {
             return;
         }
+
         let answer = RetractAnswer {
             job_uuid: job,
             first: retract.first,
@@ -370,6 +382,7 @@ impl Worker {
         if !self.accepts_epoch(from, Kind::Kill, request, job, kill.epoch, actions) {
             return;
         }
+
         self.remove_queued(job, range, now);
         // Outputs of killed chunks are still uploaded and reported, because the masters record them too.
         self.results.drop_range(
@@ -386,6 +399,7 @@ impl Worker {
             now,
             actions,
         );
+
         self.assignment.confirmed_index = self.assignment.confirmed_index.max(kill.index);
         let pending = PendingKill {
             from,
@@ -442,6 +456,7 @@ impl Worker {
         if !fits_frame::<Inventory>(&body) {
             return;
         }
+
         let inventory = Inventory {
             boot: self.settings.boot,
             epoch: self.assignment.epoch,
@@ -486,6 +501,7 @@ impl Worker {
             );
             return false;
         }
+
         if epoch > self.assignment.epoch {
             self.assignment.epoch = epoch;
             self.assignment.seen = 0;

@@ -31,12 +31,14 @@ impl Worker {
         {
             return;
         }
+
         // If there would be room without the outbox, a run is ended only to keep the disk from filling up completely.
         let is_engine_to_blame =
             usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
         if is_engine_to_blame && usage.free_bytes >= usage.run_bytes_min() {
             return;
         }
+
         let running = self
             .slots
             .runs()
@@ -49,6 +51,7 @@ impl Worker {
         else {
             return;
         };
+
         let held = self.slots.at(slot).expect("listed above");
         held.is_evicted = true;
         if held.stop != StopReason::Canceled {

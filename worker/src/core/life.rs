@@ -63,6 +63,7 @@ impl Worker {
                 return self.send_seed_status(from, id, state, actions);
             }
         }
+
         if !self.jobs.has_room() {
             let detail = format!("{JOBS_MAX} jobs have chunks on this worker");
             return self.refuse(from, ErrorCode::Busy, kind, 0, id, &detail, actions);
@@ -76,6 +77,7 @@ impl Worker {
                 }
             }
         }
+
         self.send_seed_status(from, id, StatusState::Accepted, actions);
         let queued = Queued {
             job: id,
@@ -128,6 +130,7 @@ impl Worker {
         else {
             return self.send(from, empty, b"", actions);
         };
+
         let answer = OutputRead {
             attempt: request.attempt,
             worker_uuid: self.settings.node,
@@ -186,6 +189,7 @@ impl Worker {
             target,
             ..
         } = *request;
+
         // With an image, the program that this worker has started is the container runtime.
         let has_image = self
             .jobs
@@ -205,6 +209,7 @@ impl Worker {
             b"",
             actions,
         );
+
         let Some(((slot, run), target)) = found else {
             return;
         };
@@ -241,6 +246,7 @@ impl Worker {
             session,
             ..
         } = *fixed;
+
         match (
             self.running_attempt(job_uuid, chunk, attempt),
             SessionStep::from_record(body),
@@ -288,6 +294,7 @@ impl Worker {
             self.remove_all_idle_jobs(actions);
             return self.stage_queued(actions);
         }
+
         job.staging = StagingState::Failed;
         if job.is_noop {
             self.fail_queued(id, Cause::InputMissing, now, actions);
@@ -298,7 +305,9 @@ impl Worker {
     pub(super) fn stage_queued(&mut self, actions: &mut Vec<Action>) {
         if !self.is_disk_low {
             let jobs: BTreeSet<JobId> = self.queue.entries().map(|queued| queued.job).collect();
-            jobs.into_iter().for_each(|job| self.stage(job, actions));
+            for job in jobs {
+                self.stage(job, actions);
+            }
         }
     }
 
@@ -315,6 +324,7 @@ impl Worker {
             cause,
             ..noop_result(WallTime(0))
         };
+
         let removed = self.queue.remove(id, ALL_CHUNKS);
         self.trim_holding(id);
         for queued in removed {
@@ -331,23 +341,19 @@ impl Worker {
         let mut index = 0;
         // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may ignore the credit.
         while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
-            let may_start = |queued: &Queued| {
-                let job = self
-                    .jobs
-                    .at(queued.job)
-                    .expect("a job with chunks is known");
-                is_ready(job)
-                    && !job.is_noop
-                    && job.running < job.holding
-                    && self.ends_in_time(job, now)
-            };
-            let Some(skipped) = self.queue.entries().skip(index).position(may_start) else {
+            let Some(skipped) = self
+                .queue
+                .entries()
+                .skip(index)
+                .position(|queued| self.may_start(queued, now))
+            else {
                 return;
             };
             index += skipped;
+
             let job = self
                 .jobs
-                .at_mut(self.queue.at(index).job)
+                .at(self.queue.at(index).job)
                 .expect("a job with chunks is known");
             let room = self.slots.room();
             if room.count_of(&job.need) == 0 {
@@ -359,61 +365,88 @@ impl Worker {
                 index += 1;
                 continue;
             }
-            job.running += 1;
-            let (need, seed_peer) = (job.need.clone(), job.seed_peer);
-            let disturbance =
-                (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
-            let Queued {
-                job,
-                range,
-                attempt,
-                origin,
-                since: _,
-            } = self.queue.take(index, 1);
-            self.last_run += 1;
-            let run = SlotRun {
-                run: self.last_run,
-                job,
-                chunk: range.first,
-                attempt,
-                origin,
-                load: None,
-                started_at: now,
-                stop: StopReason::No,
-                is_evicted: false,
-                failed_starts: FailedStarts::default(),
-                retry: None,
-                is_warned: false,
-                signal_nonces: [None; 4],
-                disturbance,
-                deadline: None,
-                held_until: None,
-                result: None,
-                keyed: None,
-            };
-            let memory = need.is_memory_reserved.then_some(need.resources.memory);
-            let cpus_milli = need.resources.cpus_milli as u32;
-            let cpus = self.cpus.choose(run.run, cpus_milli);
-            let gpus = room.choose_devices(&need);
-            let slot = self.slots.occupy(run, need, gpus.clone());
-            self.set_time_limit(slot, now);
-            let (run, chunk) = (run.run, run.chunk);
-            actions.push(Action::Start {
-                slot,
-                run,
-                job,
-                chunk,
-                attempt,
-                memory,
-                cpus,
-                cpus_milli,
-                gpus,
-            });
-            self.report_soon(now);
-            self.expect_save(slot, job, now);
-            if let Some(peer) = seed_peer {
-                self.send_seed_status(peer, job, StatusState::Running, actions);
-            }
+
+            let gpus = room.choose_devices(&job.need);
+            self.start_chunk(index, gpus, now, actions);
+        }
+    }
+
+    /// True if the next of these queued chunks holds resources, has its files, and would end before the worker does.
+    fn may_start(&self, queued: &Queued, now: Instant) -> bool {
+        let job = self
+            .jobs
+            .at(queued.job)
+            .expect("a job with chunks is known");
+        is_ready(job) && !job.is_noop && job.running < job.holding && self.ends_in_time(job, now)
+    }
+
+    /// Starts the first chunk of the queue's entry at `index`, with these GPUs.
+    fn start_chunk(
+        &mut self,
+        index: usize,
+        gpus: Vec<u32>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let job = self
+            .jobs
+            .at_mut(self.queue.at(index).job)
+            .expect("a job with chunks is known");
+        job.running += 1;
+        let (need, seed_peer) = (job.need.clone(), job.seed_peer);
+        let disturbance =
+            (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
+
+        let Queued {
+            job,
+            range,
+            attempt,
+            origin,
+            since: _,
+        } = self.queue.take(index, 1);
+        self.last_run += 1;
+        let run = SlotRun {
+            run: self.last_run,
+            job,
+            chunk: range.first,
+            attempt,
+            origin,
+            load: None,
+            started_at: now,
+            stop: StopReason::No,
+            is_evicted: false,
+            failed_starts: FailedStarts::default(),
+            retry: None,
+            is_warned: false,
+            signal_nonces: [None; 4],
+            disturbance,
+            deadline: None,
+            held_until: None,
+            result: None,
+            keyed: None,
+        };
+
+        let memory = need.is_memory_reserved.then_some(need.resources.memory);
+        let cpus_milli = need.resources.cpus_milli as u32;
+        let cpus = self.cpus.choose(run.run, cpus_milli);
+        let slot = self.slots.occupy(run, need, gpus.clone());
+        self.set_time_limit(slot, now);
+        actions.push(Action::Start {
+            slot,
+            run: run.run,
+            job,
+            chunk: run.chunk,
+            attempt,
+            memory,
+            cpus,
+            cpus_milli,
+            gpus,
+        });
+
+        self.report_soon(now);
+        self.expect_save(slot, job, now);
+        if let Some(peer) = seed_peer {
+            self.send_seed_status(peer, job, StatusState::Running, actions);
         }
     }
 
@@ -430,6 +463,7 @@ impl Worker {
             return self.stop_time_limit(slot);
         };
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
+
         // A signal sent right at the start would kill the program before it can install a handler.
         let before = job
             .signal
@@ -537,18 +571,19 @@ impl Worker {
         if run.stop != StopReason::Canceled && !(is_to_blame && stop == StopReason::Requeued) {
             run.stop = stop;
         }
+
         let (number, has_ended) = (run.run, run.result.is_some());
         let grace = self
             .jobs
             .at(run.job)
             .expect("a job with chunks is known")
             .grace;
-        let time_left = match has_ended {
-            true => COLLECT_TIME_MAX,
-            false if self.is_stopping || stop == StopReason::WorkerEnded => {
-                grace.min(STOP_GRACE_MAX)
-            }
-            false => grace,
+        let time_left = if has_ended {
+            COLLECT_TIME_MAX
+        } else if self.is_stopping || stop == StopReason::WorkerEnded {
+            grace.min(STOP_GRACE_MAX)
+        } else {
+            grace
         };
         let deadline = run
             .deadline
@@ -556,6 +591,7 @@ impl Worker {
         run.deadline = Some(deadline);
         self.timers.set(Timer::Deadline(slot), deadline);
         self.stop_time_limit(slot);
+
         // A run that waits for the retry of its start has no processes, and ends at the next tick.
         let is_paused = self.end_pause(slot, now);
         if !was_stopped && !has_ended && !is_paused {
@@ -606,6 +642,7 @@ impl Worker {
         if end == RunEnd::OutOfMemory {
             self.on_out_of_memory(run, usage, actions);
         }
+
         let (slot, held) = self
             .slots
             .find(run)
@@ -613,6 +650,7 @@ impl Worker {
         let job = self.jobs.at(held.job).expect("a job with chunks is known");
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
+
         let is_stopped = held.stop != StopReason::No;
         let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
         let is_held = has_run
@@ -621,6 +659,7 @@ impl Worker {
             && now.since(held.started_at) > HELD_DURATION_MIN;
         held.held_until = is_held.then_some(now + RESULT_HOLD);
         held.deadline = is_stopped.then_some(now + COLLECT_TIME_MAX);
+
         // The status message of the original protocol has no field for outputs.
         let take = if job.seed_peer.is_some() || !has_run {
             Take::Nothing
@@ -631,6 +670,7 @@ impl Worker {
         } else {
             Take::of_failed(job.keep)
         };
+
         // The time limit stays: it also bounds the reading of the run's files.
         self.timers.stop(Timer::Signal(slot));
         self.timers.stop(Timer::Save(slot));
@@ -638,6 +678,7 @@ impl Worker {
             self.timers
                 .set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
         }
+
         self.drop_save(run, actions);
         actions.push(Action::Collect { slot, run, take });
     }
@@ -672,6 +713,7 @@ impl Worker {
             .expect("a job with chunks is known")
             .running -= 1;
         self.trim_holding(job);
+
         // A canceled run is reported even without outputs, so that its time is counted.
         let has_run =
             result.is_some_and(|result| result.duration_us > 0) && !self.jobs.is_seed(job);
@@ -704,6 +746,7 @@ impl Worker {
                 actions,
             );
         }
+
         self.answer_kills(actions);
     }
 
@@ -729,6 +772,7 @@ impl Worker {
             (&mut self.ended.failed, StatusState::Failed)
         };
         *count += 1;
+
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         if state == StatusState::Failed
             && ended.result.cause != Cause::Interrupted
@@ -736,6 +780,7 @@ impl Worker {
         {
             known.failures = known.failures.saturating_add(1);
         }
+
         if self.jobs.is_seed(job) {
             self.jobs.release(job, ChunkRange::one(chunk), now);
             return self.finish_seed_job(job, state, actions);
@@ -797,6 +842,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         RunEnd::Signal(signal) => (None, Some(signal)),
         RunEnd::OutOfMemory | RunEnd::OutputTooLarge => (None, Some(SIGKILL)),
     };
+
     let cause = match run.stop {
         // These causes apply even if the program exited before it was killed.
         StopReason::TimedOut => Cause::Timeout,
@@ -825,6 +871,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
             RunEnd::Signal(_) => Cause::Signal,
         },
     };
+
     let keyed = run.keyed.filter(|_| cause == Cause::None);
     ChunkResult {
         started_at: Some(WallTime(at.0.saturating_sub(usage.duration_us))),

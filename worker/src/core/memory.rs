@@ -29,6 +29,7 @@ impl Worker {
         if self.slots.need_of(run).is_memory_reserved {
             return;
         }
+
         let measured = |held: &SlotRun| held.load.map_or(0, |load| load.memory);
         let (_, killed) = self
             .slots
@@ -50,10 +51,12 @@ impl Worker {
                 .map(|(_, held)| taken(held));
             used = used.max(others.fold(self.kind.total.memory, u64::saturating_sub));
         }
+
         if used < self.memory_part(run) {
             self.slots
                 .disturb(Disturbance::Temporary, |held| held.run == run);
         }
+
         let shares = |held: &SlotRun| !self.slots.need_of(held.run).is_memory_reserved;
         let others = self
             .slots

@@ -140,11 +140,13 @@ impl Worker {
             None,
             &settings.offer,
         );
+
         let mut timers = TimerTable::default();
         if let Some(end) = settings.ends_at {
             timers.set(Timer::End, end);
         }
         timers.set(Timer::Heartbeat, now + settings.heartbeat_interval);
+
         Self {
             masters: registration::master_link(&settings, now),
             load_balancers: LoadBalancers::new(&settings),
@@ -177,6 +179,7 @@ impl Worker {
     pub fn step(&mut self, event: Event<'_>, now: Instant, actions: &mut Vec<Action>) {
         let leader = self.masters.leader();
         let (has_left, first_action) = (self.load_balancers.has_left, actions.len());
+
         match event {
             Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
             Event::ConnectingMaster { peer, address } => {
@@ -223,6 +226,7 @@ impl Worker {
                 .disturb(by, |held| held.job == job && held.result.is_none()),
             Event::Tick { at } => self.on_tick(at, now, actions),
         }
+
         if self.masters.leader() != leader {
             self.resend_all_results(now, actions);
         }
@@ -232,12 +236,15 @@ impl Worker {
                 self.remove_job(idle, actions);
             }
         }
+
         self.start_chunks(now, actions);
         self.expect_noops(now);
+
         if has_left {
             // Any message would make a load balancer take this worker for a new one.
-            let is_for_balancer = |action: &mut Action| matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to));
-            actions.extract_if(first_action.., is_for_balancer).count();
+            actions.extract_if(first_action.., |action| {
+matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
+}).count();
         }
     }
 
@@ -329,6 +336,7 @@ impl Worker {
                 return actions.extend(refusal.map(|frame| Action::Send { to: from, frame }));
             }
         };
+
         let (kind, role) = (message.kind(), self.role_of(from));
         match message {
             ToWorker::Error(error, detail) if role == Some(Role::Master) => {
@@ -350,17 +358,7 @@ impl Worker {
             }
             // Only peers that this worker has connected to may send the other messages.
             _ if !role.is_some_and(|role| kind.senders().contains(&role)) => {
-                let from_whom = role.map_or("a peer that it did not connect to", Role::word);
-                let detail = format!("a worker does not accept {} from {from_whom}", kind.name());
-                self.refuse(
-                    from,
-                    ErrorCode::NotAllowed,
-                    Some(kind),
-                    0,
-                    JobId::NIL,
-                    &detail,
-                    actions,
-                );
+                self.refuse_sender(from, kind, role, actions);
             }
             ToWorker::WorkerRequest(request, body) => {
                 self.on_worker_request(from, &request, body, now, actions)
@@ -390,9 +388,31 @@ impl Worker {
         }
     }
 
+    /// Refuses a message that this peer may not send.
+    fn refuse_sender(
+        &self,
+        from: PeerId,
+        kind: Kind,
+        role: Option<Role>,
+        actions: &mut Vec<Action>,
+    ) {
+        let from_whom = role.map_or("a peer that it did not connect to", Role::word);
+        let detail = format!("a worker does not accept {} from {from_whom}", kind.name());
+        self.refuse(
+            from,
+            ErrorCode::NotAllowed,
+            Some(kind),
+            0,
+            JobId::NIL,
+            &detail,
+            actions,
+        );
+    }
+
     fn on_tick(&mut self, at: WallTime, now: Instant, actions: &mut Vec<Action>) {
         self.connect_load_balancers(actions);
         self.masters.tick(now, actions);
+
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::Heartbeat => self.on_heartbeat_due(now, actions),
@@ -411,6 +431,7 @@ impl Worker {
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),
             }
         }
+
         self.report_results_if_due(now, actions);
         self.send_credit_if_due(now, actions);
     }

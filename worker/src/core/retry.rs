@@ -51,6 +51,7 @@ impl FailedStarts {
             StartTrouble::NoResources => RESOURCE_RETRIES_MAX,
             StartTrouble::EngineAway => ENGINE_RETRIES_MAX,
         };
+
         let pause = PAUSE_MIN * (1 << self.program.min(DOUBLINGS_MAX));
         self.program += 1;
         (self.program <= retries_max).then_some(pause)
@@ -80,12 +81,14 @@ impl Worker {
                 actions,
             );
         }
+
         if let Some(pause) = held.failed_starts.count(trouble) {
             held.retry = Some(Retry::Start);
             self.timers.set(Timer::Retry(slot), now + pause);
             self.timers.stop(Timer::Save(slot));
             return;
         }
+
         // A chunk that cannot get enough memory or processes may be the cause itself. The rest is the engine's trouble.
         if trouble != StartTrouble::NoResources {
             held.disturbance = held.disturbance.max(Some(Disturbance::Temporary));

@@ -92,6 +92,7 @@ impl Worker {
         let Some(run) = self.slots.at(slot).filter(|run| run.result.is_none()) else {
             return;
         };
+
         let started_at =
             WallTime(at.0.saturating_sub(now.since(run.started_at).as_micros() as u64));
         let (job, chunk, attempt) = (run.job, run.chunk, run.attempt);
@@ -106,6 +107,7 @@ impl Worker {
             .jobs
             .at(job)
             .is_some_and(|job| job.save_every.is_some() && job.keep == Keep::All);
+
         self.last_run += 1;
         actions.push(Action::Save {
             slot,
@@ -142,6 +144,7 @@ impl Worker {
                 self.end_save(parcel.run, now, actions);
                 continue;
             };
+
             let LeftRun {
                 job,
                 chunk,
@@ -165,6 +168,7 @@ impl Worker {
                 }),
                 cache: None,
             };
+
             self.results.last_batch += 1;
             let batch = self.results.last_batch;
             let state = StatusState::WritingBack as u8;
@@ -188,6 +192,7 @@ impl Worker {
                 sent_at: None,
             });
         }
+
         self.send_saves(now, actions);
     }
 
@@ -227,6 +232,7 @@ impl Worker {
         let Some(number) = self.saves.in_batch(batch) else {
             return;
         };
+
         match self
             .saves
             .saves

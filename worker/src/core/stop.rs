@@ -95,6 +95,7 @@ impl Worker {
         if self.masters.leader().is_some() {
             self.activity.led_at = now;
         }
+
         let exceeds =
             |since: Instant, max: Option<Duration>| max.is_some_and(|max| now.since(since) >= max);
         if self.lifetime == EndStage::Running
@@ -113,6 +114,7 @@ impl Worker {
             self.lifetime = EndStage::Overdue;
             return;
         }
+
         self.lifetime = EndStage::Ended;
         self.timers.set(Timer::End, now + END_WAIT_MAX);
         self.end_runs(
@@ -127,6 +129,7 @@ impl Worker {
         if self.is_stopping {
             return;
         }
+
         self.is_stopping = true;
         self.send_credit(0, &[], now, actions);
         self.return_runs(|_| true, now, actions);
@@ -144,6 +147,7 @@ impl Worker {
     ) {
         self.results
             .release_holds(|_, slot| is_selected(slot), true);
+
         let slots: Vec<SlotIndex> = self
             .slots
             .runs()
@@ -158,6 +162,7 @@ impl Worker {
             ) {
                 result.cause = Cause::Requeued;
             }
+
             // A run that has reached its time limit keeps that cause.
             let stop = if run.stop == StopReason::No {
                 StopReason::Requeued

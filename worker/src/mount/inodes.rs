@@ -194,6 +194,7 @@ impl InodeTable {
             }
             None => self.empty_directory(),
         };
+
         let (mut trees, mut files, mut directories) =
             (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for PublishedInput { path, kind } in inputs {
@@ -233,28 +234,31 @@ impl InodeTable {
             };
             *self.descend(&mut root, &path) = PathTree::Inode(leaf);
         }
-        let position = self
-            .owners
+
+        let position = self.owner_index(owner);
+        // Its root needs a new number even if nothing was added: the kernel may remember the old one.
+        self.children_of(&mut root);
+        let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
+        let inode = self.number(root, &mut directories) | bits;
+        let inodes = JobInodes {
+            inode,
+            directories,
+            trees,
+            files,
+        };
+        self.jobs.insert(job, inodes);
+        Ok(())
+    }
+
+    /// Returns the position of a user among the owners, and adds the user if it is new.
+    fn owner_index(&mut self, owner: u32) -> usize {
+        self.owners
             .iter()
             .position(|known| *known == owner)
             .unwrap_or_else(|| {
                 self.owners.push(owner);
                 self.owners.len() - 1
-            });
-        // Its root needs a new number even if nothing was added: the kernel may remember the old one.
-        self.children_of(&mut root);
-        let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
-        let inode = self.number(root, &mut directories) | bits;
-        self.jobs.insert(
-            job,
-            JobInodes {
-                inode,
-                directories,
-                trees,
-                files,
-            },
-        );
-        Ok(())
+            })
     }
 
     fn next_view(&mut self) -> u64 {
@@ -464,6 +468,7 @@ impl InodeTable {
         if matches!(inode, ROOT | BY_ID | JOBS) {
             return Some(directory);
         }
+
         let attr = match self.find(plain)? {
             Target::Directory { mode, modified, .. } => Attr {
                 mode,
@@ -488,6 +493,7 @@ impl InodeTable {
                 ..inodes.tree.attr(entry, inode)
             },
         };
+
         Some(if attr.kind == EntryKind::Directory {
             attr
         } else {
@@ -536,6 +542,7 @@ impl InodeTable {
             };
             add(at as u64 + 1, name, &attr)
         };
+
         match inode {
             ROOT => {
                 let names: [(&[u8], u64); 2] = [(b"by-id", BY_ID), (b"job", JOBS)];
@@ -555,6 +562,7 @@ impl InodeTable {
             }
             _ => {}
         }
+
         match self.find(inode) {
             Some(Target::Directory { children, .. }) => {
                 let _ = children
@@ -702,6 +710,7 @@ impl InodeTable {
         if let Some(Inode::Tree { shown: Some(_), .. }) = self.inodes.get(&base) {
             return base;
         }
+
         let mut large = BTreeMap::new();
         for at in &tree.large {
             let entry = &tree.tree.entries()[*at as usize];
@@ -734,6 +743,7 @@ impl InodeTable {
                 modified,
             } => (children, mode, modified),
         };
+
         let children = children
             .into_iter()
             .map(|(name, child)| (name, self.number(child, directories)))

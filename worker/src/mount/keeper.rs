@@ -121,6 +121,7 @@ impl Keeper {
         for path in mount_table::unmount_earlier(node).map_err(MountError::Stale)? {
             tracing::warn!(path = %path.display(), "unmounted an earlier mount");
         }
+
         let path = self.settings.path();
         let source = mount_table::source(node, self.settings.boot);
         let connection = self.connect(&path, &source)?;
@@ -133,6 +134,7 @@ impl Keeper {
             }
         };
         set_readahead(&source);
+
         self.mounts += 1;
         // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as absent.
         *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
@@ -183,6 +185,7 @@ impl Keeper {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
+
             if self
                 .mounted
                 .as_ref()
@@ -191,6 +194,7 @@ impl Keeper {
                 tracing::error!("the file system was unmounted by another process: mounting again");
                 self.unmount();
             }
+
             match &mut self.mounted {
                 Some((_, watchdog)) => {
                     // If the supply thread is stuck, programs hang as if the worker were stopped. Withhold the
@@ -232,6 +236,7 @@ impl Keeper {
         let Some((connection, watchdog)) = self.mounted.take() else {
             return;
         };
+
         let path = self.settings.path();
         unmount_all(
             &path,

@@ -64,6 +64,7 @@ impl Mount {
             supplier,
             settings.read_timeout,
         ));
+
         let (path, current) = (settings.path(), Arc::default());
         let keeper = Keeper::mount(settings, Arc::clone(&server), Arc::clone(&current))?;
         let (withdrawn, waiting) = channel::to_helper(WITHDRAWN_MAX);
@@ -71,6 +72,7 @@ impl Mount {
             .name("mount".into())
             .spawn(move || keeper.run(&waiting));
         let keeper = Mutex::new(Some((withdrawn, thread.map_err(MountError::Thread)?)));
+
         Ok(Self {
             server,
             path,

@@ -78,12 +78,14 @@ impl Directory {
             root: root.canonicalize()?,
             mount: None,
         };
+
         let left = directory.left();
         remove_tree(&left)?;
         match fs::rename(directory.root.join("slot"), &left) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         for name in CLEARED {
             remove_tree(&directory.root.join(name))?;
             fs::create_dir(directory.root.join(name))?;
@@ -93,6 +95,7 @@ impl Directory {
         }
         fs::create_dir_all(directory.volumes())?;
         fs::create_dir_all(directory.cache())?;
+
         // Keep other users out. They must not read the files of jobs, nor change them while root works on them, and a
         // program that runs as root in a container could leave setuid programs there.
         for private in [
@@ -209,6 +212,7 @@ pub(super) fn held_by_tree(path: &Path) -> u64 {
     let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
         return 0;
     };
+
     let mut held = 0;
     let mut waiting = vec![PathBuf::from(".")];
     let mut seen = 0;
@@ -226,6 +230,7 @@ pub(super) fn held_by_tree(path: &Path) -> u64 {
             if seen > HELD_ENTRIES_MAX {
                 return held;
             }
+
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let found = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)
                 .ok()

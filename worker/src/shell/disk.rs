@@ -55,6 +55,7 @@ impl Shell {
     pub(super) fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);
+
         // The cache gives way before anything is killed.
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {
@@ -66,6 +67,7 @@ impl Shell {
                     .give_way(|path| self.discard(path));
             self.disk.measure(self.now);
         }
+
         let is_low = self.disk.is_low();
         if is_low != was_low {
             let (free, free_bytes_min) = (self.disk.free_bytes, self.disk.free_bytes_min);
@@ -80,6 +82,7 @@ impl Shell {
             }
             self.step(Event::DiskLow { is_low })?;
         }
+
         if is_low && !self.sweeper.is_busy() {
             self.step(Event::DiskMeasured {
                 usage: &self.disk_usage(),
@@ -116,6 +119,7 @@ impl Shell {
                  {least} must stay free. Only the first part of its standard output and error is kept"
             )
         };
+
         let current = self.runs.slots.current(slot);
         tracing::error!(job = %current.run.job.id, chunk = current.run.chunk, slot, run, why);
         current.overfull = Some(why);

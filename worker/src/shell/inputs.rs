@@ -21,15 +21,18 @@ mod written;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use content::{Store, SupplySettings};
-use node::channel::{self, Inbox};
+use content::{LocalIdentity, Store, SupplySettings};
+use node::channel::{self, Inbox, Outbox};
 use wire::record::InputCounts;
-use wire::{Duration, Instant, JobId};
+use wire::{Duration, Instant, JobId, NodeId};
 
+use super::directory::Directory;
 use super::order_queue::OrderQueue;
 use super::runs::container::{ContainerRuntime, Images};
 use super::runs::error::NoRuntime;
+use super::storage::StorageList;
 use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
+use crate::Config;
 use crate::core::{Disturbance, Event, Refusal};
 use crate::mount::Mount;
 use crate::supply::Supplier;
@@ -84,33 +87,9 @@ impl InputState {
             gate,
             bell,
         } = startup;
-        let cache_limits = CacheLimits {
-            size_max: config
-                .cache_size_max
-                .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
-            disk: directory.cache(),
-            // The cache gives way before the disk counts as almost full.
-            free_bytes_min: config
-                .free_bytes_min
-                .saturating_add(config.free_bytes_min / 2),
-        };
-        let cache = Arc::new(Cache::new(
-            Store::open(&directory.cache(), ourselves.node)?,
-            cache_limits,
-        )?);
-        let certificate = ourselves.certificate.clone();
-        let settings = SupplySettings {
-            spreads: true,
-            ..SupplySettings::default()
-        };
-        let supplier = Supplier::start(
-            ourselves.node,
-            ourselves.boot,
-            certificate,
-            cache.clone(),
-            settings,
-        )?;
-        supplier.set_holders(storage.addresses());
+        let cache = open_cache(config, directory, ourselves.node)?;
+        let supplier = start_supplier(ourselves, &cache, storage)?;
+
         let mount = if config.fuse {
             mount(config, ourselves, &cache, &supplier, gate)
         } else {
@@ -123,8 +102,18 @@ impl InputState {
             cache.store.borrow_from(&config.storage_dirs);
         }
         directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
+
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
         let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
+        let has_masters = !config.masters.is_empty();
+        let masters = has_masters.then(|| MasterQueries::new(questions_tx));
+        if let Some(masters) = &masters {
+            volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
+            let interval = config.sweep_interval;
+            deleted::sweep(cache.clone(), mount.clone(), masters.clone(), interval)
+                .map_err(cannot_start_threads)?;
+        }
+
         let images = Arc::new(Images::new(
             runtime,
             directory.images(),
@@ -132,18 +121,6 @@ impl InputState {
         ));
         let software = Arc::new(WrittenSoftware::default());
         let secrets = Arc::new(RecentSecrets::default());
-        let has_masters = !config.masters.is_empty();
-        let masters = has_masters.then(|| MasterQueries::new(questions_tx));
-        if let Some(masters) = &masters {
-            volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
-            deleted::sweep(
-                cache.clone(),
-                mount.clone(),
-                masters.clone(),
-                config.sweep_interval,
-            )
-            .map_err(cannot_start_threads)?;
-        }
         let context = StagingContext {
             directory: directory.clone(),
             cache: cache.clone(),
@@ -160,6 +137,7 @@ impl InputState {
             free_bytes_min: config.free_bytes_min,
             gate: gate.clone(),
         };
+
         Ok(Self {
             cache,
             images,
@@ -168,16 +146,8 @@ impl InputState {
             mount,
             stage_failures: BTreeMap::new(),
             staged_jobs: BTreeMap::new(),
-            stager: OrderQueue::new(
-                context
-                    .start(JOB_STAGERS, &staged_tx)
-                    .map_err(cannot_start_threads)?,
-            ),
-            run_stager: OrderQueue::new(
-                context
-                    .start(RUN_STAGERS, &staged_tx)
-                    .map_err(cannot_start_threads)?,
-            ),
+            stager: start_stagers(&context, JOB_STAGERS, &staged_tx)?,
+            run_stager: start_stagers(&context, RUN_STAGERS, &staged_tx)?,
             has_masters,
             secrets,
             staged,
@@ -241,6 +211,55 @@ impl InputState {
     }
 }
 
+fn open_cache(
+    config: &Config,
+    directory: &Directory,
+    node: NodeId,
+) -> Result<Arc<Cache>, ShellError> {
+    let cache_limits = CacheLimits {
+        size_max: config
+            .cache_size_max
+            .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
+        disk: directory.cache(),
+        // The cache gives way before the disk counts as almost full.
+        free_bytes_min: config
+            .free_bytes_min
+            .saturating_add(config.free_bytes_min / 2),
+    };
+    let store = Store::open(&directory.cache(), node)?;
+    Ok(Arc::new(Cache::new(store, cache_limits)?))
+}
+
+fn start_supplier(
+    ourselves: &LocalIdentity,
+    cache: &Arc<Cache>,
+    storage: &StorageList,
+) -> Result<Supplier, ShellError> {
+    let certificate = ourselves.certificate.clone();
+    let settings = SupplySettings {
+        spreads: true,
+        ..SupplySettings::default()
+    };
+    let supplier = Supplier::start(
+        ourselves.node,
+        ourselves.boot,
+        certificate,
+        cache.clone(),
+        settings,
+    )?;
+    supplier.set_holders(storage.addresses());
+    Ok(supplier)
+}
+
+fn start_stagers(
+    context: &StagingContext,
+    count: usize,
+    done: &Outbox<StagingResult>,
+) -> Result<OrderQueue<StageOrder>, ShellError> {
+    let orders = context.start(count, done).map_err(cannot_start_threads)?;
+    Ok(OrderQueue::new(orders))
+}
+
 impl Shell {
     /// Passes the results and queries of the stagers to the core.
     pub(super) fn poll_inputs(&mut self) -> Result<(), ShellError> {
@@ -256,9 +275,11 @@ impl Shell {
             self.inputs.open_questions.insert(request, answer);
             self.step(Event::Ask { request, question })?;
         }
+
         self.inputs.secrets.drop_old(self.now);
         self.inputs.stager.flush();
         self.inputs.run_stager.flush();
+
         let counts = self.inputs.counts();
         if counts != self.inputs.reported_counts {
             self.inputs.reported_counts = counts;
@@ -283,6 +304,7 @@ impl Shell {
             }
             (Err(error), None) => Err(error),
         };
+
         if !self.jobs.contains_key(&job) {
             // The job was removed while its files were being fetched.
             self.release_inputs(job);
@@ -291,6 +313,7 @@ impl Shell {
         let Err(error) = result else {
             return self.step(Event::Staged { job });
         };
+
         tracing::warn!(%job, %error, "cannot fetch the inputs");
         self.check_disk()?;
         let is_temporary = error.kind == Disturbance::Temporary;

@@ -25,6 +25,7 @@ impl Shell {
             "Chunks on this worker; unconfirmed: ended, but not yet confirmed by the masters.",
             chunks,
         );
+
         let EndedCounts {
             finished,
             failed,
@@ -41,6 +42,7 @@ impl Shell {
             "Attempts that have ended on this worker.",
             ended,
         );
+
         to.gauge(
             "worker_cache_bytes",
             "Disk space used by cached inputs and results.",
@@ -57,6 +59,7 @@ impl Shell {
             "Bytes of inputs that the worker served to programs.",
             counts.bytes_served,
         );
+
         let opens = [
             ("past it", counts.opens_passthrough),
             ("through it", counts.opens_cached),
@@ -72,6 +75,7 @@ impl Shell {
             "Failed opens and reads of inputs.",
             counts.reads_failed,
         );
+
         to.gauge(
             "worker_outbox_bytes",
             "Memory used by outputs that are not yet stored and confirmed.",

@@ -64,6 +64,7 @@ impl RunState {
         let mut slots = SlotPool::new(startup.gate.clone(), &hidden_paths(startup), groups)?;
         let mount = mount.and_then(Mount::current);
         slots.open(0, &startup.directory);
+
         let level = if startup.config.sandbox {
             slots.find_level(0, mount, sweeper)?
         } else {
@@ -71,10 +72,12 @@ impl RunState {
         };
         tracing::info!(%level, "selected the sandbox level for programs");
         let isolates = slots.can_isolate(0, level, sweeper)?;
+
         for slot in 0..settings.slots {
             slots.open(slot, &startup.directory);
             slots.make_ready(slot, SlotNeeds::idle(level, mount), sweeper)?;
         }
+
         let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name, gpus);
         Ok(Self {
             slots,

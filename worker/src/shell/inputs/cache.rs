@@ -103,6 +103,7 @@ impl Cache {
         if hash.is_some_and(|hash| hash != stat.hash) {
             return false;
         }
+
         match self
             .store
             .cached(file, Some(stat.hash), stat.length)
@@ -181,6 +182,7 @@ impl Cache {
         {
             return Ok(());
         }
+
         let pin = CachePin::new(self, file);
         let copied = self.copy(file, source, outline);
         self.update_size(file);
@@ -216,6 +218,7 @@ impl Cache {
         cached
             .take_outline(&outline.encode())
             .map_err(io::Error::other)?;
+
         for block in 0..content::blocks(cached.length) {
             // Running programs need the disk more.
             if free_bytes(&self.limits.disk) < self.limits.free_bytes_min {
@@ -226,6 +229,7 @@ impl Cache {
             let bytes = source.read(offset, length).map_err(io::Error::other)?;
             cached.fill(block, &bytes).map_err(io::Error::other)?;
         }
+
         // It was not fetched, so opening it is not a miss.
         cached.take_filled();
         self.store.seal(&cached).map(drop).map_err(io::Error::other)
@@ -386,6 +390,7 @@ impl FileCache for Cache {
     fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)> {
         self.update_size(cached.file);
         let mut state = self.state();
+
         let is_settled = |cached: &Weak<Cached>| {
             cached
                 .upgrade()
@@ -397,6 +402,7 @@ impl FileCache for Cache {
         if cached.length > AWAITED_SIZE_MAX {
             state.filled.push_back((Arc::downgrade(cached), block));
         }
+
         let excess = self.excess(&state);
         self.drop_blocks(&mut state, excess)
     }

@@ -86,6 +86,22 @@ impl Stager {
         cache: &JobCache,
         layout: &InputLayout,
     ) -> Result<JobKeys, InputError> {
+        let shared = self.shared_key(job, layout)?;
+
+        let mut earlier = BTreeMap::new();
+        for id in cache.earlier.iter().rev() {
+            self.read_keys(*id, &mut earlier)
+                .map_err(|error| error.about("the keys of an earlier job"))?;
+        }
+        Ok(JobKeys {
+            shared,
+            repeats: self.repeated_rows(job)?,
+            earlier,
+        })
+    }
+
+    /// Hashes the parts that all chunks of a job share.
+    fn shared_key(&self, job: &JobDetails, layout: &InputLayout) -> Result<Hash, InputError> {
         let JobSpec {
             command,
             inputs,
@@ -111,6 +127,7 @@ impl Stager {
         for name in &command.secrets {
             key.add("secret", &[name.as_bytes()]);
         }
+
         // The files of single chunks count by themselves.
         let mounts = project
             .mounts
@@ -127,6 +144,7 @@ impl Stager {
             }
             .to_record()],
         );
+
         key.add("program", &[&job.program]);
         if let Some(position) = inputs.stdin {
             key.add("standard input", &[&inputs.files[position as usize].path]);
@@ -140,16 +158,7 @@ impl Stager {
             }
         }
         self.add_inputs(&mut key, layout)?;
-        let mut earlier = BTreeMap::new();
-        for id in cache.earlier.iter().rev() {
-            self.read_keys(*id, &mut earlier)
-                .map_err(|error| error.about("the keys of an earlier job"))?;
-        }
-        Ok(JobKeys {
-            shared: key.0.finish(),
-            repeats: self.repeated_rows(job)?,
-            earlier,
-        })
+        Ok(key.0.finish())
     }
 
     /// The key of a run that has its row. `layout` has the inputs that only its chunk gets.
@@ -179,6 +188,7 @@ impl Stager {
         for pattern in run.output_patterns() {
             key.add("output", &[&pattern]);
         }
+
         if spec.shows_chunk_numbers() {
             key.add(
                 "chunk",
@@ -188,6 +198,7 @@ impl Stager {
                 ],
             );
         }
+
         // The order of the columns does not matter.
         let mut cells = BTreeMap::new();
         for (position, (factor, index)) in spec.table.positions(run.chunk_number()).enumerate() {
@@ -207,6 +218,7 @@ impl Stager {
                 ],
             );
         }
+
         layout.map_or(Ok(()), |layout| self.add_inputs(&mut key, layout))?;
         Ok(key.0.finish())
     }
@@ -230,6 +242,7 @@ impl Stager {
             );
             return Ok(());
         }
+
         key.add("tree", &[&input.path]);
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
         let bytes = self.read_tree(input)?;
@@ -237,6 +250,7 @@ impl Stager {
             key.add_tree(&input.path, &decode(bytes)?);
             return Ok(());
         };
+
         for first in (0..listing.count()).step_by(PAGE_CHUNKS as usize) {
             let page = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
             key.add_tree(&input.path, &decode(listing.tree(page, &self.reader())?)?);
@@ -252,6 +266,7 @@ impl Stager {
         {
             return Ok(hash);
         }
+
         let (file, mut hasher) = (input.address.file, Hasher::default());
         self.context.cache.need_for(self.job, file);
         match input.address.piece {
@@ -311,6 +326,7 @@ impl Stager {
                         .read_to_end(&mut stored)?;
                 }
             }
+
             let read = |_, (offset, length): (u64, u64)| {
                 let piece = stored
                     .get(offset as usize..)
@@ -319,6 +335,7 @@ impl Stager {
                     .map(<[u8]>::to_vec)
                     .ok_or_else(|| "the stored table is too short".to_owned())
             };
+
             let (alone, mut seen) = (
                 JobTable {
                     factors: vec![factor.clone()],

@@ -69,6 +69,7 @@ impl Stager {
             modified: (SEALED_AT.as_secs() as i64).into(),
             ..StagedJob::default()
         };
+
         let mut files = Vec::new();
         let is_seen =
             |input: &InputFile| level != SandboxLevel::None || !input.path.starts_with(ROOT_PATH);
@@ -77,6 +78,7 @@ impl Stager {
                 self.check_tree(job, &input)
                     .map_err(|error| error.about(input.address))?;
             }
+
             if input.path == CHUNK_FILES_PATH {
                 staged.chunk_files = Some(self.decode_tree(&input)?);
                 continue;
@@ -100,6 +102,7 @@ impl Stager {
                 files.push(input);
             }
         }
+
         files.extend(self.result_files(job, None)?.into_iter().filter(is_seen));
         let layout = InputLayout::new(job, files);
         staged.names.extend(layout.names());
@@ -126,6 +129,7 @@ impl Stager {
             let path = run.values().argument(&wanted.path);
             let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
             let place = spec.project.locate(submit_dir, as_path(&path));
+
             let to = match (&wanted.to, &place) {
                 (Some(to), _) => place_of(&run.values().argument(to)),
                 (None, FilePlace::Inside(inner)) => {
@@ -133,12 +137,11 @@ impl Stager {
                 }
                 (None, FilePlace::Outside(_)) => place.input_path(),
             };
-            let fits = if to == WORK_PLACE {
-                Err(format!("'{}' has no name", bytes_text(&path)))
-            } else {
-                Ok(())
-            };
-            fits.and_then(|()| check_path(&to).map_err(|error| error.to_string()))?;
+            if to == WORK_PLACE {
+                return Err(format!("'{}' has no name", bytes_text(&path)).into());
+            }
+            check_path(&to).map_err(InputError::lasting)?;
+
             let found = tree
                 .find_path(place.key().as_os_str().as_bytes())
                 .and_then(|at| part_of(tree, at, to));
@@ -147,6 +150,7 @@ impl Stager {
                     .ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?,
             );
         }
+
         let mut layout = InputLayout::new(&run.job, files);
         if !spec
             .project
@@ -237,6 +241,7 @@ fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> 
         EntryKind::Symlink => return None,
         EntryKind::File => {}
     }
+
     let (hash, file_length, offset) =
         entry
             .place()
@@ -245,6 +250,7 @@ fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> 
                 (stored.hash, stored.length.get(), offset)
             });
     let piece = (entry.length() != file_length).then_some((offset, entry.length()));
+
     Some(InputFile {
         hash: Some(hash),
         file_length: Some(file_length),

@@ -36,6 +36,7 @@ pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String
     if level != SandboxLevel::None {
         return Ok(None);
     }
+
     let mut paths = Vec::new();
     for mount in project
         .mounts

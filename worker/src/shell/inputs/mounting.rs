@@ -31,6 +31,7 @@ pub(crate) fn mount(
         );
         return None;
     };
+
     let settings = MountSettings {
         node: identity.node,
         boot: identity.boot.0,
@@ -82,6 +83,7 @@ impl Shell {
         let Some(mount) = self.inputs.mount.clone() else {
             return Ok(());
         };
+
         let mut missed = Vec::new();
         let mut has_inputs = false;
         for (slot, _) in ended.iter().filter(|(_, event)| event.is_end()) {
@@ -100,6 +102,7 @@ impl Shell {
         if has_inputs {
             mount.check_open_files();
         }
+
         for (who, error) in mount.take_missed() {
             match who {
                 Missed::Process(process) => {
@@ -124,6 +127,7 @@ impl Shell {
                 }),
             }
         }
+
         for event in missed {
             self.step(event)?;
         }

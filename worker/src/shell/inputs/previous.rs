@@ -26,6 +26,7 @@ impl Stager {
         if bundles.is_empty() {
             return Ok(false);
         }
+
         let path = self.context.directory.previous(run.id);
         fs::create_dir(&path)?;
         let root = DirectoryHandle::open(&path)?;
@@ -47,6 +48,7 @@ impl Stager {
             if to.metadata()?.is_some() {
                 continue;
             }
+
             let written = match entry.kind {
                 EntryKind::Directory => to.create_directory().map(drop).map_err(InputError::from),
                 EntryKind::Symlink => to
@@ -68,6 +70,7 @@ impl Stager {
     ) -> Result<(), InputError> {
         self.check_room("it needs", entry.stored_length())?;
         let mut to = to.create_file(0o600)?;
+
         if let Some((file, (mut from, _))) =
             place.and_then(|place| Some((place.file, place.piece?)))
         {
@@ -86,6 +89,7 @@ impl Stager {
                 from += length;
             }
         }
+
         to.set_len(entry.length)?;
         to.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
         Ok(to.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?)

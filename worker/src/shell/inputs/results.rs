@@ -9,7 +9,7 @@ use wire::array_results::ArrayResults;
 use wire::job::ResultInput;
 use wire::query::{ListChunks, Paging};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::result::Bundle;
+use wire::result::{Bundle, OutputEntry};
 use wire::segment::{Segment, SegmentRecord};
 use wire::{ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text};
 
@@ -64,25 +64,15 @@ impl Stager {
         if wanted.is_merged {
             return self.merged_results(job, &wanted.to);
         }
+
         let is_array = job.array.directory(0).is_some();
         let (number, path) = match number.filter(|_| wanted.is_same_chunk) {
             Some(number) => (number, &wanted.path[..]),
             None if !is_array => (job.array.number(0), &wanted.path[..]),
             None if wanted.path.is_empty() => return self.array_results(masters, job, &wanted.to),
-            None => {
-                let (chunk, path) = match wanted.path.iter().position(|byte| *byte == b'/') {
-                    Some(at) => (&wanted.path[..at], &wanted.path[at + 1..]),
-                    None => (&wanted.path[..], &b""[..]),
-                };
-                let chunk = bytes_text(chunk);
-                (
-                    chunk
-                        .parse()
-                        .map_err(|_| format!("'{chunk}' is not the number of a chunk"))?,
-                    path,
-                )
-            }
+            None => split_chunk_number(&wanted.path)?,
         };
+
         let chunk = job
             .array
             .index(number)
@@ -94,56 +84,71 @@ impl Stager {
         if !record.state.is_terminal() {
             return Err(format!("chunk {number} has not ended").into());
         }
+
         let bundle = record.result.and_then(|result| result.bundle);
         let reader = self.reader();
-        let mut outputs = bundle.map_or(Ok(Vec::new()), |bundle| outputs_of(&bundle, &reader))?;
-        if !path.is_empty() {
-            let found = outputs.iter().find(|(name, ..)| name == path);
-            if let Some((_, entry, place)) =
-                found.filter(|(_, entry, _)| entry.kind == EntryKind::File)
-            {
-                let to = place_of(&wanted.to);
-                let file = match place.filter(|_| entry.holes.is_empty()) {
-                    Some(address) => InputFile::new(address, to),
-                    None => {
-                        let file = FileId::of(entry.hash);
-                        self.context.cache.keep_for(self.job, file);
-                        restore(entry, *place, &reader)?;
-                        // Only the cache has this file, and serves it only to those who know its hash.
-                        let whole = InputFile::new(FileAddress { file, piece: None }, to);
-                        InputFile {
-                            hash: Some(entry.hash),
-                            file_length: Some(entry.length),
-                            ..whole
-                        }
-                    }
-                };
-                let (mode, modified) = (entry.mode & 0o777, Some(entry.modified()));
-                return Ok(InputFile {
-                    mode,
-                    modified,
-                    content: Some(entry.hash),
-                    ..file
-                });
-            }
-            let below = [path, b"/"].concat();
-            let is_directory = found
-                .is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
-                || outputs.iter().any(|(name, ..)| name.starts_with(&below));
-            if !is_directory {
-                let state = if record.state == ChunkState::Finished {
-                    ""
-                } else {
-                    " (the chunk did not finish)"
-                };
-                return Err(format!("there is no file '{}'{state}", bytes_text(path)).into());
-            }
-            let inner = |(name, entry, place): Placed| {
-                Some((name.strip_prefix(&below[..])?.to_vec(), entry, place))
-            };
-            outputs = outputs.into_iter().filter_map(inner).collect();
+        let outputs = bundle.map_or(Ok(Vec::new()), |bundle| outputs_of(&bundle, &reader))?;
+        if path.is_empty() {
+            return self.tree_of(&outputs, &wanted.to);
         }
-        self.tree_of(&outputs, &wanted.to)
+
+        let found = outputs.iter().find(|(name, ..)| name == path);
+        if let Some((_, entry, place)) = found.filter(|(_, entry, _)| entry.kind == EntryKind::File)
+        {
+            return self.file_of(entry, *place, &wanted.to);
+        }
+
+        let below = [path, b"/"].concat();
+        let is_directory = found.is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
+            || outputs.iter().any(|(name, ..)| name.starts_with(&below));
+        if !is_directory {
+            let state = if record.state == ChunkState::Finished {
+                ""
+            } else {
+                " (the chunk did not finish)"
+            };
+            return Err(format!("there is no file '{}'{state}", bytes_text(path)).into());
+        }
+
+        let mut inner = Vec::new();
+        for (name, entry, place) in outputs {
+            if let Some(name) = name.strip_prefix(&below[..]) {
+                inner.push((name.to_vec(), entry, place));
+            }
+        }
+        self.tree_of(&inner, &wanted.to)
+    }
+
+    /// Makes an input of one output file. A file with holes is rebuilt in the cache.
+    fn file_of(
+        &self,
+        entry: &OutputEntry,
+        place: Option<FileAddress>,
+        to: &[u8],
+    ) -> Result<InputFile, InputError> {
+        let to = place_of(to);
+        let file = match place.filter(|_| entry.holes.is_empty()) {
+            Some(address) => InputFile::new(address, to),
+            None => {
+                let file = FileId::of(entry.hash);
+                self.context.cache.keep_for(self.job, file);
+                restore(entry, place, &self.reader())?;
+                // Only the cache has this file, and serves it only to those who know its hash.
+                let whole = InputFile::new(FileAddress { file, piece: None }, to);
+                InputFile {
+                    hash: Some(entry.hash),
+                    file_length: Some(entry.length),
+                    ..whole
+                }
+            }
+        };
+
+        Ok(InputFile {
+            mode: entry.mode & 0o777,
+            modified: Some(entry.modified()),
+            content: Some(entry.hash),
+            ..file
+        })
     }
 
     fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
@@ -174,6 +179,7 @@ impl Stager {
                     .map(|it| (record.chunk, it)),
             );
         })?;
+
         let bundles: Vec<Bundle> = bundles.into_values().collect();
         let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
         let conflict = |name: &[u8]| {
@@ -195,6 +201,7 @@ impl Stager {
                 }
             }
         }
+
         for name in merged.keys() {
             let mut above = (0..name.len())
                 .filter(|at| name[*at] == b'/')
@@ -204,6 +211,7 @@ impl Stager {
                 return Err(conflict(file).into());
             }
         }
+
         self.tree_of(&merged.into_values().collect::<Vec<Placed>>(), to)
     }
 
@@ -224,6 +232,7 @@ impl Stager {
             start = page.next.filter(|next| *next > first);
             page.items.into_iter().for_each(&mut visit);
         }
+
         for segment in masters.list_segments(job, 0, false)? {
             self.read_segment(&segment)?
                 .records
@@ -259,6 +268,7 @@ impl Stager {
             .find(|segment| segment.range.contains(chunk));
         let segment =
             segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
+
         let record = self
             .read_segment(&segment)?
             .records
@@ -292,6 +302,7 @@ impl Stager {
             thread::sleep(SEAL_PAUSE);
             waited += SEAL_PAUSE;
         }
+
         let why = format!(
             "the masters have not stored the records of job {} for {} s",
             job.number,
@@ -308,6 +319,19 @@ impl Stager {
             timeout: context.timeout,
         }
     }
+}
+
+/// Splits a path in the results of an array into the number of a chunk and the path below its directory.
+fn split_chunk_number(path: &[u8]) -> Result<(u64, &[u8]), InputError> {
+    let (chunk, below) = match path.iter().position(|byte| *byte == b'/') {
+        Some(at) => (&path[..at], &path[at + 1..]),
+        None => (path, &b""[..]),
+    };
+    let chunk = bytes_text(chunk);
+    let number = chunk
+        .parse()
+        .map_err(|_| format!("'{chunk}' is not the number of a chunk"))?;
+    Ok((number, below))
 }
 
 impl InputFile {

@@ -214,6 +214,7 @@ impl Stager {
         // An earlier attempt may have been interrupted.
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
+
         let note = match machine::check(&job.spec, level) {
             Ok(note) => note,
             Err(why) => {
@@ -223,6 +224,7 @@ impl Stager {
                 });
             }
         };
+
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
         let (layout, mut staged) = self.job_layout(job, level)?;
@@ -232,6 +234,7 @@ impl Stager {
             .as_ref()
             .map(|cache| self.job_keys(job, cache, &layout))
             .transpose()?;
+
         self.show(job, layout, &staged, None)?;
         self.write_program(job)
             .map_err(|error| error.about("the program"))?;
@@ -249,6 +252,7 @@ impl Stager {
             .has_inputs_for_each()
             .then(|| self.chunk_layout(&run))
             .transpose()?;
+
         if let Some(keys) = &run.staged.keys {
             let key = self.chunk_key(&run, keys, layout.as_ref())?;
             let earlier = keys.earlier.get(&key);
@@ -263,6 +267,7 @@ impl Stager {
                 return Ok(run);
             }
         }
+
         if let Some(layout) = layout {
             run.own_names = layout.names();
             self.show(&run.job, layout, &run.staged, Some(run.job.id))?;
@@ -270,6 +275,7 @@ impl Stager {
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
         }
+
         self.job = run.job.id;
         match self.provide_previous(&run) {
             Ok(has_previous) => run.has_previous = has_previous,
@@ -281,6 +287,7 @@ impl Stager {
                 tracing::warn!(run = run.id, %error, "the files of earlier attempts are gone: the program starts without them");
             }
         }
+
         if !run.job.spec.command.secrets.is_empty() {
             run.secrets = self
                 .secrets(&run)
@@ -318,6 +325,7 @@ impl Stager {
         let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else {
             return Ok(());
         };
+
         let bytes = self.read_tree(input)?;
         if let Some(results) = ArrayResults::decode(&bytes) {
             let results = results.map_err(|error| error.to_string())?;
@@ -329,6 +337,7 @@ impl Stager {
                 Err("it is not the list of results of a job that this job uses".into())
             };
         }
+
         let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
         let files: Vec<FileId> = tree.files().iter().map(TreeFile::file).collect();
         masters.check_shown(job.id, &files)
@@ -392,6 +401,7 @@ impl Stager {
                 self.context.supplier.want(wanted, Fetching::Whole);
             }
         }
+
         let mut inputs = Vec::with_capacity(files.len());
         for (input, pin) in files.into_iter().zip(&pins) {
             let kind = self
@@ -415,6 +425,7 @@ impl Stager {
                 kind,
             });
         }
+
         inputs.extend(directories.into_iter().map(|path| PublishedInput {
             path,
             kind: InputKind::Directory,
@@ -436,6 +447,7 @@ impl Stager {
                 .map_err(|error| error.to_string())?;
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
+
         let (mode, modified) = (input.mode, input.modified.unwrap_or_default());
         if input.file_length == Some(0) {
             return Ok(InputKind::File {
@@ -444,6 +456,7 @@ impl Stager {
                 modified,
             });
         }
+
         // If no storage node has the file, fail now rather than when a program reads it. A file of unknown length may be
         // of any size.
         let need = if is_awaited && input.file_length.is_some() {
@@ -459,6 +472,7 @@ impl Stager {
         {
             return Err(beyond_end(file_length, offset, length));
         }
+
         let content = Content {
             file,
             hash,
@@ -486,6 +500,7 @@ impl Stager {
         if needed <= free() {
             return Ok(());
         }
+
         self.context
             .software
             .give_way(|path| drop(remove_tree(path)));
@@ -500,6 +515,7 @@ impl Stager {
             )
             .into());
         }
+
         while needed > free() && cache.give_way() {}
         if needed <= free() {
             Ok(())
@@ -570,6 +586,7 @@ impl Stager {
         let file_length = self.fetch(file, hash, wanted.length, NeededData::Length)?;
         let end = offset.checked_add(length).filter(|end| *end <= file_length);
         let end = end.ok_or_else(|| beyond_end(file_length, offset, length))?;
+
         let mut buffer = vec![0; length.min(COPY_SIZE) as usize];
         for at in (offset..end).step_by(COPY_SIZE as usize) {
             let bytes = &mut buffer[..(end - at).min(COPY_SIZE) as usize];
@@ -614,6 +631,7 @@ impl Stager {
         if input.is_none() && job.program.is_empty() {
             return Ok(());
         }
+
         let directory = self.context.directory.program(job.id);
         fs::create_dir(&directory)?;
         let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
@@ -622,6 +640,7 @@ impl Stager {
                 self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?
             );
         };
+
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
         // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
         // first page.

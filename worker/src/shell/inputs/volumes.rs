@@ -86,6 +86,7 @@ fn make(at: &Path, size: u64) -> Result<(), VolumeError> {
     if is_mounted(at).map_err(failed)? {
         return Ok(());
     }
+
     let disk = volume.join("disk");
     if !disk.exists() {
         let new = volume.join("disk.new");
@@ -100,6 +101,7 @@ fn make(at: &Path, size: u64) -> Result<(), VolumeError> {
         )?;
         fs::rename(new, &disk).map_err(failed)?;
     }
+
     execute(
         Command::new("mount")
             .args(["-t", "ext4", "-o", "loop,nosuid,nodev"])
@@ -169,6 +171,7 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
         let jobs: Vec<JobId> = lines.filter_map(|job| job.parse().ok()).collect();
         jobs.iter().copied().any(is_canceled) || is_over && jobs.into_iter().all(is_gone)
     };
+
     let look = move || {
         loop {
             for volume in list(&directory).filter(|volume| has_ended(volume)) {

@@ -54,6 +54,7 @@ impl Shell {
         let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
             return self.finish_collecting(index, None);
         };
+
         let order = pack_order(
             &slot.path,
             current,
@@ -84,6 +85,7 @@ impl Shell {
                 ..current.run.clone()
             })
         };
+
         // Until the program has started, the spool files contain the output of the previous run.
         if current.has_started {
             let lengths = stream_lengths(&slot.path);
@@ -108,6 +110,7 @@ impl Shell {
                 }
             }
         }
+
         let outputs = Arc::new(outputs);
         self.outputs.outbox.insert(save, outputs.clone());
         if outputs.pack.is_none() {
@@ -133,6 +136,7 @@ impl Shell {
             }
             return self.finish_collecting(index, Some(Ok(())));
         }
+
         match self.outputs.outbox.get(&number) {
             // A save replaces the one before it, so half of one is worse than none.
             Some(_) if is_interrupted => {
@@ -163,18 +167,21 @@ impl Shell {
         } else {
             0
         };
+
         let slot = self.runs.slots.at(index);
         // The packer deletes large files below the overlay, and may leave nothing to clean. The same overlay would
         // still show those files, and the next program would write into them.
         slot.changes += u64::from(packed.is_some());
         let current = slot.current.take().expect("the slot has a run");
         let run = current.run.id;
+
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
         match packed {
             None => {}
             Some(Ok(())) => outputs.pack = Some(self.directory.outbox(run, "pack")),
             Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
         }
+
         let is_kept = !outputs.is_empty();
         if is_kept {
             self.outputs.keep(outputs);
@@ -198,6 +205,7 @@ pub(crate) fn scope_of(
         Take::Remains => PackScope::Remains,
         Take::Everything => PackScope::Results,
     };
+
     // Without permission to look, there may be one.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
@@ -234,6 +242,7 @@ pub(crate) fn pack_order(
         Some(foreign) if current.image.is_some() => WorkingDirectory::Container(c_path(foreign)?),
         Some(foreign) => WorkingDirectory::Machine(c_path(foreign)?),
     };
+
     let has_links = links_inputs(
         current.level != SandboxLevel::None,
         current.image.as_deref(),
@@ -248,6 +257,7 @@ pub(crate) fn pack_order(
         .has_inputs()
         .then(|| directory.files(current.run.inputs));
     let (stdout, stderr) = stream_lengths(slot);
+
     Ok(PackOrder {
         number,
         user: current.ids.clone(),
@@ -295,6 +305,7 @@ pub(crate) fn collect_streams(
     if take == Take::Nothing {
         return outputs;
     }
+
     outputs.note = current
         .not_started
         .clone()
@@ -304,6 +315,7 @@ pub(crate) fn collect_streams(
         // The spool files still belong to the previous run.
         return outputs;
     }
+
     let take_stream = |name: &str, length: u64| {
         let from = slot.join("spool").join(name);
         match length {
@@ -317,6 +329,7 @@ pub(crate) fn collect_streams(
             }
         }
     };
+
     let lengths = stream_lengths(slot);
     for (name, length, piece) in [
         ("stdout", lengths.0, &mut outputs.stdout),

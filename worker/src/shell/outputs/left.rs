@@ -62,6 +62,7 @@ impl RunRecord {
         if run.job.spec.host.cwd.is_some() {
             outputs.patterns.clear();
         }
+
         let written = WrittenRun {
             job: run.job.id,
             job_number: run.job.number,
@@ -89,6 +90,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
     if from.is_empty() || from.raw(1)? != [1] {
         return Ok(None);
     }
+
     let WrittenRun {
         job: id,
         job_number,
@@ -110,6 +112,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         chunk,
         attempt,
     );
+
     Ok(Some((
         CurrentRun {
             ids,
@@ -151,6 +154,7 @@ pub(crate) fn collect_left(
                 found_at: now,
             });
         }
+
         let (directory, done) = (directory.clone(), done.clone());
         thread::Builder::new().name("left".into()).spawn(move || {
             if let Some((current, _)) = recorded {

@@ -206,42 +206,23 @@ impl RunOutputs {
                 "{notes_omitted} more notes like these are left out"
             ));
         }
-        let mut is_refused = is_incomplete || self.failure.is_some();
+
         let (stdout_length, stderr_length) = (self.stdout.length(), self.stderr.length());
-        // Each stream may use half of the space, and more only if the other does not need its half.
-        let stdout_kept = stdout_length.min(size_max - stderr_length.min(size_max / 2));
-        let stderr_kept = stderr_length.min(size_max - stdout_kept);
-        for (stream, kept, length) in [
-            ("output", stdout_kept, stdout_length),
-            ("error", stderr_kept, stderr_length),
-        ] {
-            if kept < length {
-                notes.push(format!(
-                    "standard {stream} is truncated: {} bytes are lost",
-                    length - kept
-                ));
-                is_refused = true;
-            }
-        }
+        let (stdout_kept, stderr_kept) =
+            fit_streams(stdout_length, stderr_length, size_max, &mut notes);
+        let is_truncated = stdout_kept < stdout_length || stderr_kept < stderr_length;
+        let is_refused = is_incomplete || self.failure.is_some() || is_truncated;
+
         let notes: String = notes.iter().map(|note| format!("zg: {note}\n")).collect();
         let stderr_length = stderr_kept + error_length + notes.len() as u64;
-        let packed = |offset, length| {
-            let path = self.pack.clone().filter(|_| length > 0)?;
-            Some(SourcePart::File {
-                path,
-                offset,
-                length,
-            })
-        };
         let mut parts = vec![self.stdout.head(stdout_kept), self.stderr.head(stderr_kept)];
         // The contents of `$ZG_ERROR_FILE` follow standard error.
-        parts.extend(packed(0, error_length));
+        parts.extend(self.packed(0, error_length));
         parts.push(SourcePart::Bytes(notes.into_bytes()));
-        parts.extend(
-            files
-                .iter()
-                .filter_map(|PackedFile { entry, offset }| packed(*offset, entry.stored_length())),
-        );
+        parts.extend(files.iter().filter_map(|PackedFile { entry, offset }| {
+            self.packed(*offset, entry.stored_length())
+        }));
+
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
         let outputs_length = outputs.iter().map(OutputEntry::stored_length).sum();
         let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
@@ -257,6 +238,7 @@ impl RunOutputs {
         } else {
             Vec::new()
         };
+
         let bundle = Bundle {
             file: FileId::NIL,
             file_index: 0,
@@ -274,6 +256,41 @@ impl RunOutputs {
             is_refused,
         }
     }
+
+    /// A range of the pack; `None` if it is empty.
+    fn packed(&self, offset: u64, length: u64) -> Option<SourcePart> {
+        let path = self.pack.clone().filter(|_| length > 0)?;
+        Some(SourcePart::File {
+            path,
+            offset,
+            length,
+        })
+    }
+}
+
+/// Returns how many bytes of standard output and error fit into `size_max`, and adds a note for each truncated stream.
+fn fit_streams(
+    stdout_length: u64,
+    stderr_length: u64,
+    size_max: u64,
+    notes: &mut Vec<String>,
+) -> (u64, u64) {
+    // Each stream may use half of the space, and more only if the other does not need its half.
+    let stdout_kept = stdout_length.min(size_max - stderr_length.min(size_max / 2));
+    let stderr_kept = stderr_length.min(size_max - stdout_kept);
+
+    for (stream, kept, length) in [
+        ("output", stdout_kept, stdout_length),
+        ("error", stderr_kept, stderr_length),
+    ] {
+        if kept < length {
+            notes.push(format!(
+                "standard {stream} is truncated: {} bytes are lost",
+                length - kept
+            ));
+        }
+    }
+    (stdout_kept, stderr_kept)
 }
 
 #[cfg(test)]

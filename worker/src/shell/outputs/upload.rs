@@ -124,6 +124,7 @@ impl Uploader {
                     retry_at,
                     done,
                 };
+
                 while let Ok(first) = uploader.next_outputs(&waiting) {
                     let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
                     for outputs in first.into_iter().chain(waiting.try_iter().take(ORDERS_MAX)) {
@@ -174,6 +175,7 @@ impl Uploader {
         let (live, ended): (Vec<_>, Vec<_>) =
             of_job.iter().cloned().partition(|outputs| outputs.is_live);
         live.iter().try_for_each(|outputs| self.save(outputs))?;
+
         let mut rest = &ended[..];
         while !rest.is_empty() {
             let mut file = ResultFile::default();
@@ -283,6 +285,7 @@ impl Uploader {
                 parcels,
             });
         }
+
         let mut source = Source::new(parts);
         let (stored, outline) = self.put(&mut source)?;
         // Jobs do not read the streams of others, and the next save replaces this one.
@@ -296,6 +299,7 @@ impl Uploader {
         {
             tracing::debug!(file = %stored.file, %error, "cannot keep an uploaded file in the cache");
         }
+
         for bundle in parcels
             .iter_mut()
             .filter_map(|parcel| parcel.bundle.as_mut())
@@ -324,6 +328,7 @@ impl Uploader {
             } else {
                 PUT_TIMEOUT
             };
+
             let now = self.clock.now();
             self.slow.retain(|_, since| now.since(*since) < REST);
             // The hash determines the first node, which spreads load over the nodes.
@@ -334,6 +339,7 @@ impl Uploader {
                     self.slow.contains_key(&nodes[*at].endpoint),
                 )
             });
+
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
                     Ok(holder) => holder.put_hashed(source, hash, FileClass::Result, timeout),
@@ -371,6 +377,7 @@ impl Uploader {
                     }
                 }
             }
+
             if let Some(error) = full.filter(|_| full_count == nodes.len()) {
                 return Err(error);
             }

@@ -20,7 +20,7 @@ use image::{
 use node::disk::free_bytes;
 use node::remove::remove_tree;
 use sandbox::{
-    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
+    Credentials, ENGINE_AWAY, NulByte, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
     WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
 use serde_json::Value;
@@ -293,9 +293,61 @@ impl UnpackedImage {
         directory: &Directory,
         edits: &ContainerEdits,
     ) -> Result<StartProgram, ProgramError> {
-        let spec = &run.job.spec;
         let runtime = self.runtime.as_ref().map_err(NoRuntime::clone)?;
         let image = self.image.as_ref().map_err(UnusableImage::clone)?;
+
+        let mut mounts = self.slot_mounts(&start, slot)?;
+        let volumes = add_volumes(run, directory, &mut mounts)?;
+        let arguments = arguments_in(image, &start)?;
+        let working_directory = c_text(&start.directory)?;
+
+        // The container runs as the user of the job's account. Only operators' containers run as the image says.
+        let ids = start.user.clone().unwrap_or_else(|| credentials_of(image));
+        let user = User {
+            uid: ids.user,
+            gid: ids.group,
+            groups: ids.groups.clone(),
+            home: image.user.home.clone(),
+        };
+        if let Some(known) = &run.user {
+            mounts.extend(write_user_files(image, &ids, &known.name, slot)?);
+        }
+
+        let start = StartProgram {
+            user: Some(ids),
+            is_runtime: true,
+            ..start
+        };
+        let container = Container {
+            name,
+            arguments: &arguments,
+            environment: &texts(&start.variables)?,
+            directory: &working_directory,
+            user: &user,
+            mounts: &mounts,
+            edits,
+        };
+        let at = slot.join(CONTAINER);
+        for path in OWN.iter().map(|name| slot.join(name)).chain(volumes) {
+            give(&path, &user).map_err(FileError::at(&at))?;
+        }
+
+        match runtime {
+            ContainerRuntime::Crun(program) => {
+                self.with_crun(program, &container, start, slot, directory)
+            }
+            ContainerRuntime::Docker(engine) => {
+                self.with_engine(engine, &container, start, slot, run)
+            }
+        }
+    }
+
+    /// The mounts of `/zg`, of the directories in it, and of `/tmp`.
+    fn slot_mounts(
+        &self,
+        start: &StartProgram,
+        slot: &Path,
+    ) -> Result<Vec<BindMount>, ProgramError> {
         // With inputs, crun starts with an overlay mounted here; see `sandbox::container`.
         let zg = if start.inputs.is_none() || self.has_engine() {
             slot.join("zg")
@@ -314,7 +366,12 @@ impl UnpackedImage {
                 is_writable: true,
             },
         ];
-        let mut show = |source: &Option<CString>, below: &str, path: &str| {
+
+        for (source, below, path) in [
+            (&start.inputs, "/work", "/zg/in"),
+            (&start.program_directory, "", "/zg/bin"),
+            (&start.previous, "", "/zg/prev"),
+        ] {
             if let Some(source) = source {
                 let source = format!("{}{below}", c_text(source)?);
                 mounts.push(BindMount {
@@ -323,172 +380,84 @@ impl UnpackedImage {
                     is_writable: false,
                 });
             }
-            Ok::<(), ProgramError>(())
-        };
-        show(&start.inputs, "/work", "/zg/in")?;
-        show(&start.program_directory, "", "/zg/bin")?;
-        show(&start.previous, "", "/zg/prev")?;
-        let mut volumes = Vec::new();
-        for (service, volume) in run
-            .job
-            .additions
-            .service
-            .iter()
-            .flat_map(|service| service.volumes.iter().map(move |it| (service, it)))
-        {
-            let source = mount_point(directory, service, volume);
-            let path = text(OsStr::from_bytes(&volume.path))?;
-            mounts.push(BindMount {
-                source: text(&source)?,
-                path,
-                is_writable: true,
-            });
-            volumes.push(source);
         }
-        let texts = |strings: &[CString]| {
-            strings
-                .iter()
-                .map(|string| c_text(string))
-                .collect::<Result<Vec<_>, _>>()
-        };
-        let mut arguments = texts(&start.arguments)?;
-        if start.program.is_empty() {
-            let own = if arguments.is_empty() {
-                &image.command[..]
-            } else {
-                &[]
-            };
-            arguments.splice(..0, image.entrypoint.iter().chain(own).cloned());
-        } else {
-            arguments.splice(..arguments.len().min(1), [c_text(&start.program)?]);
-        }
-        if arguments.is_empty() {
-            return Err(ProgramError::ImageWithoutCommand);
-        }
-        let working_directory = c_text(&start.directory)?;
-        // The container runs as the user of the job's account. Only operators' containers run as the image says.
-        let ids = start.user.clone().unwrap_or_else(|| {
-            let User {
-                uid, gid, groups, ..
-            } = image.user.clone();
-            Credentials {
-                user: uid,
-                group: gid,
-                groups,
-                is_of_cluster: false,
-            }
-        });
-        let user = User {
-            uid: ids.user,
-            gid: ids.group,
-            groups: ids.groups.clone(),
-            home: image.user.home.clone(),
-        };
-        if let Some(known) = &run.user {
-            let contents = ids.added_to(
-                image.user_files.each_ref().map(String::as_str),
-                &String::from_utf8_lossy(&known.name),
-            );
-            for (path, content) in USER_FILES.into_iter().zip(contents) {
-                let source = slot.join(Path::new(path).file_name().expect("it has a name"));
-                write_for_all(&source, &content).map_err(FileError::at(&source))?;
-                mounts.push(BindMount {
-                    source: text(source)?,
-                    path: path.into(),
-                    is_writable: false,
-                });
-            }
-        }
-        let start = StartProgram {
-            user: Some(ids),
-            is_runtime: true,
-            ..start
-        };
-        let container = Container {
-            name,
-            arguments: &arguments,
-            environment: &texts(&start.variables)?,
-            directory: &working_directory,
-            user: &user,
-            mounts: &mounts,
-            edits,
-        };
+        Ok(mounts)
+    }
+
+    /// Writes the settings of a container, and returns the command that runs it with crun, which is at `program`.
+    fn with_crun(
+        &self,
+        program: &Path,
+        container: &Container<'_>,
+        start: StartProgram,
+        slot: &Path,
+        directory: &Directory,
+    ) -> Result<StartProgram, ProgramError> {
         let at = slot.join(CONTAINER);
-        let own = OWN.iter().map(|name| slot.join(name));
-        own.chain(volumes)
-            .try_for_each(|path| give(&path, &user))
-            .map_err(FileError::at(&at))?;
-        match runtime {
-            ContainerRuntime::Crun(program) => {
-                self.prepare(
-                    &at,
-                    &directory.mount_points(),
-                    &container.config(&at.join("root")),
-                )
-                .map_err(FileError::at(&at))?;
-                Ok(StartProgram {
-                    program: c_path(program)?,
-                    arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
-                    variables: Vec::new(),
-                    directory: c_path(slot)?,
-                    container: Some(c_path(&at)?),
-                    ..start
-                })
-            }
-            ContainerRuntime::Docker(_)
-                if !spec.outputs.patterns.is_empty()
-                    && !Path::new(&working_directory).starts_with(SLOT) =>
-            {
-                Err(ProgramError::OutputsInEngine {
-                    directory: working_directory,
-                })
-            }
-            ContainerRuntime::Docker(engine) => {
-                let file = self
-                    .root
-                    .parent()
-                    .and_then(Path::file_name)
-                    .unwrap_or_default()
-                    .to_string_lossy();
-                let has_input = spec.inputs.stdin.is_some();
-                let request = container.request(
-                    &engine.image(&file),
-                    start.memory.unwrap_or(0),
-                    run.cpus_milli,
-                    TASKS_MAX,
-                    has_input,
-                );
-                remove_tree(&at)
-                    .and_then(|()| fs::create_dir(&at))
-                    .map_err(FileError::at(&at))?;
-                fs::write(at.join(SETTINGS), request).map_err(FileError::at(&at))?;
-                let name = engine.container(&slot_name(slot));
-                let command = |what: &str| {
-                    let socket = engine.socket.as_os_str().as_bytes();
-                    let words = [
-                        WORKER_NAME.as_bytes(),
-                        b"container",
-                        what.as_bytes(),
-                        socket,
-                        name.as_bytes(),
-                    ];
-                    words
-                        .into_iter()
-                        .map(c_string)
-                        .collect::<Result<Vec<_>, _>>()
-                };
-                Ok(StartProgram {
-                    program: c_string(WORKER_EXECUTABLE)?,
-                    arguments: command("run")?,
-                    sweeper: command("remove")?,
-                    variables: Vec::new(),
-                    directory: c_path(&at)?,
-                    // The engine enforces the limit.
-                    memory: None,
-                    ..start
-                })
-            }
+        self.prepare(
+            &at,
+            &directory.mount_points(),
+            &container.config(&at.join("root")),
+        )
+        .map_err(FileError::at(&at))?;
+
+        Ok(StartProgram {
+            program: c_path(program)?,
+            arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
+            variables: Vec::new(),
+            directory: c_path(slot)?,
+            container: Some(c_path(&at)?),
+            ..start
+        })
+    }
+
+    /// Writes the request for a container, and returns the command that runs it in a Docker Engine.
+    fn with_engine(
+        &self,
+        engine: &Engine,
+        container: &Container<'_>,
+        start: StartProgram,
+        slot: &Path,
+        run: &ChunkRun,
+    ) -> Result<StartProgram, ProgramError> {
+        let spec = &run.job.spec;
+        if !spec.outputs.patterns.is_empty() && !Path::new(container.directory).starts_with(SLOT) {
+            return Err(ProgramError::OutputsInEngine {
+                directory: container.directory.to_owned(),
+            });
         }
+
+        let file = self
+            .root
+            .parent()
+            .and_then(Path::file_name)
+            .unwrap_or_default()
+            .to_string_lossy();
+        let has_input = spec.inputs.stdin.is_some();
+        let request = container.request(
+            &engine.image(&file),
+            start.memory.unwrap_or(0),
+            run.cpus_milli,
+            TASKS_MAX,
+            has_input,
+        );
+
+        let at = slot.join(CONTAINER);
+        remove_tree(&at)
+            .and_then(|()| fs::create_dir(&at))
+            .map_err(FileError::at(&at))?;
+        fs::write(at.join(SETTINGS), request).map_err(FileError::at(&at))?;
+
+        Ok(StartProgram {
+            program: c_string(WORKER_EXECUTABLE)?,
+            arguments: engine_command(engine, "run", slot)?,
+            sweeper: engine_command(engine, "remove", slot)?,
+            variables: Vec::new(),
+            directory: c_path(&at)?,
+            // The engine enforces the limit.
+            memory: None,
+            ..start
+        })
     }
 
     /// Returns the command that runs `words` inside the slot's running container. The standard streams are taken from
@@ -536,6 +505,7 @@ impl UnpackedImage {
                 (c"docker".into(), own, slot.to_owned())
             }
         };
+
         let variables = [
             c"PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
             c"HOME=/",
@@ -601,6 +571,99 @@ impl UnpackedImage {
         }
         fs::write(at.join(SETTINGS), settings)
     }
+}
+
+/// Adds the volumes of a reserved container to `mounts`, and returns their directories on this machine.
+fn add_volumes(
+    run: &ChunkRun,
+    directory: &Directory,
+    mounts: &mut Vec<BindMount>,
+) -> Result<Vec<PathBuf>, ProgramError> {
+    let Some(service) = &run.job.additions.service else {
+        return Ok(Vec::new());
+    };
+
+    let mut volumes = Vec::new();
+    for volume in &service.volumes {
+        let source = mount_point(directory, service, volume);
+        let path = text(OsStr::from_bytes(&volume.path))?;
+        mounts.push(BindMount {
+            source: text(&source)?,
+            path,
+            is_writable: true,
+        });
+        volumes.push(source);
+    }
+    Ok(volumes)
+}
+
+/// Combines the arguments of a run with the entry point and the command of its image.
+fn arguments_in(image: &Image, start: &StartProgram) -> Result<Vec<String>, ProgramError> {
+    let mut arguments = texts(&start.arguments)?;
+    if start.program.is_empty() {
+        let own = if arguments.is_empty() {
+            &image.command[..]
+        } else {
+            &[]
+        };
+        arguments.splice(..0, image.entrypoint.iter().chain(own).cloned());
+    } else {
+        arguments.splice(..arguments.len().min(1), [c_text(&start.program)?]);
+    }
+
+    if arguments.is_empty() {
+        return Err(ProgramError::ImageWithoutCommand);
+    }
+    Ok(arguments)
+}
+
+/// The user that an image asks for.
+fn credentials_of(image: &Image) -> Credentials {
+    Credentials {
+        user: image.user.uid,
+        group: image.user.gid,
+        groups: image.user.groups.clone(),
+        is_of_cluster: false,
+    }
+}
+
+/// Writes the image's user database with an entry for this user to the slot, and returns the mounts that show it.
+fn write_user_files(
+    image: &Image,
+    ids: &Credentials,
+    name: &[u8],
+    slot: &Path,
+) -> Result<Vec<BindMount>, ProgramError> {
+    let contents = ids.added_to(
+        image.user_files.each_ref().map(String::as_str),
+        &String::from_utf8_lossy(name),
+    );
+
+    let mut mounts = Vec::new();
+    for (path, content) in USER_FILES.into_iter().zip(contents) {
+        let source = slot.join(Path::new(path).file_name().expect("it has a name"));
+        write_for_all(&source, &content).map_err(FileError::at(&source))?;
+        mounts.push(BindMount {
+            source: text(source)?,
+            path: path.into(),
+            is_writable: false,
+        });
+    }
+    Ok(mounts)
+}
+
+/// The arguments of the helper process that runs or removes the slot's container in a Docker Engine.
+fn engine_command(engine: &Engine, verb: &str, slot: &Path) -> Result<Vec<CString>, NulByte> {
+    let name = engine.container(&slot_name(slot));
+    let socket = engine.socket.as_os_str().as_bytes();
+    let words = [
+        WORKER_NAME.as_bytes(),
+        b"container",
+        verb.as_bytes(),
+        socket,
+        name.as_bytes(),
+    ];
+    words.into_iter().map(c_string).collect()
 }
 
 /// Returns crun's settings for an additional process in the container at `at`. They are copied from the main program,
@@ -686,6 +749,7 @@ impl ContainerRuntime {
         if !rustix::process::geteuid().is_root() {
             return Err(NoRuntime::NotRoot);
         }
+
         if let Some(socket) = docker_socket {
             let engine = Engine {
                 socket: socket.to_owned(),
@@ -695,6 +759,7 @@ impl ContainerRuntime {
             engine.sweep().map_err(NoRuntime::Engine)?;
             return Ok(Self::Docker(engine));
         }
+
         let search = std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
         let found = std::env::split_paths(&search)
             .map(|directory| directory.join(RUNTIME))
@@ -725,6 +790,10 @@ fn c_text(string: &CStr) -> Result<String, ProgramError> {
     text(OsStr::from_bytes(string.to_bytes()))
 }
 
+fn texts(strings: &[CString]) -> Result<Vec<String>, ProgramError> {
+    strings.iter().map(|string| c_text(string)).collect()
+}
+
 /// Determines how a container's program ended from the runtime's exit code. A program killed by a signal has exit
 /// code 128 plus the signal number, as with Docker: the runtime does not distinguish it from a program that exits
 /// with that code.
@@ -751,6 +820,7 @@ pub(crate) fn program_end(
             });
         }
     }
+
     let is_out_of_memory = used.is_some_and(|used| used.is_out_of_memory);
     Ok(if is_out_of_memory {
         RunEnd::OutOfMemory

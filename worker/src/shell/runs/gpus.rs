@@ -89,6 +89,7 @@ impl Gpus {
             Ok(visible) if !all.is_empty() => select(&all, &visible)?,
             Ok(_) | Err(_) => (0..all.len()).collect(),
         };
+
         let files = std::fs::read_dir(&config.gpu_device_dir)
             .into_iter()
             .flatten()
@@ -101,6 +102,7 @@ impl Gpus {
                 .ok()
         });
         let minors = present.chain(all.iter().map(|gpu| gpu.minor)).collect();
+
         Ok(Self {
             all,
             offered,
@@ -161,6 +163,7 @@ impl Gpus {
         if positions.is_empty() {
             return Ok(ContainerEdits::default());
         }
+
         let files: Vec<PathBuf> = self
             .own(positions)
             .map(|gpu| self.file_of(gpu.minor))
@@ -186,6 +189,7 @@ fn ask_driver() -> Result<Vec<Gpu>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error.to_string()),
     };
+
     let text = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
         parse_report(&text)
@@ -211,6 +215,7 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
             model: field("Product Name").unwrap_or_default(),
         })
     };
+
     let gpus: Option<Vec<Gpu>> = sections.split("\nGPU ").skip(1).map(read).collect();
     gpus.ok_or_else(|| "a GPU has no UUID or no minor number".to_owned())
 }

@@ -1,17 +1,17 @@
 //! The life of a run in its slot: start, end, and cleanup.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use sandbox::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::Duration;
 use wire::{JobId, SandboxLevel};
 
-use super::container;
+use super::container::{self, UnpackedImage};
 use super::current_run::CurrentRun;
-use super::program::{ChunkRun, SlotPlace, working_directory};
+use super::program::{ChunkRun, SlotPlace, working_directory, zg_directory};
 use super::slots::{CommandError, SlotNeeds};
-use super::user::UnixUser;
+use super::user::{UnixUser, UserError};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
 use crate::shell::outputs::left::RunRecord;
@@ -30,6 +30,7 @@ impl Shell {
         if run.job.has_inputs_for_each() {
             run.inputs = JobId::now();
         }
+
         let slot = self.runs.slots.open(index, &self.directory);
         if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
             slot.current = Some(CurrentRun::new(run, self.runs.level));
@@ -42,12 +43,14 @@ impl Shell {
             slot.current = Some(CurrentRun::new(run, self.runs.level));
             return self.give_up(index, format!("cannot run the program: {why}"));
         }
+
         let table = &run.job.spec.table;
         let has_stored_row = table.is_stored();
         if !has_stored_row {
             let row = table.row(run.chunk_number(), |_, _| Err(String::new()));
             run.row = row.expect("the table was checked, and nothing of it is stored");
         }
+
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.inputs.image.map(|position| {
             self.inputs
@@ -60,17 +63,8 @@ impl Shell {
         } else {
             self.runs.level
         };
-        let has_sandbox = level != SandboxLevel::None || image.is_some();
-        let zg = if has_sandbox {
-            PathBuf::from(SLOT)
-        } else {
-            slot.path.join("zg")
-        };
-        // A wrong path is reported when the program starts.
-        let directory =
-            working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
-        let is_own = directory == zg.join("work") || run.folder(&zg, image.as_deref()).is_some();
-        let foreign_directory = (!is_own).then_some(directory);
+        let foreign_directory = foreign_directory(&run, &slot.path, level, image.as_deref());
+
         let has_secrets = !run.job.spec.command.secrets.is_empty();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
         let needs_files = has_stored_row
@@ -119,6 +113,7 @@ impl Shell {
             }
             return Ok(());
         };
+
         self.runs.slots.current(slot).is_staging = false;
         match result {
             Ok(run) => {
@@ -128,9 +123,10 @@ impl Shell {
                 );
                 let is_reused = run.keyed.is_some_and(|keyed| keyed.mark.is_reused);
                 self.runs.slots.current(slot).run = run;
-                match is_reused {
-                    true => self.end_unstarted(slot, RunEnd::Code(0), NOT_STARTED.to_owned()),
-                    false => self.try_start(slot),
+                if is_reused {
+                    self.end_unstarted(slot, RunEnd::Code(0), NOT_STARTED.to_owned());
+                } else {
+                    self.try_start(slot);
                 }
             }
             Err(InputError { why, kind }) => {
@@ -162,21 +158,10 @@ impl Shell {
                 );
             }
         }
+
         current.not_started = None;
-        let needs = SlotNeeds {
-            level,
-            mount: current.mount,
-            places: current.run.places().filter(|_| level != SandboxLevel::None),
-            account: Some(
-                current
-                    .run
-                    .job
-                    .user_id
-                    .unwrap_or_else(|| rustix::process::geteuid().as_raw()),
-            ),
-            is_shared: current.run.memory.is_none(),
-            is_foreign: current.run.job.is_foreign,
-        };
+        let needs = needs_of(current);
+
         // The memory of a run with a limit is taken from the others first. They may have grown since they were measured.
         if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
             && !needs.is_shared
@@ -188,6 +173,7 @@ impl Shell {
                 format!("its memory is not free: {error}"),
             );
         }
+
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
             Ok(false) => {
@@ -199,24 +185,13 @@ impl Shell {
             }
             Err(error) => return self.slot_failed(index, &error),
         }
-        let job = self.runs.slots.current(index).run.job.clone();
-        // The user database may be slow, so it is read once for each job.
-        let user = match self
-            .runs
-            .users
-            .get(&job.id)
-            .map_or_else(|| UnixUser::of_job(&job, level), |user| Ok(user.clone()))
-        {
-            Ok(user) => self.runs.users.entry(job.id).or_insert(user).clone(),
+
+        let user = match self.user_of(index, level) {
+            Ok(user) => user,
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
         };
+        self.runs.slots.current(index).run.user.clone_from(&user);
         let slot = self.runs.slots.at(index);
-        slot.current
-            .as_mut()
-            .expect("the slot has a run")
-            .run
-            .user
-            .clone_from(&user);
         let user = user.map(|user| (user.ids.user, user.ids.group));
         if let Err(error) = slot.give_to(user) {
             return self.slot_failed(index, &error);
@@ -224,32 +199,55 @@ impl Shell {
         if let Err(why) = slot.open_port(self.runs.host) {
             return self.give_up(index, why.to_string());
         }
+
+        self.send_start(index);
+    }
+
+    /// The user of the slot's run. The user database may be slow, so it is read once for each job.
+    fn user_of(
+        &mut self,
+        index: SlotIndex,
+        level: SandboxLevel,
+    ) -> Result<Option<UnixUser>, UserError> {
+        let job = &self.runs.slots.current(index).run.job;
+        if let Some(user) = self.runs.users.get(&job.id) {
+            return Ok(user.clone());
+        }
+
+        let user = UnixUser::of_job(job, level)?;
+        self.runs.users.insert(job.id, user.clone());
+        Ok(user)
+    }
+
+    /// Builds the command for the run of a prepared slot, and sends it to the slot process.
+    fn send_start(&mut self, index: SlotIndex) {
+        let slot = self.runs.slots.at(index);
         let current = slot.current.as_ref().expect("the slot has a run");
         let place = SlotPlace {
             path: &slot.path,
-            has_sandbox: level != SandboxLevel::None,
+            has_sandbox: current.level != SandboxLevel::None,
             changes: slot.changes,
             cpus: &current.cpus,
             output_size_max: self.outputs.limits.size_max,
         };
-        let why = match self.runs.environment.start(
+        let start = match self.runs.environment.start(
             &current.run,
             &self.directory,
             &place,
             current.image.as_deref(),
         ) {
-            Ok(start) => {
-                let program = start.program.to_string_lossy().into_owned();
-                self.runs.slots.current(index).ids.clone_from(&start.user);
-                match self.runs.slots.start(index, start) {
-                    Ok(()) => return,
-                    Err(CommandError::TooLong) => {
-                        format!("cannot run {program}: its arguments and environment are too long")
-                    }
-                    Err(error) => format!("cannot run {program}: {error}"),
-                }
+            Ok(start) => start,
+            Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
+        };
+
+        let program = start.program.to_string_lossy().into_owned();
+        self.runs.slots.current(index).ids.clone_from(&start.user);
+        let why = match self.runs.slots.start(index, start) {
+            Ok(()) => return,
+            Err(CommandError::TooLong) => {
+                format!("cannot run {program}: its arguments and environment are too long")
             }
-            Err(why) => format!("cannot run the program: {why}"),
+            Err(error) => format!("cannot run {program}: {error}"),
         };
         self.give_up(index, why);
     }
@@ -371,37 +369,48 @@ impl Shell {
             } => {
                 tracing::error!(slot, %status, "a slot process died: its run was killed");
                 for run in unfinished {
-                    let state = self.runs.slots.at(slot);
-                    state.leftover_container = state
-                        .current
-                        .as_ref()
-                        .and_then(|current| current.image.clone());
-                    if let Err(why) = state.remove_leftover_container() {
-                        tracing::warn!(
-                            slot,
-                            why = why.to_string(),
-                            "cannot remove a container: trying again before the slot is used"
-                        );
-                    }
-                    let end = if is_out_of_memory {
-                        self.note_out_of_memory(slot, None);
-                        RunEnd::OutOfMemory
-                    } else {
-                        let current = self.runs.slots.current(slot);
-                        // Only a program without a sandbox can kill its slot process.
-                        if current.level != SandboxLevel::None || current.image.is_some() {
-                            self.pending.push_back(Pending::Event(Event::Disturbed {
-                                run,
-                                by: Disturbance::Temporary,
-                            }));
-                        }
-                        RunEnd::Signal(libc::SIGKILL as u8)
-                    };
-                    self.exited(run, end, Usage::default())?;
+                    self.on_run_lost(slot, run, is_out_of_memory)?;
                 }
                 Ok(())
             }
         }
+    }
+
+    /// Ends a run whose slot process has died.
+    fn on_run_lost(
+        &mut self,
+        slot: SlotIndex,
+        run: u64,
+        is_out_of_memory: bool,
+    ) -> Result<(), ShellError> {
+        let state = self.runs.slots.at(slot);
+        state.leftover_container = state
+            .current
+            .as_ref()
+            .and_then(|current| current.image.clone());
+        if let Err(why) = state.remove_leftover_container() {
+            tracing::warn!(
+                slot,
+                why = why.to_string(),
+                "cannot remove a container: trying again before the slot is used"
+            );
+        }
+
+        let end = if is_out_of_memory {
+            self.note_out_of_memory(slot, None);
+            RunEnd::OutOfMemory
+        } else {
+            let current = self.runs.slots.current(slot);
+            // Only a program without a sandbox can kill its slot process.
+            if current.level != SandboxLevel::None || current.image.is_some() {
+                self.pending.push_back(Pending::Event(Event::Disturbed {
+                    run,
+                    by: Disturbance::Temporary,
+                }));
+            }
+            RunEnd::Signal(libc::SIGKILL as u8)
+        };
+        self.exited(run, end, Usage::default())
     }
 
     /// Handles the end of a slot process that ran no program.
@@ -411,6 +420,7 @@ impl Shell {
             // An earlier event has started its successor already.
             return Ok(());
         }
+
         if !std::mem::take(&mut slot.is_replaced) {
             tracing::error!(slot = index, "a slot process died");
         }
@@ -451,6 +461,7 @@ impl Shell {
                 }
             }
         }
+
         if end == RunEnd::OutOfMemory {
             self.note_out_of_memory(index, memory_peak_bytes);
         }
@@ -458,6 +469,7 @@ impl Shell {
             let note = "killed: standard output and error are too large, or the disk is full. The rest is lost";
             self.runs.slots.current(index).note = Some(note.to_owned());
         }
+
         if end != RunEnd::Code(0) {
             // The run may have failed because it filled the disk.
             self.check_disk()?;
@@ -493,6 +505,7 @@ impl Shell {
                 return self.settle();
             }
         };
+
         tracing::warn!(slot, run, message, "cannot start a program now");
         self.start_failed(slot, trouble, message);
         self.settle()
@@ -540,6 +553,7 @@ impl Shell {
         if current.image.is_some() && !run.job.spec.command.secrets.is_empty() {
             container::remove_settings(&slot.path);
         }
+
         if run.has_previous {
             self.discard(&self.directory.previous(run.id));
         }
@@ -551,6 +565,7 @@ impl Shell {
             // This can fail only while another run waits for its memory, and that one tries again.
             let _ = self.runs.slots.limit_shared(self.runs.memory);
         }
+
         self.clean(index, run.id, is_kept);
     }
 
@@ -574,5 +589,35 @@ impl Shell {
             }
         };
         self.pending.push_back(Pending::Event(event));
+    }
+}
+
+/// The working directory of a run in the slot at `slot`, unless it is the slot's own.
+fn foreign_directory(
+    run: &ChunkRun,
+    slot: &Path,
+    level: SandboxLevel,
+    image: Option<&UnpackedImage>,
+) -> Option<PathBuf> {
+    let zg = zg_directory(slot, level != SandboxLevel::None, image);
+    // A wrong path is reported when the program starts.
+    let directory = working_directory(run, &zg, image).unwrap_or_else(|_| zg.join("work"));
+    let is_own = directory == zg.join("work") || run.folder(&zg, image).is_some();
+    (!is_own).then_some(directory)
+}
+
+fn needs_of(current: &CurrentRun) -> SlotNeeds {
+    let CurrentRun { run, level, .. } = current;
+    let account = run
+        .job
+        .user_id
+        .unwrap_or_else(|| rustix::process::geteuid().as_raw());
+    SlotNeeds {
+        level: *level,
+        mount: current.mount,
+        places: run.places().filter(|_| *level != SandboxLevel::None),
+        account: Some(account),
+        is_shared: run.memory.is_none(),
+        is_foreign: run.job.is_foreign,
     }
 }

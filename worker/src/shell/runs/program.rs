@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use sandbox::{
     c_string,
 };
 use wire::job::{
-    ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH,
-    ROOT_PATH, STDIN_PATH, TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
+    ChunkValues, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH,
+    STDIN_PATH, TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
 };
 use wire::limit::NAME_SIZE_MAX;
 use wire::resources::thousandths_text;
@@ -214,6 +214,7 @@ impl ChunkRun {
                 }),
             }
         }
+
         for folder in project.folder_paths() {
             outer.push(ShownDirectory {
                 files: None,
@@ -221,6 +222,7 @@ impl ChunkRun {
                 at: c_path(folder)?,
             });
         }
+
         inner.sort_by_key(|shown| shown.at.count_bytes());
         outer.sort_by_key(|shown| shown.at.count_bytes());
         inner.append(&mut outer);
@@ -366,90 +368,79 @@ impl BaseEnvironment {
         slot: &SlotPlace<'_>,
         image: Option<&UnpackedImage>,
     ) -> Result<StartProgram, ProgramError> {
+        let mut start = self.plain_start(run, directory, slot, image)?;
+
+        if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
+            let from = if image.is_some() {
+                Path::new("/zg/in").to_owned()
+            } else {
+                directory.files(run.inputs).join("zg/work")
+            };
+            link_inputs(run, &from, slot.path).map_err(ProgramError::LinkInputs)?;
+        }
+
+        if let Some(image) = image {
+            // The client displays the same name as `container_id` in a chunk's details.
+            let name = format!("{}.{}.{}", run.job.number, run.chunk, run.attempt);
+            let edits = self.gpus.edits_for(&run.gpus)?;
+            return image.contain(start, run, &name, slot.path, directory, &edits);
+        }
+
+        if start.arguments.is_empty() {
+            start.arguments.push(NAMELESS.into());
+        }
+        if start.program.is_empty() {
+            start.program = start.arguments[0].clone();
+        }
+        with_transfer(start, run)
+    }
+
+    /// The command of a run, before a container runtime or a transfer is put in front of it.
+    fn plain_start(
+        &self,
+        run: &ChunkRun,
+        directory: &Directory,
+        slot: &SlotPlace<'_>,
+        image: Option<&UnpackedImage>,
+    ) -> Result<StartProgram, ProgramError> {
         let (job, spec) = (&run.job, &run.job.spec);
-        let zg = if slot.has_sandbox || image.is_some() {
-            PathBuf::from(SLOT)
-        } else {
-            slot.path.join("zg")
-        };
-        let files = directory.files(run.inputs);
-        let has_own_stdin = spec
-            .project
-            .chunk_inputs
-            .iter()
-            .any(|input| input.to.as_deref() == Some(STDIN_PATH));
-        let stdin = match spec
-            .inputs
-            .stdin
-            .and_then(|position| spec.inputs.files.get(position as usize))
-        {
-            _ if has_own_stdin => Some((files.clone(), STDIN_PATH.to_vec())),
-            Some(input) => Some((directory.files(job.id), place_of(&input.path))),
-            None => None,
-        };
-        let has_program_file = !job.program.is_empty() || spec.inputs.program.is_some();
-        let program = match has_program_file {
-            true if zg == Path::new(SLOT) => {
-                zg.join("bin").join(OsStr::from_bytes(program_name(spec)))
-            }
-            true => directory
-                .program(job.id)
-                .join(OsStr::from_bytes(program_name(spec))),
-            false => match spec.project.program.as_deref().map(as_path) {
-                // An image may have a working directory of its own.
-                Some(program) if image.is_some() => Path::new(WORK_DIRECTORY).join(program),
-                program => program.map(Path::to_owned).unwrap_or_default(),
-            },
-        };
-        let arguments = spec
-            .command
-            .arguments_with(&run.values())
-            .into_iter()
-            .map(c_string);
-        let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
-        let file_of = |pattern: &Option<Vec<u8>>| match pattern {
-            None => Ok(None),
-            Some(pattern) => path(run.path_on_machine(pattern)?)
-                .map(Some)
-                .map_err(ProgramError::from),
-        };
-        let mut start = StartProgram {
+        let zg = zg_directory(slot.path, slot.has_sandbox, image);
+        let arguments = spec.command.arguments_with(&run.values());
+        let stdin = standard_input(run, directory);
+        let inputs = run
+            .has_inputs()
+            .then(|| directory.files(run.inputs).join("zg"));
+        let program_directory = has_program_file(job).then(|| directory.program(job.id));
+        let previous = run.has_previous.then(|| directory.previous(run.id));
+
+        Ok(StartProgram {
             run: run.id,
-            program: path(program)?,
-            arguments: arguments.collect::<Result<_, _>>()?,
+            program: c_path(&program_path(job, &zg, directory, image))?,
+            arguments: arguments
+                .into_iter()
+                .map(c_string)
+                .collect::<Result<_, _>>()?,
             variables: self.variables(run, &zg, directory, image)?,
-            directory: path(working_directory(run, &zg, image)?)?,
+            directory: c_path(&working_directory(run, &zg, image)?)?,
             stdin: stdin
                 .as_ref()
                 .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
-            stdin_files: stdin.map(|(files, _)| path(files)).transpose()?,
+            stdin_files: stdin.map(|(files, _)| c_path(&files)).transpose()?,
             shown: if slot.has_sandbox {
                 run.shown_directories(directory)?
             } else {
                 Vec::new()
             },
-            stdout: path(slot.path.join("spool/stdout"))?,
-            stderr: path(slot.path.join("spool/stderr"))?,
-            stdout_file: file_of(&spec.host.stdout)?,
-            stderr_file: file_of(&spec.host.stderr)?,
-            stdin_file: file_of(&spec.host.stdin)?,
+            stdout: c_path(&slot.path.join("spool/stdout"))?,
+            stderr: c_path(&slot.path.join("spool/stderr"))?,
+            stdout_file: host_file(run, spec.host.stdout.as_deref())?,
+            stderr_file: host_file(run, spec.host.stderr.as_deref())?,
+            stdin_file: host_file(run, spec.host.stdin.as_deref())?,
             truncates: spec.host.truncates,
             umask: spec.host.umask,
-            inputs: if run.has_inputs() {
-                Some(path(files.join("zg"))?)
-            } else {
-                None
-            },
-            program_directory: if has_program_file {
-                Some(path(directory.program(job.id))?)
-            } else {
-                None
-            },
-            previous: if run.has_previous {
-                Some(path(directory.previous(run.id))?)
-            } else {
-                None
-            },
+            inputs: inputs.as_deref().map(c_path).transpose()?,
+            program_directory: program_directory.as_deref().map(c_path).transpose()?,
+            previous: previous.as_deref().map(c_path).transpose()?,
             host_tmp: spec.host.host_tmp,
             changes: slot.changes,
             user: run.user.as_ref().map(|user| user.ids.clone()),
@@ -460,55 +451,10 @@ impl BaseEnvironment {
             denied_devices: self
                 .gpus
                 .denied_to(&run.gpus)
-                .map(path)
+                .map(|device| c_path(&device))
                 .collect::<Result<_, _>>()?,
             ..StartProgram::default()
-        };
-        if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
-            let from = if image.is_some() {
-                Path::new("/zg/in").to_owned()
-            } else {
-                files.join("zg/work")
-            };
-            let link = |name: Vec<u8>| {
-                let name = OsStr::from_bytes(&name);
-                let is_at_name =
-                    |mount: &&JobMount| spec.project.inner_path(mount) == Some(Path::new(name));
-                // Without a sandbox, software is the worker's own.
-                let target = spec
-                    .project
-                    .mounts
-                    .iter()
-                    .find(is_at_name)
-                    .map_or(from.join(name), |it| it.path().into());
-                match symlink(target, slot.path.join("zg/work").join(name)) {
-                    // The link is left from an earlier, failed start of this run.
-                    Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-                    linked => linked,
-                }
-            };
-            let linked = run.input_names().into_iter().try_for_each(link);
-            linked.map_err(ProgramError::LinkInputs)?;
-        }
-        if let Some(image) = image {
-            // The client displays the same name as `container_id` in a chunk's details.
-            let name = format!("{}.{}.{}", job.number, run.chunk, run.attempt);
-            return image.contain(
-                start,
-                run,
-                &name,
-                slot.path,
-                directory,
-                &self.gpus.edits_for(&run.gpus)?,
-            );
-        }
-        if start.arguments.is_empty() {
-            start.arguments.push(NAMELESS.into());
-        }
-        if start.program.is_empty() {
-            start.program = start.arguments[0].clone();
-        }
-        with_transfer(start, run)
+        })
     }
 
     /// Returns the start command for a session (`zg job shell`), with the same files, variables and rights as the run's
@@ -523,11 +469,8 @@ impl BaseEnvironment {
         streams: SessionStreams,
     ) -> Result<StartProgram, ProgramError> {
         let (path, has_sandbox) = slot;
-        let zg = if has_sandbox || image.is_some() {
-            PathBuf::from(SLOT)
-        } else {
-            path.join("zg")
-        };
+        let zg = zg_directory(path, has_sandbox, image);
+
         let words = command
             .words
             .iter()
@@ -545,13 +488,10 @@ impl BaseEnvironment {
         if let Some(image) = image {
             return image.join(start, session, words, kind, path);
         }
+
         let mut variables = self.variables(run, &zg, directory, None)?;
         variables.push(kind);
-        let directory = c_string(
-            working_directory(run, &zg, None)?
-                .into_os_string()
-                .into_vec(),
-        )?;
+        let directory = c_path(&working_directory(run, &zg, None)?)?;
         let program = words.first().cloned().ok_or(ProgramError::EmptyCommand)?;
         let user = run.user.as_ref().map(|user| user.ids.clone());
         Ok(StartProgram {
@@ -573,47 +513,14 @@ impl BaseEnvironment {
         image: Option<&UnpackedImage>,
     ) -> Result<Vec<CString>, ProgramError> {
         let spec = &run.job.spec;
-        let mut variables = Environment::default();
-        // Containers do not inherit variables of this machine.
-        let inherited = image.map_or(&self.inherited, |image| &image.variables);
-        inherited
-            .iter()
-            .for_each(|(name, value)| variables.set(name, value));
-        if let Some(user) = &run.user {
-            // The user's home directory on this machine does not exist in a container.
-            variables.set(
-                b"HOME",
-                if image.is_some() {
-                    CLUSTER_USER_HOME.as_bytes()
-                } else {
-                    &user.home
-                },
-            );
-            for name in USER_VARIABLES {
-                variables.set(name, &user.name);
-            }
+        let mut variables = self.defaults(run, zg, image);
+
+        for (name, value) in &spec.command.environment {
+            variables.set(name, value);
         }
-        let cpus = u64::from(run.cpus_milli);
-        for name in POOL_VARIABLES {
-            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
+        for (name, value) in &run.secrets {
+            variables.set(name.as_bytes(), &value.0);
         }
-        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
-        variables.set(b"PYTHONUNBUFFERED", b"1");
-        let in_sandbox = zg == Path::new(SLOT);
-        let tmp = if in_sandbox {
-            "/tmp".into()
-        } else {
-            zg.join("tmp")
-        };
-        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
-        // A job can override the variables above, but not those below.
-        spec.command
-            .environment
-            .iter()
-            .for_each(|(name, value)| variables.set(name, value));
-        run.secrets
-            .iter()
-            .for_each(|(name, value)| variables.set(name.as_bytes(), &value.0));
         for prefix in spec
             .project
             .mounts
@@ -623,39 +530,9 @@ impl BaseEnvironment {
         {
             variables.search_first(&[&prefix.path[..], b"/bin"].concat());
         }
-        let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
-        let inputs = if in_sandbox || !run.has_inputs() {
-            zg.join("in")
-        } else {
-            directory.files(run.inputs).join("zg/work")
-        };
-        let previous = if in_sandbox || !run.has_previous {
-            zg.join("prev")
-        } else {
-            directory.previous(run.id)
-        };
-        let own: [(&str, Vec<u8>); 15] = [
-            ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
-            ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
-            ("ZG_CHUNK", run.chunk_number().to_string().into()),
-            ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
-            ("ZG_ATTEMPT", run.attempt.to_string().into()),
-            ("ZG_INPUT_DIR", path(&inputs)),
-            ("ZG_OUTPUT_DIR", path(&zg.join("out"))),
-            ("ZG_PREVIOUS_DIR", path(&previous)),
-            ("ZG_SCRATCH_DIR", path(&zg.join("work"))),
-            ("ZG_ERROR_FILE", path(&zg.join("error"))),
-            ("ZG_CPUS", thousandths_text(cpus).into()),
-            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
-            ("ZG_NODE_ID", self.node.clone().into()),
-            (
-                "ZG_SUBMIT_DIR",
-                spec.command.submit_dir.clone().unwrap_or_default(),
-            ),
-            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
-            ("PWD", path(&working_directory(run, zg, image)?)),
-        ];
-        for (name, value) in own {
+
+        // These come after the job's variables, so that it cannot override them.
+        for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
         if !spec.shows_chunk_numbers() {
@@ -663,6 +540,7 @@ impl BaseEnvironment {
                 .0
                 .retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
         }
+
         for (name, pattern) in &spec.command.chunk_environment {
             // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
             if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
@@ -685,11 +563,180 @@ impl BaseEnvironment {
         if let Some(port) = run.job.container_port() {
             variables.set(b"PORT", port.to_string().as_bytes());
         }
+
         variables
             .0
             .into_iter()
             .map(|(name, value)| Ok(c_string([&name[..], b"=", &value[..]].concat())?))
             .collect()
+    }
+
+    /// The variables that a job can override.
+    fn defaults(&self, run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Environment {
+        let mut variables = Environment::default();
+        // Containers do not inherit variables of this machine.
+        let inherited = image.map_or(&self.inherited, |image| &image.variables);
+        for (name, value) in inherited {
+            variables.set(name, value);
+        }
+
+        if let Some(user) = &run.user {
+            // The user's home directory on this machine does not exist in a container.
+            let home = if image.is_some() {
+                CLUSTER_USER_HOME.as_bytes()
+            } else {
+                &user.home
+            };
+            variables.set(b"HOME", home);
+            for name in USER_VARIABLES {
+                variables.set(name, &user.name);
+            }
+        }
+
+        let cpus = u64::from(run.cpus_milli);
+        for name in POOL_VARIABLES {
+            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
+        }
+        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
+        variables.set(b"PYTHONUNBUFFERED", b"1");
+
+        let in_sandbox = zg == Path::new(SLOT);
+        let tmp = if in_sandbox {
+            "/tmp".into()
+        } else {
+            zg.join("tmp")
+        };
+        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
+        variables
+    }
+
+    /// The variables that describe a run and its directories.
+    fn run_variables(
+        &self,
+        run: &ChunkRun,
+        zg: &Path,
+        directory: &Directory,
+        image: Option<&UnpackedImage>,
+    ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
+        let spec = &run.job.spec;
+        let in_sandbox = zg == Path::new(SLOT);
+        let inputs = if in_sandbox || !run.has_inputs() {
+            zg.join("in")
+        } else {
+            directory.files(run.inputs).join("zg/work")
+        };
+        let previous = if in_sandbox || !run.has_previous {
+            zg.join("prev")
+        } else {
+            directory.previous(run.id)
+        };
+
+        Ok([
+            ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
+            ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
+            ("ZG_CHUNK", run.chunk_number().to_string().into()),
+            ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
+            ("ZG_ATTEMPT", run.attempt.to_string().into()),
+            ("ZG_INPUT_DIR", path_bytes(&inputs)),
+            ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
+            ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
+            ("ZG_SCRATCH_DIR", path_bytes(&zg.join("work"))),
+            ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
+            ("ZG_CPUS", thousandths_text(run.cpus_milli.into()).into()),
+            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
+            ("ZG_NODE_ID", self.node.clone().into()),
+            (
+                "ZG_SUBMIT_DIR",
+                spec.command.submit_dir.clone().unwrap_or_default(),
+            ),
+            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
+            ("PWD", path_bytes(&working_directory(run, zg, image)?)),
+        ])
+    }
+}
+
+/// The directory of inputs that has the run's standard input, and the path in it. `None` if it has none.
+fn standard_input(run: &ChunkRun, directory: &Directory) -> Option<(PathBuf, Vec<u8>)> {
+    let spec = &run.job.spec;
+    let has_own_stdin = spec
+        .project
+        .chunk_inputs
+        .iter()
+        .any(|input| input.to.as_deref() == Some(STDIN_PATH));
+    if has_own_stdin {
+        return Some((directory.files(run.inputs), STDIN_PATH.to_vec()));
+    }
+
+    let input = spec.inputs.files.get(spec.inputs.stdin? as usize)?;
+    Some((directory.files(run.job.id), place_of(&input.path)))
+}
+
+fn has_program_file(job: &JobDetails) -> bool {
+    !job.program.is_empty() || job.spec.inputs.program.is_some()
+}
+
+/// The path of the job's program, as the program sees it. It is empty if the first argument or the image names it.
+fn program_path(
+    job: &JobDetails,
+    zg: &Path,
+    directory: &Directory,
+    image: Option<&UnpackedImage>,
+) -> PathBuf {
+    if has_program_file(job) {
+        let bin = if zg == Path::new(SLOT) {
+            zg.join("bin")
+        } else {
+            directory.program(job.id)
+        };
+        return bin.join(OsStr::from_bytes(program_name(&job.spec)));
+    }
+
+    match job.spec.project.program.as_deref().map(as_path) {
+        // An image may have a working directory of its own.
+        Some(program) if image.is_some() => Path::new(WORK_DIRECTORY).join(program),
+        program => program.map(Path::to_owned).unwrap_or_default(),
+    }
+}
+
+/// The file of the machine that a job has named for a standard stream.
+fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, ProgramError> {
+    let Some(pattern) = pattern else {
+        return Ok(None);
+    };
+    Ok(Some(c_path(&run.path_on_machine(pattern)?)?))
+}
+
+/// Creates links in the slot's working directory to the inputs, which the program sees in `from`.
+fn link_inputs(run: &ChunkRun, from: &Path, slot: &Path) -> io::Result<()> {
+    let project = &run.job.spec.project;
+    for name in run.input_names() {
+        let name = as_path(&name);
+        // Without a sandbox, software is the worker's own.
+        let target = project
+            .mounts
+            .iter()
+            .find(|mount| project.inner_path(mount) == Some(name))
+            .map_or(from.join(name), |mount| mount.path().into());
+
+        match symlink(target, slot.join("zg/work").join(name)) {
+            // The link is left from an earlier, failed start of this run.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            linked => linked?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the path at which programs see the subdirectory `zg` of the slot at `slot`.
+pub(crate) fn zg_directory(
+    slot: &Path,
+    has_sandbox: bool,
+    image: Option<&UnpackedImage>,
+) -> PathBuf {
+    if has_sandbox || image.is_some() {
+        PathBuf::from(SLOT)
+    } else {
+        slot.join("zg")
     }
 }
 
@@ -716,6 +763,7 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
         );
         words.push(start.program.into_bytes());
     }
+
     let words = words
         .into_iter()
         .map(c_string)
@@ -773,6 +821,10 @@ impl Environment {
             *search = [directory, b":", search].concat();
         }
     }
+}
+
+fn path_bytes(path: &Path) -> Vec<u8> {
+    path.as_os_str().as_bytes().to_vec()
 }
 
 /// The file name of a program that comes with its job.

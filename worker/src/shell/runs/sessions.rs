@@ -100,6 +100,7 @@ impl Shell {
         if !self.runs.slots.is_running(slot, run) {
             return not_found;
         }
+
         if !self.runs.sessions.by_number.contains_key(&session) {
             // Only a session's first request has the command. Any other request for an unknown session means that the
             // worker has restarted or the session has timed out.
@@ -128,6 +129,7 @@ impl Shell {
                 );
             }
         }
+
         let answer = self
             .runs
             .sessions
@@ -171,6 +173,7 @@ impl Shell {
             &at.path.join("spool"),
             self.now,
         )?;
+
         let current = at.current.as_ref().expect("the slot has a run");
         let has_sandbox = current.level != SandboxLevel::None;
         let start = self.runs.environment.join(
@@ -237,6 +240,7 @@ impl ShellSession {
             OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
+
         let terminal = File::from(terminal);
         let session = Self {
             other: Some(other),
@@ -265,6 +269,7 @@ impl ShellSession {
             mknodat(CWD, pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
             held.push(both(pipe)?);
         }
+
         // Reopen the outputs read-only: a pipe reports its end only when no process has it open for writing.
         let outputs = vec![File::open(&pipes[1])?, File::open(&pipes[2])?];
         let path =
@@ -319,12 +324,14 @@ impl ShellSession {
             self.set_size(size);
         }
         self.take(&step.input, step.input_offset, step.is_input_complete);
+
         let position = usize::from(step.stream == OutputStream::Error).min(self.outputs.len() - 1);
         let output = &mut self.outputs[position];
         let is_closed = output.read(step.offset);
         let ended_at = self.exit_code.map(|_| *self.ended_at.get_or_insert(now));
         // Background processes of the command may keep its output open.
         let is_complete = is_closed || ended_at.is_some_and(|at| now.since(at) >= REST_TIME);
+
         let asked = output.unread.len().min(step.length as usize);
         let reply = SessionReply {
             is_found: true,
@@ -363,6 +370,7 @@ impl ShellSession {
         let Some(mut new) = input.get(known..).filter(|_| offset <= self.taken) else {
             return;
         };
+
         while !new.is_empty() {
             match file.write(new) {
                 Ok(written) if written > 0 => {
@@ -375,6 +383,7 @@ impl ShellSession {
                 Ok(_) | Err(_) => return,
             }
         }
+
         // Close the pipe only after the command has opened it, or its content would be lost. A terminal (which has a
         // size) is not closed here: its input ends when it is hung up.
         if is_end && self.has_started && self.size.is_none() {

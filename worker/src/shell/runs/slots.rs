@@ -205,6 +205,7 @@ impl SlotPool {
         if level == SandboxLevel::None {
             return Ok(false);
         }
+
         self.at(index).link = None;
         self.make_ready(
             index,
@@ -370,6 +371,7 @@ impl SlotPool {
             let Some((current, memory)) = current.zip(group.and_then(Group::memory_used)) else {
                 continue;
             };
+
             let cpus_milli = read.zip(before).and_then(|((used, _), (used_before, at))| {
                 (used.saturating_sub(used_before) * 1000)
                     .checked_div(now.since(at).as_micros() as u64)
@@ -431,6 +433,7 @@ impl SlotPool {
             link.close();
             return Ok(false);
         }
+
         slot.remove_leftover_container()?;
         if is_of_other {
             for name in ["zg", "overlay", CONTAINER] {
@@ -444,6 +447,7 @@ impl SlotPool {
         if !slot.is_clean {
             slot.clean(sweeper)?;
         }
+
         if slot.link.is_none() {
             // The new process would not truncate the spool files of an earlier run.
             for name in ["stdout", "stderr"] {
@@ -465,6 +469,7 @@ impl SlotPool {
         let slot = self.at(index);
         slot.cpu_time_read = None;
         slot.group.clone_from(&group);
+
         let group = group
             .iter()
             .flat_map(|group| group.directories())
@@ -477,6 +482,7 @@ impl SlotPool {
             group,
             is_foreign,
         };
+
         let link = {
             let _gate = lock(&self.gate);
             SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
@@ -572,6 +578,7 @@ impl SlotPool {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
+
         let mut events = Vec::new();
         for epoll::Event { flags, data } in ready {
             let index = data.u64() as SlotIndex;
@@ -601,6 +608,7 @@ impl SlotPool {
                 }
                 events.push((index, event));
             }
+
             if let Some(link) = slot.link.as_ref().filter(|link| link.is_dying()) {
                 match epoll::add(&self.epoll, link, data, epoll::EventFlags::IN) {
                     Ok(()) | Err(Errno::EXIST) => {}
@@ -688,6 +696,7 @@ impl Slot {
         let Some((service, image)) = service.zip(current.image.as_ref()) else {
             return Ok(());
         };
+
         let address = SocketAddr::from((host, service.port as u16));
         let inside = current
             .run
@@ -758,6 +767,7 @@ impl Slot {
         if self.owner == Some(id) {
             return Ok(());
         }
+
         let zg = self.path.join("zg");
         for path in ["work", "out", "tmp"]
             .iter()
@@ -816,10 +826,12 @@ impl Slot {
                 sweeper.discard(&path)?;
             }
         }
+
         container::clean(&self.path, sweeper)?;
         if is_same {
             return Ok(());
         }
+
         self.owner = None;
         let zg = self.path.join("zg");
         let mut is_changed = false;
@@ -838,6 +850,7 @@ impl Slot {
                 fs::create_dir_all(self.path.join("overlay"))?;
             }
         }
+
         for name in DIRECTORIES {
             let (path, mode) = (zg.join(name), if *name == "tmp" { 0o1777 } else { 0o755 });
             if !is_untouched(&path, mode) {
@@ -846,6 +859,7 @@ impl Slot {
                 is_changed = true;
             }
         }
+
         self.changes += u64::from(is_changed);
         self.clean_state = Snapshot::take(
             DIRECTORIES

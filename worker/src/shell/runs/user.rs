@@ -54,6 +54,7 @@ impl UnixUser {
         let Some(id) = job.user_id else {
             return Ok(None);
         };
+
         let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
         if !geteuid().is_root() || has_image && is_operator && !job.is_foreign {
             return Ok(None);
@@ -66,6 +67,7 @@ impl UnixUser {
                 Err(UserError::RootWithoutSandbox)
             };
         }
+
         let Some(user_name) = &job.user_name else {
             let ids = Credentials {
                 user: id,
@@ -79,6 +81,7 @@ impl UnixUser {
                 home: CLUSTER_USER_HOME.into(),
             }));
         };
+
         let name = bytes_text(user_name);
         match find(user_name) {
             Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
