@@ -5,27 +5,20 @@
 //! have their own state; the other modules serve all three.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::{io, thread};
 
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
-use node::{
-    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal,
-};
-use sandbox::Groups;
-use wire::WallTime;
-use wire::record::WorkerOffer;
+use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
 use wire::{
-    Duration, FixedPart, Instant, JobId, MasterAddress, NodeId, PeerId, Role, SandboxLevel,
-    SessionReply,
+    Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply,
 };
 
 use crate::config::Config;
-use crate::core::{Action, CoreConfig, Event, JobDetails, Parcel, ServerAddress, Worker};
+use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 
 mod directory;
 mod disk;
@@ -34,6 +27,7 @@ mod metrics;
 mod order_queue;
 mod outputs;
 mod runs;
+mod start;
 mod storage;
 mod sweep;
 
@@ -43,10 +37,7 @@ use inputs::InputState;
 use inputs::stage::StageOrder;
 use outputs::{OutputState, ReadRequest};
 use runs::RunState;
-use runs::container::ContainerRuntime;
-use runs::error::NoRuntime;
-use runs::gpus::Gpus;
-use runs::program::ChunkRun;
+use runs::chunk_run::ChunkRun;
 use storage::StorageList;
 use sweep::Sweeper;
 
@@ -59,9 +50,6 @@ const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// How long to wait for outgoing messages at exit.
 const LINGER: Duration = Duration::from_millis(200);
-
-/// Time without a leader after which a guest leaves.
-const GUEST_LEADERLESS_MAX: Duration = Duration::from_secs(300);
 
 /// An error that ends the worker. It is only printed.
 pub type ShellError = Box<dyn std::error::Error>;
@@ -88,7 +76,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         certificate: Certificate::load(&config.certificate)?,
     };
 
-    let endpoint = open_endpoint(config, &ourselves)?;
+    let endpoint = start::open_endpoint(config, &ourselves)?;
     let bell = endpoint.bell();
     let stop = signal::Stop::install(&bell);
     let about = About {
@@ -145,232 +133,6 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         }
         membership => membership,
     }
-}
-
-fn open_endpoint(config: &Config, identity: &LocalIdentity) -> Result<Endpoint, ShellError> {
-    let binds = config.bind.iter().map(|address| Bind {
-        address: address.clone(),
-        class: PeerClass::Control,
-    });
-    Ok(Endpoint::open(EndpointConfig {
-        binds: binds.collect(),
-        certificates_dir: config.certificates_dir.clone(),
-        ..EndpointConfig::new(identity.node, identity.boot, identity.certificate.clone())
-    })?)
-}
-
-impl Shell {
-    /// Finds out what this machine offers, starts the slots and the helper threads, and prints that the worker is ready.
-    fn open(
-        mut startup: Startup<'_>,
-        mut endpoint: Endpoint,
-        stop: signal::Stop,
-    ) -> Result<Self, ShellError> {
-        let config = startup.config;
-        let node = startup.ourselves.node;
-        let clock = Clock::new();
-        let announcer = Announcer::new(
-            config.address.as_deref(),
-            config.masters.iter().map(|master| &*master.endpoint),
-        );
-        let bound = endpoint.bound().first().cloned().unwrap_or_default();
-        let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
-
-        // Open the control groups first. That kills the processes left by an earlier worker, which could otherwise still
-        // start a container.
-        let groups = open_groups(config, node);
-        let runtime = find_runtime(config, node);
-        let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
-        let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-        let cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
-        let gpus = Arc::new(Gpus::find(config)?);
-        let offer = offer(config, &gpus, &groups, clock.wall())?;
-        let ends_at = offer
-            .ends_at
-            .map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
-        let mut settings = CoreConfig {
-            generation: endpoint.generation(),
-            containers,
-            masters,
-            cpus,
-            offer,
-            ends_at,
-            ..settings(config, &startup.ourselves, control.clone())
-        };
-        // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
-        if config.guest.is_some() && (settings.slots as usize) < settings.cpus.len() {
-            settings.cpus.clear();
-        }
-
-        let inputs = InputState::open(&mut startup, runtime)?;
-        let mut sweeper =
-            Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
-        let mount = inputs.mount.as_deref();
-        let host = bound_address(&bound);
-        let runs = RunState::open(&startup, &settings, gpus, groups, mount, host, &mut sweeper)
-            .map_err(slots_failed)?;
-        let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
-            .map_err(cannot_start_threads)?;
-
-        let now = clock.now();
-        settings.left = left;
-        settings.sandbox = runs.level;
-        settings.serves_one_account = serves_one_account(config, runs.level);
-        settings.offer.isolates = runs.isolates;
-        settings.offer.host = announced_host(&announcer, &control);
-        print_ready(config, &settings);
-
-        let fixed = settings.load_balancers.clone();
-        Ok(Self {
-            core: Worker::new(settings, now),
-            endpoint,
-            clock,
-            now,
-            fixed,
-            connections: BTreeMap::new(),
-            stop,
-            directory: startup.directory,
-            disk: DiskMonitor::new(config.dir.clone(), config.free_bytes_min),
-            sweeper,
-            storage: startup.storage,
-            jobs: BTreeMap::new(),
-            runs,
-            inputs,
-            outputs,
-            pending: VecDeque::new(),
-            actions: Vec::new(),
-        })
-    }
-}
-
-fn open_groups(config: &Config, node: NodeId) -> Groups {
-    if !config.groups {
-        return Groups::none();
-    }
-    Groups::open(node).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot create control groups: programs run without memory limits");
-        Groups::none()
-    })
-}
-
-fn find_runtime(config: &Config, node: NodeId) -> Result<ContainerRuntime, NoRuntime> {
-    let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), node);
-    match &runtime {
-        Ok(runtime) => tracing::info!(?runtime, "this worker runs containers"),
-        Err(why) => tracing::info!(why = why.to_string(), "this worker runs no containers"),
-    }
-    runtime
-}
-
-/// The IP address in a bound endpoint, or the unspecified address if it has none.
-fn bound_address(bound: &str) -> IpAddr {
-    bound
-        .strip_prefix("tcp://")
-        .and_then(|address| address.parse::<SocketAddr>().ok())
-        .map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
-}
-
-/// The host at which other machines reach this one. `control` is empty if the worker has no port.
-fn announced_host(announcer: &Announcer, control: &str) -> String {
-    let announced = if control.is_empty() {
-        announcer.endpoint(None, "tcp://0.0.0.0:0")
-    } else {
-        control.to_owned()
-    };
-    let host = announced
-        .strip_prefix("tcp://")
-        .and_then(|address| address.rsplit_once(':'))
-        .map_or("", |(host, _)| host);
-    host.to_owned()
-}
-
-fn serves_one_account(config: &Config, level: SandboxLevel) -> bool {
-    let serves_one_account = level != SandboxLevel::Full && !config.trust_all_accounts;
-    if serves_one_account {
-        tracing::info!(
-            "this worker cannot change its user, so it runs only the jobs of those who invited it"
-        );
-    }
-    serves_one_account
-}
-
-fn print_ready(config: &Config, settings: &CoreConfig) {
-    tracing::info!(node = %settings.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
-    if settings.endpoint.is_empty() {
-        println!("ready: this worker has no port");
-    } else {
-        println!("ready: {}", settings.endpoint);
-    }
-}
-
-fn settings(config: &Config, identity: &LocalIdentity, endpoint: String) -> CoreConfig {
-    let available = thread::available_parallelism().map_or(1, |cpus| cpus.get());
-    let cpus = if config.cpus.is_empty() {
-        available
-    } else {
-        config.cpus.len()
-    } as u32;
-    let servers = |servers: &[node::settings::Server]| {
-        servers
-            .iter()
-            .map(|server| ServerAddress {
-                endpoint: server.endpoint.clone(),
-                key: Some(server.key),
-            })
-            .collect()
-    };
-
-    CoreConfig {
-        name: config.name.clone(),
-        public_key: identity.certificate.public,
-        endpoint,
-        pid: std::process::id(),
-        memory: config.memory.unwrap_or_else(machine_memory),
-        load_balancers: servers(&config.loadbalancers),
-        grace_max: config.grace_max,
-        program_trouble: node::program::restart_failure(),
-        idle_max: config.guest.as_ref().and_then(|guest| guest.idle_max),
-        leaderless_max: config.guest.as_ref().map(|_| GUEST_LEADERLESS_MAX),
-        ..CoreConfig::new(
-            identity.node,
-            identity.boot,
-            config.slots.unwrap_or(cpus).max(1),
-        )
-    }
-}
-
-fn offer(
-    config: &Config,
-    gpus: &Gpus,
-    groups: &Groups,
-    now: WallTime,
-) -> Result<WorkerOffer, String> {
-    let mut labels = config.labels.clone();
-    if let Some(model) = gpus.model() {
-        labels.entry("gpu".into()).or_insert(model);
-    }
-
-    let offer = WorkerOffer {
-        isolates: false,
-        host: String::new(),
-        gpus: gpus.count(),
-        pools: config.resources.clone(),
-        labels,
-        runs_containers: false,
-        default_memory: config.default_memory,
-        ends_at: config
-            .until
-            .as_deref()
-            .map(|until| node::clock::parse_end(until, now))
-            .transpose()?,
-        limits_memory: groups.limits_memory(),
-        limits_cpus: groups.limits_cpus(),
-        allocation: config
-            .guest
-            .as_ref()
-            .and_then(|guest| guest.allocation.clone()),
-    };
-    offer.check().map(|()| offer)
 }
 
 /// What the parts of the shell share when they start.

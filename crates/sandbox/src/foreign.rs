@@ -14,6 +14,7 @@ use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
 use rustix::process::{getgid, getuid};
 
 use crate::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
+use crate::path::PRIVATE;
 
 /// The system's program directories, and the files that programs need to find each other.
 const SYSTEM: &[&str] = &[
@@ -129,7 +130,7 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
         };
         mount_remount(
             &*point,
-            MountFlags::BIND | MountFlags::RDONLY | crate::sandbox::PRIVATE | inherited,
+            MountFlags::BIND | MountFlags::RDONLY | PRIVATE | inherited,
             c"",
         )?;
     }

@@ -12,9 +12,11 @@
 //! all. In version 2 a group that enables controllers for its children cannot contain processes itself, so the worker
 //! moves to `zg-NODE/worker`.
 
+mod hierarchy;
+mod limit;
+
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +24,10 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
 
 use crate::clock::now;
+pub use hierarchy::own_memory_limit;
+use hierarchy::{MEMORY, own_group};
+pub(crate) use limit::{CpuTime, Memory, OomScore};
+use limit::{with_path, write};
 
 /// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a fork bomb from
 /// exhausting the machine.
@@ -31,16 +37,10 @@ const END_TIME_MAX: Duration = Duration::from_secs(2);
 /// Interval of checking a group whose members were killed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-const MEMORY: &str = "memory";
 const PIDS: &str = "pids";
 const CPU: &str = "cpu";
 /// Counts CPU time in version 1. Version 2 always does.
 const CPU_ACCOUNTING: &str = "cpuacct";
-
-/// The period in which CPU time is limited, in microseconds: the kernel's default.
-const CPU_PERIOD_US: u64 = 100_000;
-/// The kernel refuses a smaller limit per period.
-const CPU_QUOTA_MIN_US: u64 = 1_000;
 
 const MEMBERS: &str = "cgroup.procs";
 /// Lists the controllers enabled for child groups. Exists in version 2 only.
@@ -441,259 +441,6 @@ impl GroupExit {
     }
 }
 
-/// The limit on the CPU time of a slot's group.
-#[derive(Debug)]
-pub(crate) struct CpuTime {
-    file: fs::File,
-    /// The suffix that follows the quota in the limit file.
-    period: String,
-    unlimited: &'static str,
-    /// Current limit in thousandths of a CPU, as last written; `None` if unknown.
-    limit: Option<Option<u32>>,
-}
-
-impl CpuTime {
-    /// Returns `None` if the directory has no CPU controller.
-    fn open(directory: &Path) -> Option<CpuTime> {
-        let open = |name: &str| {
-            fs::File::options()
-                .write(true)
-                .open(directory.join(name))
-                .ok()
-        };
-        let version_2 = open("cpu.max").map(|file| (file, format!(" {CPU_PERIOD_US}"), "max"));
-        let (file, period, unlimited) =
-            version_2.or_else(|| Some((open("cpu.cfs_quota_us")?, String::new(), "-1")))?;
-        Some(CpuTime {
-            file,
-            period,
-            unlimited,
-            limit: None,
-        })
-    }
-
-    /// Sets the limit in thousandths of a CPU.
-    pub(crate) fn limit(&mut self, milli: Option<u32>) -> io::Result<()> {
-        if self.limit.replace(milli) == Some(milli) {
-            return Ok(());
-        }
-        let time = match milli {
-            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000)
-                .max(CPU_QUOTA_MIN_US)
-                .to_string(),
-            None => self.unlimited.to_owned(),
-        };
-        let written = write(&self.file, &format!("{time}{}", self.period));
-        written.inspect_err(|_| self.limit = None)
-    }
-}
-
-/// The memory controller of a slot's group. Its files stay open, so that a check takes only a microsecond.
-#[derive(Debug)]
-pub(crate) struct Memory {
-    /// The limit files, in the order in which they must be written to lower the limit.
-    limits: Vec<fs::File>,
-    unlimited: &'static str,
-    /// Peak usage; writing to it resets it.
-    peak: Option<fs::File>,
-    /// Contains a line `oom_kill N`.
-    events: fs::File,
-    /// Current limit, as last written; `None` if unknown.
-    limit: Option<Option<u64>>,
-    /// Number of processes killed for lack of memory when last checked.
-    kills: u64,
-}
-
-impl Memory {
-    /// Returns `None` if the directory has no memory controller.
-    fn open(directory: &Path) -> io::Result<Option<Memory>> {
-        let open = |name: &str| match fs::File::options()
-            .read(true)
-            .write(true)
-            .open(directory.join(name))
-        {
-            Ok(file) => Ok(Some(file)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(with_path(error, &directory.join(name))),
-        };
-        let (limits, unlimited, events, peak) = if let Some(limit) = open("memory.max")? {
-            (
-                vec![limit],
-                "max",
-                "memory.events",
-                open("memory.peak").unwrap_or_default(),
-            )
-        } else if let Some(limit) = open("memory.limit_in_bytes")? {
-            let limits = [limit]
-                .into_iter()
-                .chain(open("memory.memsw.limit_in_bytes")?)
-                .collect();
-            (
-                limits,
-                "-1",
-                "memory.oom_control",
-                open("memory.max_usage_in_bytes")?,
-            )
-        } else {
-            return Ok(None);
-        };
-
-        let events =
-            fs::File::open(directory.join(events)).map_err(|error| with_path(error, directory))?;
-        let mut memory = Memory {
-            limits,
-            unlimited,
-            peak,
-            events,
-            limit: None,
-            kills: 0,
-        };
-        memory.has_killed();
-        Ok(Some(memory))
-    }
-
-    /// Sets the memory limit of the group in bytes.
-    pub(crate) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
-        if bytes.is_some() {
-            // Reset the peak. Some kernels cannot do that, and report the peak since the group was created.
-            self.peak.iter().for_each(|peak| drop(write(peak, "0")));
-        }
-        if self.limit.replace(bytes) == Some(bytes) {
-            return Ok(());
-        }
-
-        let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
-        // The limit of memory plus swap cannot be below that of memory alone. Raising needs one order and lowering
-        // the other; the kernel rejects the wrong order without harm.
-        let raised = self
-            .limits
-            .iter()
-            .rev()
-            .try_for_each(|limit| write(limit, &text));
-        let written =
-            raised.or_else(|_| self.limits.iter().try_for_each(|limit| write(limit, &text)));
-        if written.is_err() {
-            self.limit = None;
-        }
-        written
-    }
-
-    /// Returns true if the kernel has killed a member for lack of memory since the last call.
-    pub(crate) fn has_killed(&mut self) -> bool {
-        let known = self.kills;
-        let line = |text: &str| {
-            text.lines()
-                .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
-        };
-        self.kills = read(&self.events, line).unwrap_or(known);
-        known < self.kills
-    }
-
-    /// Returns the peak memory usage since a limit was last set, in bytes.
-    pub(crate) fn peak(&self) -> u64 {
-        self.peak
-            .as_ref()
-            .and_then(|peak| read(peak, |text| text.trim().parse().ok()))
-            .unwrap_or(0)
-    }
-}
-
-/// Makes the kernel prefer a program over the slot process when it must kill a process for lack of memory.
-#[derive(Debug)]
-pub(crate) struct OomScore {
-    file: fs::File,
-    own: String,
-}
-
-impl OomScore {
-    /// Returns `None` if the kernel does not support it.
-    pub(crate) fn open() -> Option<OomScore> {
-        let path = "/proc/self/oom_score_adj";
-        let own = fs::read_to_string(path).ok()?;
-        Some(OomScore {
-            file: fs::File::options().write(true).open(path).ok()?,
-            own,
-        })
-    }
-
-    /// Calls `start` so that the new process is the first one killed when memory runs out. Children inherit the OOM
-    /// score, so this process raises its own score and restores it afterwards. Lowering the score of the slot process
-    /// instead would require a privilege.
-    pub(crate) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
-        let Some(oom_score) = this else {
-            return start();
-        };
-        let _ = write(&oom_score.file, "1000");
-        let started = start();
-        let _ = write(&oom_score.file, &oom_score.own);
-        started
-    }
-}
-
-/// The smallest memory limit of this process's group and of the groups above it, in bytes.
-pub fn own_memory_limit() -> Option<u64> {
-    let (own, mounts) = (
-        fs::read_to_string("/proc/self/cgroup").ok()?,
-        fs::read_to_string("/proc/self/mountinfo").ok()?,
-    );
-    let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
-    let files = group
-        .ancestors()
-        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
-    files
-        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
-        .min()
-}
-
-/// Returns the directory of this process's group, if that has the controller.
-fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
-    let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
-        Ok(controllers) => controllers
-            .split_ascii_whitespace()
-            .any(|name| name == controller),
-        // Version 1 has a hierarchy for each controller.
-        Err(_) => own
-            .lines()
-            .filter_map(|line| line.split(':').nth(1))
-            .any(|list| list.split(',').any(|it| it == controller)),
-    };
-    group_in_hierarchy(own, mounts, controller).filter(has_it)
-}
-
-/// Returns the directory of this process's group in the hierarchy of a controller, or else in the unified one.
-fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
-    let mut unified = None;
-    for line in own.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, group) = (fields.next()?, fields.next()?);
-        if controllers.split(',').any(|name| name == controller) {
-            return mounted(mounts, "cgroup", controller, group);
-        }
-        if controllers.is_empty() {
-            unified = mounted(mounts, "cgroup2", "", group);
-        }
-    }
-    unified
-}
-
-/// Returns the directory of a group according to `/proc/self/mountinfo`.
-fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let (mount, tree) = line.split_once(" - ")?;
-        let mut tree = tree.split(' ');
-        let is_it = tree.next()? == kind
-            && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
-        let mut mount = mount.split(' ').skip(3);
-        let (root, point) = (mount.next()?, mount.next()?);
-        // A path that begins with `/..` is above the root of the mount, and not visible here.
-        let inside = Path::new(group)
-            .strip_prefix(root)
-            .ok()
-            .filter(|inside| !inside.starts_with(".."))?;
-        is_it.then(|| Path::new(point).join(inside))
-    })
-}
-
 fn is_version_2(directory: &Path) -> bool {
     directory.join(CHILD_CONTROLLERS).exists()
 }
@@ -753,65 +500,4 @@ fn children(directory: &Path) -> impl Iterator<Item = PathBuf> {
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
         .map(|entry| entry.path())
-}
-
-/// Parses a short kernel file.
-fn read<T>(file: &fs::File, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
-    let mut bytes = [0; 512];
-    let length = file.read_at(&mut bytes, 0).ok()?;
-    parse(std::str::from_utf8(&bytes[..length]).ok()?)
-}
-
-/// Writes to the start of a kernel file.
-fn write(file: &fs::File, text: &str) -> io::Result<()> {
-    file.write_at(text.as_bytes(), 0).map(drop)
-}
-
-fn with_path(error: io::Error, path: &Path) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MOUNTS: &str = "\
-30 25 0:26 / /sys/fs/cgroup ro,nosuid shared:4 - tmpfs tmpfs ro,mode=755
-31 30 0:27 / /sys/fs/cgroup/unified rw,nosuid shared:5 - cgroup2 cgroup2 rw,nsdelegate
-35 30 0:31 / /sys/fs/cgroup/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct
-36 30 0:32 /docker/abc /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory
-";
-
-    #[test]
-    fn a_group_is_found_by_its_controller() {
-        let found = |own: &str, controller: &str| own_group(own, MOUNTS, controller);
-        let own = "4:memory:/docker/abc/service\n3:cpu,cpuacct:/user:1000\n0::/init.scope\n";
-        assert_eq!(
-            found(own, "memory").as_deref(),
-            Some(Path::new("/sys/fs/cgroup/memory/service"))
-        );
-        assert_eq!(
-            found(own, "cpuacct").as_deref(),
-            Some(Path::new("/sys/fs/cgroup/cpu,cpuacct/user:1000"))
-        );
-        assert_eq!(
-            found("4:memory:/docker/abc\n", "memory").as_deref(),
-            Some(Path::new("/sys/fs/cgroup/memory/"))
-        );
-        // Groups outside of the mount, or above this namespace, are not accessible.
-        for outside in [
-            "4:memory:/docker/other\n",
-            "4:memory:/docker/abc/../other\n",
-            "4:memory:/../x\n",
-            "4:pids:/x\n",
-            "",
-        ] {
-            assert_eq!(found(outside, "memory"), None, "{outside}");
-        }
-        let unified = mounted(MOUNTS, "cgroup2", "", "/system.slice/zg.service");
-        assert_eq!(
-            unified.as_deref(),
-            Some(Path::new("/sys/fs/cgroup/unified/system.slice/zg.service"))
-        );
-    }
 }

@@ -22,13 +22,16 @@ mod foreign;
 mod grace;
 pub mod group;
 mod host_file;
+mod ipc;
 mod link;
 mod mount_point;
 pub mod outcome;
 mod pack;
+mod path;
 pub mod process;
 mod process_tree;
 mod protocol;
+mod root;
 mod sandbox;
 mod setup;
 mod spawn;
@@ -40,10 +43,11 @@ pub use group::TASKS_MAX;
 pub use group::{Group, Groups, own_memory_limit};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
+pub use path::SLOT;
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
     ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,
     StartProgram, c_path, c_string,
 };
-pub use sandbox::{SLOT, USER_FILES};
+pub use sandbox::USER_FILES;
 pub use setup::{UnsupportedKernel, check_kernel};

@@ -22,7 +22,7 @@ use rustix::mount::{
 };
 
 use crate::credentials::{AsUser, Credentials};
-use crate::sandbox::{PRIVATE, descriptor_path};
+use crate::path::{PRIVATE, descriptor_path};
 
 /// Maximum number of entries that stay visible in a covered directory. Each takes a mount.
 const ENTRIES_MAX: usize = 20_000;

@@ -5,12 +5,14 @@
 //! end is reported, unless they have time left after a SIGTERM (`grace.rs`).
 //!
 //! A program among the inputs is read from their mount while it starts, and no commands are read meanwhile. If its run
-//! is to end while storage is away, the worker fails that read (`mount/waiting.rs`), as it does for running programs.
+//! is to end while storage is away, the worker fails that read (`worker/src/mount/waiting.rs`), as it does for running programs.
+
+mod end;
+mod start;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CString, OsStr};
 use std::io::{self, ErrorKind, Read, Write};
-use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
@@ -19,29 +21,26 @@ use std::time::{Duration, Instant};
 use libc::{pid_t, sigset_t};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{
-    Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit,
-    kill_process, kill_process_group, waitpid,
+    Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
 };
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity};
 
 use wire::SandboxLevel;
 
 use crate::clock::now;
-use crate::credentials::AsUser;
 use crate::grace::{self, Grace};
 use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
-use crate::host_file::{self, ErrorFile};
+use crate::host_file::ErrorFile;
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::{self, PackOrder, PackScope};
 use crate::process_tree::{self as tree, ProcessTree};
 use crate::protocol::{
-    ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram,
-    first_frame, frame_size,
+    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartProgram, first_frame, frame_size,
 };
 use crate::sandbox::{Entered, Sandbox};
 use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
-use crate::spawn::{EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
-use crate::streams::{Overflow, Streams};
+use crate::spawn::Launcher;
+use crate::streams::Streams;
 
 /// How long a `Started` report is delayed. If the run ends in that time, both reports are sent together and wake the
 /// worker only once.
@@ -50,29 +49,8 @@ const STARTED_DELAY: Duration = Duration::from_millis(4);
 /// How long the output of a new run stays in its pipes, so that a short run's output is read only once, after it ends.
 const OUTPUT_DELAY: Duration = Duration::from_millis(1);
 
-/// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a dead mount: the run
-/// is reported as ended, and they are reaped whenever they end.
-const KILL_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// Interval of checking for remaining processes after a kill.
-const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
 /// Time that the packer has to finish its pack after it was asked to stop.
 const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
-const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
-
-/// Why `StartProgram::sweeper` has not succeeded.
-#[derive(Debug, thiserror::Error)]
-enum SweepError {
-    #[error("the cleanup command timed out")]
-    TimedOut,
-    #[error("the cleanup command failed")]
-    Failed,
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
 
 /// Interval at which a run is checked for exceeding its memory limit. Polling is needed because the process that the
 /// kernel kills may not be a child of this one, and the rest of the run must not continue without it.
@@ -547,62 +525,6 @@ impl SlotProcess {
         processes
     }
 
-    /// Starts a session command alongside the running program.
-    fn join(&mut self, session: u64, start: &StartProgram) {
-        let run = start.run;
-        let exit_code = match self.is_running(run).then(|| self.launch_beside(start)) {
-            Some(Ok(pid)) => {
-                self.joined.insert(pid, (run, session));
-                None
-            }
-            Some(Err(error)) => Some(error.exit_code),
-            None => Some(EXIT_CODE_NOT_STARTABLE),
-        };
-        self.report(&SlotReport::Joined {
-            run,
-            session,
-            exit_code,
-        });
-    }
-
-    fn launch_beside(&self, start: &StartProgram) -> Result<pid_t, StartError> {
-        let (launcher, outputs, flags) = if start.stdout.is_empty() {
-            (
-                &self.joiner,
-                [&start.stdin; 2],
-                [OFlags::RDWR, OFlags::RDWR],
-            )
-        } else {
-            (
-                &self.launcher,
-                [&start.stdout, &start.stderr],
-                [OFlags::RDONLY, OFlags::WRONLY],
-            )
-        };
-        let files = [
-            open("cannot read", &self.sandbox, &start.stdin, flags[0])?,
-            open("cannot write to", &self.sandbox, outputs[0], flags[1])?,
-            open("cannot write to", &self.sandbox, outputs[1], flags[1])?,
-        ];
-
-        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        let user = start.user.as_ref().filter(|_| !start.is_runtime);
-        if let Some(user) = user {
-            // The command reopens its terminal, so its user must own it.
-            let (user, group) = (Uid::from_raw(user.user), Gid::from_raw(user.group));
-            rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
-        }
-
-        let launch = || {
-            let _acting = AsUser::of(user).map_err(as_user)?;
-            launcher.launch(start, &files)
-        };
-        OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
-            // If the client has disconnected, the message is lost.
-            let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
-        })
-    }
-
     /// Returns true if this run's main process is running. A command may arrive after it has ended.
     fn is_running(&self, run: u64) -> bool {
         self.running
@@ -658,376 +580,6 @@ impl SlotProcess {
         grace.is_over(running.end.is_some(), &processes)
     }
 
-    fn start(&mut self, start: &StartProgram) {
-        let run = start.run;
-        let started = now();
-        if self.is_exposed && inherited().ok() != Some(self.inherited) {
-            self.is_spoiled = true;
-            // The worker retries the run in a new slot process.
-            let message = "a program has changed the limits of its slot".to_owned();
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno: libc::EAGAIN,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        if let Err(why) = self.sweep() {
-            // The leftover container may write to the same files.
-            let message = format!("cannot clean up after the previous run: {why}");
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno: ENGINE_AWAY,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        if let Some(memory) = &mut self.memory
-            && let Err(error) = memory.limit(start.memory)
-        {
-            // Most likely the limit is too small to start anything, or is below the current usage, which includes
-            // in-memory files left by an earlier run.
-            let message = match start.memory {
-                Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
-                None => format!("cannot remove the memory limit: {error}"),
-            };
-            let errno = error.raw_os_error().unwrap_or_default();
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        match self.launch(start) {
-            Ok(main) => {
-                self.running = Some(RunningProgram {
-                    run,
-                    main,
-                    started,
-                    usage: Usage::default(),
-                    memory_max: start.memory,
-                    is_out_of_memory: false,
-                    sweeper: start.sweeper.clone(),
-                    end: None,
-                    grace: None,
-                });
-                self.report(&SlotReport::Started {
-                    run,
-                    pid: main.unsigned_abs(),
-                });
-            }
-            Err(error) => {
-                std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
-                self.streams.end();
-                self.report(&SlotReport::Failed { run, error });
-            }
-        }
-    }
-
-    fn launch(&mut self, start: &StartProgram) -> Result<pid_t, StartError> {
-        self.sandbox
-            .prepare(start)
-            .map_err(|error| match error.kind() {
-                ErrorKind::PermissionDenied => StartError {
-                    message: error.to_string(),
-                    ..in_slot(error)
-                },
-                _ => in_slot(error),
-            })?;
-        self.use_cpus(start).map_err(in_slot)?;
-        self.streams.begin(start.output_size_max).map_err(in_slot)?;
-        let mut stdin = self.open_stdin(start)?;
-
-        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
-        if let Some(file) = &start.stdin_file {
-            stdin = host_file::open_input(&self.sandbox, file)
-                .map_err(|errno| not_startable("cannot read standard input from", file, errno))?;
-        }
-        let files = [
-            stdin,
-            self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?,
-            self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?,
-        ];
-        drop(acting);
-
-        self.error_file = ErrorFile::of(start, &files[2]);
-        let user = start.user.as_ref().filter(|_| !start.is_runtime);
-        self.is_exposed = user.is_none();
-        OomScore::start_first_victim(self.oom_score.as_ref(), || {
-            let _acting = AsUser::of(user).map_err(as_user)?;
-            self.launcher.launch(start, &files)
-        })
-    }
-
-    /// Opens the standard input that the worker has provided.
-    fn open_stdin(&self, start: &StartProgram) -> Result<OwnedFd, StartError> {
-        let what = "cannot read standard input from";
-        match &start.stdin_files {
-            Some(files) => self
-                .sandbox
-                .open_input(files, &start.stdin, OFlags::RDONLY)
-                .map_err(|errno| not_startable(what, &start.stdin, errno)),
-            None if start.stdin.to_bytes() == b"/dev/null" => {
-                self.null.try_clone().map_err(in_slot)
-            }
-            None => open(what, &self.sandbox, &start.stdin, OFlags::RDONLY),
-        }
-    }
-
-    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller has taken on the
-    /// run's user, so that the program can reopen a pipe as `/dev/stdout`.
-    fn open_output(
-        &mut self,
-        start: &StartProgram,
-        what: &str,
-        spool: &CStr,
-        file: Option<&CStr>,
-    ) -> Result<OwnedFd, StartError> {
-        let Some(file) = file else {
-            return self
-                .streams
-                .pipe_to(self.sandbox.host_path(spool))
-                .map_err(in_slot);
-        };
-
-        let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
-            not_startable(&format!("cannot write standard {what} to"), file, errno)
-        })?;
-        if start.is_runtime {
-            self.streams
-                .pipe_to_open(opened.into(), start.user.clone())
-                .map_err(in_slot)
-        } else {
-            Ok(opened)
-        }
-    }
-
-    /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
-    /// them.
-    fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
-        if let Some(cpu_time) = &mut self.cpu_time {
-            // The affinity alone is not enough, because a program can change it.
-            cpu_time.limit(Some(start.cpus_milli).filter(|milli| *milli > 0))?;
-        }
-        if !self.is_exposed && self.cpus == start.cpus {
-            return Ok(());
-        }
-
-        self.cpus.clone_from(&start.cpus);
-        let mut set = CpuSet::new();
-        for cpu in &start.cpus {
-            set.set(*cpu as usize);
-        }
-        Ok(sched_setaffinity(
-            None,
-            if start.cpus.is_empty() {
-                &self.all_cpus
-            } else {
-                &set
-            },
-        )?)
-    }
-
-    fn finish(&mut self) {
-        let is_out_of_memory = self.has_run_out_of_memory();
-        let mut memory_peak_bytes = 0;
-        if is_out_of_memory && let Some(memory) = &mut self.memory {
-            memory_peak_bytes = memory.peak();
-            // Lift the limit: in-memory files may still fill the group, and the kernel would kill this process next.
-            if let Err(error) = memory.limit(None) {
-                eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
-            }
-        }
-
-        self.kill_all();
-        let error_file = std::mem::take(&mut self.error_file);
-        if is_out_of_memory {
-            error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
-        }
-        let overflow = self.streams.end();
-        // Discard a late alarm: the run has already ended.
-        self.streams.take_alarm();
-
-        let Some(RunningProgram {
-            run,
-            usage,
-            memory_max,
-            end: Some(end),
-            ..
-        }) = self.running.take()
-        else {
-            unreachable!("kill_all sets the end of the current run");
-        };
-        let end = match overflow {
-            _ if is_out_of_memory => RunEnd::OutOfMemory,
-            Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
-            None => end,
-        };
-        let memory_peak_bytes =
-            Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
-        self.report(&SlotReport::Exited {
-            run,
-            end,
-            usage,
-            memory_peak_bytes,
-        });
-
-        // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
-        let _ = self.flush();
-        if let Err(error) = self.sandbox.clean_memory() {
-            eprintln!("zg-worker slot: cannot clean up the shared memory of a run: {error}");
-        }
-    }
-
-    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a control group, if
-    /// the run exceeds its limit.
-    fn has_run_out_of_memory(&mut self) -> bool {
-        let Some(running) = &mut self.running else {
-            return false;
-        };
-        running.is_out_of_memory |= match &mut self.memory {
-            Some(memory) => memory.has_killed(),
-            None => running
-                .memory_max
-                .is_some_and(|limit| limit < tree::memory_bytes(limit)),
-        };
-        running.is_out_of_memory
-    }
-
-    /// Kills and reaps all processes of the run, including the main process.
-    fn kill_all(&mut self) {
-        let deadline = now() + KILL_TIME_MAX;
-        while self.reap() {
-            let left = tree::kill_descendants(&self.strays);
-            if left.is_empty() {
-                break;
-            }
-            if deadline < now() {
-                self.strays.extend(left);
-                break;
-            }
-            // A process that ends interrupts the wait.
-            if let Err(error) = self.wait(false, Some(KILL_CHECK_INTERVAL)) {
-                eprintln!("zg-worker slot: cannot wait: {error}");
-            }
-        }
-
-        self.kill_packer();
-        let Some(running) = &mut self.running else {
-            return;
-        };
-        running.grace = None;
-        if running.end.is_none() {
-            running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
-        }
-
-        let sweeper = std::mem::take(&mut running.sweeper);
-        if !sweeper.is_empty() {
-            self.unswept = sweeper;
-            if let Err(why) = self.sweep() {
-                eprintln!("zg-worker slot: cannot clean up after a run yet: {why}");
-            }
-        }
-    }
-
-    /// Runs the sweeper command of the last run, if it is still pending, and waits for it.
-    fn sweep(&mut self) -> Result<(), SweepError> {
-        if self.unswept.is_empty() {
-            return Ok(());
-        }
-        let pid = self.launcher.launch_plain(&self.unswept);
-        let pid = pid.map_err(io::Error::from)?;
-
-        let deadline = now() + SWEEP_TIME_MAX;
-        loop {
-            match waitpid(Pid::from_raw(pid), WaitOptions::NOHANG) {
-                Ok(None) if now() < deadline => {}
-                Ok(None) => {
-                    // It is reaped later as a stray.
-                    self.strays.extend(tree::kill_descendants(&self.strays));
-                    return Err(SweepError::TimedOut);
-                }
-                Ok(Some((_, status))) if status.exit_status() == Some(0) => {
-                    self.unswept.clear();
-                    return Ok(());
-                }
-                Ok(Some(_)) | Err(_) => return Err(SweepError::Failed),
-            }
-            self.wait(false, Some(KILL_CHECK_INTERVAL))?;
-        }
-    }
-
-    /// Reaps all ended children. Returns false if no child is left.
-    fn reap(&mut self) -> bool {
-        loop {
-            let mut status = 0;
-            let mut usage = MaybeUninit::<libc::rusage>::uninit();
-            // SAFETY: both are written by the call before it returns a process id.
-            let pid = unsafe { libc::wait4(-1, &mut status, libc::WNOHANG, usage.as_mut_ptr()) };
-            match pid {
-                0 => return true,
-                ..0 => {
-                    self.strays.clear();
-                    return false;
-                }
-                // SAFETY: a child was reaped, so its usage was written.
-                1.. => self.count(pid, status, unsafe { usage.assume_init_ref() }),
-            }
-        }
-    }
-
-    /// Adds the usage of a reaped process to its run.
-    fn count(&mut self, pid: pid_t, status: i32, usage: &libc::rusage) {
-        if self.strays.remove(&pid).is_some() {
-            return;
-        }
-        if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
-            // It is not part of the run. If it exits with an error, its pack shows that, but a save is dropped.
-            let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
-            return self.report(&SlotReport::Packed {
-                number: packer.number,
-                is_interrupted,
-            });
-        }
-
-        if let Some((run, session)) = self.joined.remove(&pid) {
-            let exit_code = if libc::WIFSIGNALED(status) {
-                128 + libc::WTERMSIG(status) as u8
-            } else {
-                libc::WEXITSTATUS(status) as u8
-            };
-            self.report(&SlotReport::Joined {
-                run,
-                session,
-                exit_code: Some(exit_code),
-            });
-        }
-
-        let Some(running) = &mut self.running else {
-            return;
-        };
-        running.usage.cpu_us += timeval_us(usage.ru_utime) + timeval_us(usage.ru_stime);
-        running.usage.max_rss_kib = running
-            .usage
-            .max_rss_kib
-            .max(usage.ru_maxrss.unsigned_abs());
-        if pid == running.main {
-            running.set_end(if libc::WIFSIGNALED(status) {
-                RunEnd::Signal(libc::WTERMSIG(status) as u8)
-            } else {
-                RunEnd::Code(libc::WEXITSTATUS(status) as u8)
-            });
-            if running.grace.is_none() && running.end == Some(RunEnd::Signal(libc::SIGTERM as u8)) {
-                running.grace = Some(Grace::expected());
-            }
-        }
-    }
-
     fn report(&mut self, report: &SlotReport) {
         match report {
             SlotReport::Ready | SlotReport::Started { .. } => (),
@@ -1061,29 +613,10 @@ impl SlotProcess {
     }
 }
 
-fn in_slot(error: io::Error) -> StartError {
-    StartError {
-        exit_code: EXIT_CODE_NOT_STARTABLE,
-        errno: error.raw_os_error().unwrap_or_default(),
-        message: format!("cannot prepare the slot: {error}"),
-    }
-}
-
-/// Opens a file that the worker has provided for a standard stream.
-fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
-    let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
-    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty())
-        .map_err(|errno| not_startable(what, path, errno))
-}
-
 fn signal_child(pid: pid_t, signal: Signal) {
     // The id of a child is not reused before it is reaped.
     let _ = kill_process(
         Pid::from_raw(pid).expect("a process id is positive"),
         signal,
     );
-}
-
-fn timeval_us(time: libc::timeval) -> u64 {
-    time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_usec.unsigned_abs()
 }

@@ -26,25 +26,20 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
-use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::fstatvfs;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, statvfs};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, UnmountFlags,
-    fsconfig_create, fsmount, fsopen, mount, mount_bind_recursive, mount_change, mount_remount,
-    unmount,
+    MountFlags, UnmountFlags, mount, mount_bind_recursive, mount_remount, unmount,
 };
-use rustix::process::{
-    Pid, Signal, chdir, getgid, getuid, pivot_root, set_parent_process_death_signal,
-};
+use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use rustix::thread::{
     CapabilitySet, UnshareFlags, remove_capability_from_bounding_set, set_no_new_privs,
     unshare_unsafe,
@@ -54,13 +49,13 @@ use wire::job::as_path;
 
 use crate::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
-use crate::foreign;
+use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
 use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
+use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_in_root, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
+use crate::root::{HOST, cover, make_root, mount_in_memory, unshare};
 
-/// Where programs see the directory of their slot.
-pub const SLOT: &str = "/zg";
 /// The user database, in the order of `Credentials::added_to`.
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// Directories that everybody may write to, and that are private file systems in memory.
@@ -69,10 +64,6 @@ const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
 const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// Process ids below this are not used again after the ids have wrapped around.
 const PID_MIN: u32 = 300;
-/// The machine's root directory in a sandbox.
-const HOST: &str = "/.host";
-/// The new root directory is assembled here, because programs do not see the machine's `/tmp` anyway.
-const NEW_ROOT: &str = "/tmp";
 
 /// Capabilities dropped for programs that run as root, which could use them to leave the sandbox or control the
 /// machine.
@@ -94,11 +85,6 @@ const DROPPED: &[CapabilitySet] = &[
     // A program could create immutable files, which the worker cannot delete.
     CapabilitySet::LINUX_IMMUTABLE,
 ];
-
-/// From linux/shm.h.
-const SHM_INFO: i32 = 14;
-
-pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// `enter` forks, and returns one of these in each process.
 #[expect(
@@ -718,187 +704,11 @@ impl Sandbox {
     }
 }
 
-fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
-    let (user, group) = (getuid().as_raw(), getgid().as_raw());
-    let of_user = if level == SandboxLevel::User {
-        UnshareFlags::NEWUSER
-    } else {
-        UnshareFlags::empty()
-    };
-    let of_foreign = if is_foreign {
-        UnshareFlags::NEWNET
-    } else {
-        UnshareFlags::empty()
-    };
-    let flags =
-        UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
-    // SAFETY: only unsharing the descriptor table would be unsafe.
-    unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
-
-    if level == SandboxLevel::User {
-        // Map the user to its own id: programs would behave differently as root.
-        fs::write("/proc/self/setgroups", "deny")?;
-        fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
-        fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
-    }
-
-    if is_foreign {
-        foreign::start_loopback()
-    } else {
-        Ok(())
-    }
-}
-
-/// Creates the new root directory and enters it. Returns the machine's root directory.
-fn make_root(
-    slot: &Path,
-    hidden: &[PathBuf],
-    memory_directories: &[PathBuf],
-    is_foreign: bool,
-) -> io::Result<OwnedFd> {
-    // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
-    mount_change(
-        "/",
-        MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM,
-    )?;
-    // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
-    let slot = open_path(slot)?;
-
-    let root = Path::new(NEW_ROOT);
-    mount("zg", root, "tmpfs", PRIVATE, c"mode=755")
-        .map_err(|error| failed("mount", NEW_ROOT, error))?;
-    if is_foreign {
-        foreign::show_system(root, memory_directories)?
-    } else {
-        show_machine(root)?
-    }
-    symlink("zg/tmp", root.join("tmp"))?;
-    mount_private(root, memory_directories)?;
-    hide_block_devices(root)?;
-    protect_groups(root);
-
-    fs::create_dir(root.join("zg"))?;
-    let own = format!("{}/zg", descriptor_path(&slot));
-    mount_bind_recursive(own, root.join("zg")).map_err(|error| failed("mount", SLOT, error))?;
-    for path in hidden {
-        cover(&root.join(path.strip_prefix("/").unwrap_or(path)))?;
-    }
-
-    fs::create_dir(root.join(".host"))?;
-    chdir(root)?;
-    pivot_root(".", ".host").map_err(|error| failed("enter", "the new root directory", error))?;
-    chdir("/")?;
-    let host = open_path(Path::new(HOST))?;
-    cover(Path::new(HOST))?;
-    mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
-    Ok(host)
-}
-
-/// Mounts the file systems of which each sandbox has its own: processes, shared memory and terminals.
-fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> {
-    fs::create_dir(root.join("proc"))?;
-    mount(
-        "proc",
-        root.join("proc"),
-        "proc",
-        PRIVATE | MountFlags::NOEXEC,
-        None,
-    )
-    .map_err(|error| failed("mount", "/proc", error))?;
-
-    for directory in memory_directories {
-        mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
-    }
-    // It shows the message queues of the machine.
-    cover(&root.join("dev/mqueue"))?;
-
-    if root.join("dev/pts").is_dir() {
-        // Use private terminals: those of the machine would expose other users' input.
-        let options = c"newinstance,ptmxmode=0666,mode=0620";
-        mount(
-            "devpts",
-            root.join("dev/pts"),
-            "devpts",
-            PRIVATE | MountFlags::NOEXEC,
-            options,
-        )
-        .map_err(|error| failed("mount", "/dev/pts", error))?;
-    }
-    Ok(())
-}
-
-/// Hides block devices: a program that runs as root could read the cluster's files from the raw disk.
-fn hide_block_devices(root: &Path) -> io::Result<()> {
-    for directory in ["dev", "dev/mapper"] {
-        for device in fs::read_dir(root.join(directory))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            if device.file_type().is_ok_and(|kind| kind.is_block_device()) {
-                cover(&device.path())?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Makes control groups read-only, or a program that runs as root could raise its own limits.
-fn protect_groups(root: &Path) {
-    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path fails harmlessly.
-    let groups = root.join("sys/fs/cgroup");
-    let controllers = fs::read_dir(&groups)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    for at in controllers.chain([groups.clone()]) {
-        let _ = mount_remount(
-            &at,
-            MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE,
-            c"",
-        );
-    }
-}
-
-/// Makes the directories of the machine appear in the new root directory, except those that are private to a sandbox.
-fn show_machine(root: &Path) -> io::Result<()> {
-    show_directory(Path::new("/"), root, &["proc", "tmp", "var", "zg"])?;
-    if fs::symlink_metadata("/var").is_ok_and(|var| var.is_dir()) {
-        fs::create_dir(root.join("var"))?;
-        show_directory(Path::new("/var"), root, &["tmp"])?;
-        symlink("/zg/tmp", root.join("var/tmp"))?;
-    }
-    Ok(())
-}
-
 /// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for other files, which
 /// programs can see anyway.
 fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
     let path = fs::read_link(descriptor_path(file)).ok()?;
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
-}
-
-pub(crate) fn descriptor_path(file: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
-}
-
-/// Opens a path as if `root` were the root directory.
-fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
-    let open = || {
-        openat2(
-            root,
-            path,
-            flags,
-            mode,
-            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
-        )
-    };
-    // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same moment.
-    std::iter::repeat_with(open)
-        .take(100)
-        .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
-        .unwrap_or_else(open)
 }
 
 fn open_pids() -> Option<(fs::File, u32)> {
@@ -914,116 +724,8 @@ fn open_pids() -> Option<(fs::File, u32)> {
     (count > PID_MIN).then_some((last, count))
 }
 
-fn is_directory(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
-}
-
-fn open_path(path: &Path) -> io::Result<OwnedFd> {
-    rustix::fs::open(
-        path,
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )
-    .map_err(|error| failed("open", path.display(), error))
-}
-
-/// Makes the entries of a directory of the machine appear in the new root directory.
-fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if skipped.iter().any(|name| entry.file_name() == *name) {
-            continue;
-        }
-
-        let (from, kind) = (entry.path(), entry.file_type()?);
-        let to = root.join(from.strip_prefix("/").expect("the path is absolute"));
-        if kind.is_symlink() {
-            symlink(fs::read_link(&from)?, &to)?;
-            continue;
-        }
-        if kind.is_dir() {
-            fs::create_dir(&to)?
-        } else {
-            fs::write(&to, "")?
-        }
-
-        if let Err(error) = mount_bind_recursive(&from, &to) {
-            // For example, a file server does not respond. Programs that do not need it can still run.
-            eprintln!(
-                "zg-worker slot: cannot show {} in the sandbox: {error}",
-                from.display()
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Hides a file, or the contents of a directory. Does nothing if the path does not exist.
-fn cover(path: &Path) -> io::Result<()> {
-    let covered = match fs::metadata(path) {
-        Ok(file) if file.is_dir() => mount(
-            "zg",
-            path,
-            "tmpfs",
-            PRIVATE | MountFlags::RDONLY,
-            c"size=4k,mode=755",
-        )
-        .map_err(io::Error::from),
-        Ok(_) => mount_bind_recursive("/dev/null", path).map_err(io::Error::from),
-        Err(_) => return Ok(()),
-    };
-    covered.map_err(|error| io::Error::other(format!("cannot hide {}: {error}", path.display())))
-}
-
-fn mount_in_memory(at: &Path) -> io::Result<()> {
-    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777")
-        .map_err(|error| failed("mount", at.display(), error))
-}
-
-/// The POSIX message queue directory of this IPC namespace, as a detached mount.
-#[derive(Debug)]
-struct QueueDirectory {
-    directory: OwnedFd,
-    /// Its size without queues, in bytes. Each queue adds to it.
-    empty_size: i64,
-}
-
-impl QueueDirectory {
-    /// Fails if the kernel does not support message queues.
-    fn open() -> rustix::io::Result<Self> {
-        let queues = fsopen("mqueue", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        fsconfig_create(&queues)?;
-        let directory = fsmount(
-            &queues,
-            FsMountFlags::FSMOUNT_CLOEXEC,
-            MountAttrFlags::empty(),
-        )?;
-        Ok(Self {
-            empty_size: fstat(&directory)?.st_size,
-            directory,
-        })
-    }
-
-    fn has_queues(&self) -> bool {
-        fstat(&self.directory).is_ok_and(|found| found.st_size != self.empty_size)
-    }
-}
-
 fn has_entries(directory: &Path) -> bool {
     matches!(directory_state(directory), Ok(DirState::Filled))
-}
-
-/// Returns true if this IPC namespace has System V shared memory, semaphores or message queues.
-fn has_ipc_objects() -> bool {
-    // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields `used_ids`, `semusz` and
-    // `msgpool` are the numbers of objects.
-    let mut info = [0i32; 32];
-    // SAFETY: the buffer has room for each of the structures.
-    unsafe {
-        libc::shmctl(0, SHM_INFO, info.as_mut_ptr().cast()) >= 0 && info[0] > 0
-            || libc::semctl(0, 0, libc::SEM_INFO, info.as_mut_ptr()) >= 0 && info[7] > 0
-            || libc::msgctl(0, libc::MSG_INFO, info.as_mut_ptr().cast()) >= 0 && info[0] > 0
-    }
 }
 
 /// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
@@ -1039,13 +741,6 @@ fn below_tmp(path: &Path) -> Option<&Path> {
 
 fn c_path(path: &Path) -> CString {
     CString::new(path.as_os_str().as_bytes()).expect("paths contain no NUL")
-}
-
-fn failed(what: &str, path: impl Display, error: Errno) -> io::Error {
-    io::Error::new(
-        io::Error::from(error).kind(),
-        format!("cannot {what} {path}: {}", io::Error::from(error)),
-    )
 }
 
 fn with_suffix(path: &CStr, suffix: &[u8]) -> CString {

@@ -4,19 +4,16 @@ use std::collections::BTreeSet;
 
 use wire::result::ChunkResult;
 use wire::{
-    Cause, ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, Executor, FixedPart,
-    Instant, JobId, Kind, OutputRead, OutputStream, PeerId, ReadOutput, Record, RequeueChunk,
-    SandboxLevel, SessionReply, SessionRequest, SessionStep, SignalChunk, SignalTarget,
-    StatusState, WallTime, WorkerRequest, WorkerStatus, limit::OUTPUT_READ_SIZE_MAX,
+    Cause, ChunkRange, Duration, Executor, Instant, JobId, SandboxLevel, StatusState, WallTime,
 };
 
-use super::event::{Action, Disturbance, JobDetails, KeyedRun, RunEnd, SlotIndex, Take, Usage};
+use super::event::{Action, Disturbance, KeyedRun, RunEnd, SlotIndex, Take, Usage};
 use super::job::{StagingState, WorkerJob};
-use super::queue::{Origin, Queued};
+use super::queue::Queued;
 use super::result::EndedChunk;
 use super::retry::FailedStarts;
 use super::settings::{
-    COLLECT_TIME_MAX, HELD_DURATION_MIN, JOBS_MAX, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX,
+    COLLECT_TIME_MAX, HELD_DURATION_MIN, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX,
 };
 use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
@@ -29,248 +26,6 @@ const ALL_CHUNKS: ChunkRange = ChunkRange {
 };
 
 impl Worker {
-    /// Handles a request in the original protocol. It creates a seed job: a job with one chunk, whose result is sent
-    /// only to the peer that made the request.
-    pub(super) fn on_seed_request(
-        &mut self,
-        from: PeerId,
-        request: &WorkerRequest,
-        body: &[u8],
-        now: Instant,
-        actions: &mut Vec<Action>,
-    ) {
-        let (kind, id) = (Some(Kind::WorkerRequest), request.job_uuid);
-        if let Some(job) = self.jobs.at(id) {
-            if job.seed_peer != Some(from) {
-                let detail = format!("job {id} was already sent by another peer");
-                return self.refuse(
-                    from,
-                    ErrorCode::ExistsDifferent,
-                    kind,
-                    0,
-                    id,
-                    &detail,
-                    actions,
-                );
-            }
-            if !job.held.is_empty() {
-                let is_running = self.slots.within(id, ChunkRange::one(0)).next().is_some();
-                let state = if is_running {
-                    StatusState::Running
-                } else {
-                    StatusState::Accepted
-                };
-                return self.send_seed_status(from, id, state, actions);
-            }
-        }
-
-        if !self.jobs.has_room() {
-            let detail = format!("{JOBS_MAX} jobs have chunks on this worker");
-            return self.refuse(from, ErrorCode::Busy, kind, 0, id, &detail, actions);
-        }
-        // The job may still be known, if a load balancer killed its chunk.
-        if self.jobs.at(id).is_none() {
-            match JobDetails::decode(request, body) {
-                Ok(details) => self.add_job(details, Some(from), now, actions),
-                Err(error) => {
-                    return self.refuse(from, ErrorCode::Malformed, kind, 0, id, &error, actions);
-                }
-            }
-        }
-
-        self.send_seed_status(from, id, StatusState::Accepted, actions);
-        let queued = Queued {
-            job: id,
-            range: ChunkRange::one(0),
-            attempt: 1,
-            origin: Origin::default(),
-            since: now,
-        };
-        self.accept(queued, None, now, actions);
-    }
-
-    fn send_seed_status(
-        &self,
-        to: PeerId,
-        job: JobId,
-        state: StatusState,
-        actions: &mut Vec<Action>,
-    ) {
-        let status = WorkerStatus {
-            job_uuid: job,
-            state: state as u8,
-            ..WorkerStatus::DEFAULT
-        };
-        actions.push(Action::Send {
-            to,
-            frame: status.seed_frame(self.settings.node, &[]),
-        });
-    }
-
-    /// The slot and the number of the run, if this attempt of the chunk is running here.
-    fn running_attempt(&self, job: JobId, chunk: u32, attempt: u32) -> Option<(SlotIndex, u64)> {
-        let mut runs = self.slots.within(job, ChunkRange::one(chunk));
-        runs.find(|(_, run)| run.attempt == attempt && run.result.is_none())
-            .map(|(slot, run)| (slot, run.run))
-    }
-
-    /// Sends the output of a running chunk. The answer is empty if the requested attempt is not running here.
-    pub(super) fn on_read_output(
-        &mut self,
-        from: PeerId,
-        request: &ReadOutput,
-        actions: &mut Vec<Action>,
-    ) {
-        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
-        let empty = OutputRead {
-            request: request.request,
-            ..OutputRead::DEFAULT
-        };
-        let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream))
-        else {
-            return self.send(from, empty, b"", actions);
-        };
-
-        let answer = OutputRead {
-            attempt: request.attempt,
-            worker_uuid: self.settings.node,
-            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of the nonce differs
-            // between boots of one worker, and the lower half between workers.
-            run: self.settings.boot.0 ^ run,
-            ..empty
-        };
-        let (offset, length) = (
-            request.offset,
-            request.length.min(OUTPUT_READ_SIZE_MAX as u32),
-        );
-        actions.push(Action::SendOutput {
-            to: from,
-            slot,
-            run,
-            stream,
-            offset,
-            length,
-            answer,
-        });
-    }
-
-    pub(super) fn on_requeue(
-        &mut self,
-        from: PeerId,
-        request: &RequeueChunk,
-        now: Instant,
-        actions: &mut Vec<Action>,
-    ) {
-        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
-        let answer = ChunkRequeued {
-            request: request.request,
-            was_running: found.is_some(),
-            ..ChunkRequeued::DEFAULT
-        };
-        self.send(from, answer, b"", actions);
-        if let Some((slot, _)) = found {
-            self.end_run(slot, StopReason::Requeued, now, actions);
-        }
-    }
-
-    pub(super) fn on_signal(
-        &mut self,
-        from: PeerId,
-        request: &SignalChunk,
-        actions: &mut Vec<Action>,
-    ) {
-        let SignalChunk {
-            request,
-            job_uuid,
-            chunk,
-            attempt,
-            nonce,
-            signal,
-            target,
-            ..
-        } = *request;
-
-        // With an image, the program that this worker has started is the container runtime.
-        let has_image = self
-            .jobs
-            .at(job_uuid)
-            .is_some_and(|job| job.shape.has_image);
-        let found = self
-            .running_attempt(job_uuid, chunk, attempt)
-            .filter(|_| !has_image)
-            .zip(SignalTarget::from_number(target));
-        self.send(
-            from,
-            ChunkSignaled {
-                request,
-                was_running: found.is_some(),
-                ..ChunkSignaled::DEFAULT
-            },
-            b"",
-            actions,
-        );
-
-        let Some(((slot, run), target)) = found else {
-            return;
-        };
-        let nonces = &mut self
-            .slots
-            .at(slot)
-            .expect("it was just found")
-            .signal_nonces;
-        if !nonces.contains(&Some(nonce)) {
-            nonces.rotate_right(1);
-            nonces[0] = Some(nonce);
-            actions.push(Action::Signal {
-                slot,
-                run,
-                number: signal,
-                target,
-            });
-        }
-    }
-
-    /// Passes data to and from a session command (`zg job shell`).
-    pub(super) fn on_session(
-        &mut self,
-        from: PeerId,
-        fixed: &SessionRequest,
-        body: &[u8],
-        actions: &mut Vec<Action>,
-    ) {
-        let SessionRequest {
-            request,
-            job_uuid,
-            chunk,
-            attempt,
-            session,
-            ..
-        } = *fixed;
-
-        match (
-            self.running_attempt(job_uuid, chunk, attempt),
-            SessionStep::from_record(body),
-        ) {
-            (Some((slot, run)), Ok(step)) => actions.push(Action::Converse {
-                to: from,
-                slot,
-                run,
-                request,
-                session,
-                step,
-            }),
-            (None, _) | (_, Err(_)) => self.send(
-                from,
-                SessionReply {
-                    request,
-                    ..SessionReply::DEFAULT
-                },
-                b"",
-                actions,
-            ),
-        }
-    }
-
     pub(super) fn on_staged(&mut self, id: JobId) {
         if let Some(job) = self.jobs.at_mut(id) {
             job.staging = StagingState::Ready;
@@ -795,15 +550,6 @@ impl Worker {
         if let Some(run) = ended.kept {
             actions.push(Action::Upload { job, run });
         }
-    }
-
-    /// Sends the final status of a seed job and removes the job. Does nothing for other jobs.
-    fn finish_seed_job(&mut self, id: JobId, state: StatusState, actions: &mut Vec<Action>) {
-        let Some(peer) = self.jobs.at(id).and_then(|job| job.seed_peer) else {
-            return;
-        };
-        self.send_seed_status(peer, id, state, actions);
-        self.remove_job(id, actions);
     }
 }
 

@@ -11,6 +11,7 @@
 )]
 
 mod assignment;
+mod control;
 mod cpus;
 mod credit;
 mod disk;
@@ -26,6 +27,7 @@ mod report;
 mod result;
 mod retry;
 mod saves;
+mod seed;
 mod settings;
 mod slots;
 mod stop;

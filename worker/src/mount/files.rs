@@ -4,6 +4,8 @@
 //! directly where possible (passthrough). Otherwise the worker reads the bytes and sends them to the kernel, which
 //! caches them.
 
+mod lookup;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,15 +19,15 @@ use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation,
 use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
-use wire::{ChunkRange, FileId, JobId};
+use wire::{FileId, JobId};
 
-use super::inodes::{InodeTable, Lookup};
-use super::input::{Content, InputTree, TreeBytes};
+use super::inodes::InodeTable;
+use super::input::Content;
 use super::kernel::Kernel;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
-use crate::listing::{Listing, PAGE_CHUNKS, StoredReader};
+use crate::listing::{Listing, StoredReader};
 use crate::lock;
 use crate::supply::{Block, CachePin, FileCache, InputError, Supplied, Supplier};
 
@@ -673,109 +675,6 @@ impl<K: Kernel> FileServer<K> {
         }
         Counts::add(&self.counts.bytes_served, size as u64);
         Ok(())
-    }
-
-    pub(super) fn lookup(
-        self: &Arc<Self>,
-        reader: u32,
-        parent: u64,
-        name: &[u8],
-        reply: K::LookupReply,
-    ) {
-        let looked = self.inodes().lookup(parent, name);
-        match looked {
-            Lookup::Found(attr) => K::found(reply, Some(&attr)),
-            Lookup::Absent => K::found(reply, None),
-            Lookup::Missing => K::fail_lookup(reply, libc::ENOENT),
-            Lookup::ById(file) => self.lookup_by_id(file, reader, reply),
-            Lookup::Unlisted => {
-                let (server, name) = (self.clone(), name.to_vec());
-                self.when_listed(parent, reader, move |listed| match listed {
-                    Ok(()) => server.lookup(reader, parent, &name, reply),
-                    Err(error) => K::fail_lookup(reply, error),
-                });
-            }
-        }
-    }
-
-    /// Calls `then` once the entries of a directory are known, which is immediately for most directories. On failure,
-    /// `then` gets the error number to return to the program.
-    pub(super) fn when_listed(
-        self: &Arc<Self>,
-        inode: u64,
-        reader: u32,
-        then: impl FnOnce(Result<(), i32>) + Send + 'static,
-    ) {
-        if self.inodes().unlisted(inode).is_none() {
-            return then(Ok(()));
-        }
-        let server = self.clone();
-        let then = self.waiting.add(reader, then, |then| then(Err(libc::EIO)));
-        // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
-        // program gets an error.
-        let started = thread::Builder::new()
-            .name("listing".into())
-            .spawn(move || {
-                let listed = server.list(inode, reader);
-                if let Some(then) = then.take() {
-                    then(listed);
-                }
-            });
-        if let Err(error) = started {
-            tracing::error!(%error, "cannot list results");
-        }
-    }
-
-    /// Lists the page of results that contains the chunk directory `inode`.
-    fn list(&self, inode: u64, reader: u32) -> Result<(), i32> {
-        // Other programs may be waiting for the same page.
-        let _one_at_a_time = lock(&self.listing);
-        let Some((listing, page)) = self.inodes().unlisted(inode) else {
-            return Ok(());
-        };
-        let from = self.stored_reader();
-        let first = page * PAGE_CHUNKS;
-        let range = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
-        let tree = listing.tree(range, &from).and_then(|bytes| {
-            let file = FileId::of(content::hash_bytes(&bytes));
-            InputTree::decode(file, TreeBytes(Arc::new(bytes)))
-                .map_err(|error| error.to_string().into())
-        });
-        match tree {
-            Ok(tree) => {
-                self.inodes_mut().add_page(inode, page, Arc::new(tree));
-                Ok(())
-            }
-            Err(why) => {
-                self.failed(listing.file, reader, why);
-                Err(libc::EIO)
-            }
-        }
-    }
-
-    /// Answers a lookup in `by-id` once the file's length is known.
-    fn lookup_by_id(self: &Arc<Self>, file: FileId, reader: u32, reply: K::LookupReply) {
-        let server = self.clone();
-        let then = move |answer: Result<Supplied<'_>, &FetchError>| match answer {
-            Ok(answer) => {
-                let attr = server
-                    .inodes_mut()
-                    .add_by_id(Content::whole(file, None, answer.length));
-                K::found(reply, Some(&attr));
-            }
-            Err(FetchError::FileUnknown(_)) => K::fail_lookup(reply, libc::ENOENT),
-            Err(why) => {
-                server.failed(file, reader, why.into());
-                K::fail_lookup(reply, libc::EIO);
-            }
-        };
-        let wanted = Wanted {
-            file,
-            hash: None,
-            length: None,
-        };
-        self.supplier
-            .request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
     }
 
     /// Cancels fetching these files unless something needs them.

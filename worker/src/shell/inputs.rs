@@ -28,8 +28,9 @@ use wire::{Duration, Instant, JobId, NodeId};
 
 use super::directory::Directory;
 use super::order_queue::OrderQueue;
-use super::runs::container::{ContainerRuntime, Images};
 use super::runs::error::NoRuntime;
+use super::runs::images::Images;
+use super::runs::runtime::ContainerRuntime;
 use super::storage::StorageList;
 use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
 use crate::Config;

@@ -1,12 +1,17 @@
 //! The runs of programs: the slots that they run in, their users, containers and sessions.
 
+pub(super) mod chunk_run;
 pub(super) mod container;
 pub(super) mod current_run;
+mod environment;
 pub(super) mod error;
 pub(super) mod gpus;
+pub(super) mod images;
 mod life;
 pub(super) mod program;
+pub(super) mod runtime;
 mod sessions;
+mod slot;
 mod slots;
 pub(super) mod user;
 
@@ -25,8 +30,8 @@ use super::Startup;
 use super::sweep::Sweeper;
 use crate::core::CoreConfig;
 use crate::mount::Mount;
+use environment::BaseEnvironment;
 use gpus::Gpus;
-use program::BaseEnvironment;
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
 use user::UnixUser;

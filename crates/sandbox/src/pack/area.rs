@@ -16,7 +16,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::check_time;
-use crate::SLOT;
+use crate::path::SLOT;
 
 /// Pause before a file is opened again while another process holds a lease on it.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);

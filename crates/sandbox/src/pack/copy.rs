@@ -22,7 +22,7 @@ use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
-use crate::SLOT;
+use crate::path::SLOT;
 
 /// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of them are skipped, and
 /// the others are stored as zeros.

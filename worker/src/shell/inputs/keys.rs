@@ -19,7 +19,7 @@ use super::layout::{InputLayout, stored_input};
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Listing, PAGE_CHUNKS};
-use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
 /// What a worker finds out once for all chunks of a cached job.

@@ -14,7 +14,7 @@ use wire::{FileAddress, FileId, SandboxLevel, bytes_text};
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
 use crate::shell::directory::{WORK_PLACE, place_of};
-use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
 /// Inputs with their paths relative to `Directory::files`.

@@ -12,7 +12,7 @@ use wire::{EntryKind, FileAddress, bytes_text};
 
 use super::stage::Stager;
 use crate::listing::outputs_of;
-use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::user::give;
 use crate::supply::InputError;
 

@@ -9,7 +9,7 @@ use wire::{Duration, Instant, JobId};
 
 use super::stage::Stager;
 use crate::lock;
-use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
 /// Time for which the values of a job serve further chunks. A changed or removed secret takes effect after it.

@@ -36,8 +36,9 @@ use crate::mount::{
 };
 use crate::shell::directory::{Directory, held_by_tree};
 use crate::shell::disk::mebibytes;
-use crate::shell::runs::container::Images;
-use crate::shell::runs::program::{ChunkRun, program_name};
+use crate::shell::runs::chunk_run::ChunkRun;
+use crate::shell::runs::images::Images;
+use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::owner_of_inputs;
 use crate::shell::storage::StorageList;
 use crate::supply::{CachePin, InputError, Supplier};

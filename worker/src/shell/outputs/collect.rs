@@ -17,8 +17,9 @@ use wire::SandboxLevel;
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::shell::directory::Directory;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::current_run::CurrentRun;
-use crate::shell::runs::program::{ChunkRun, links_inputs};
+use crate::shell::runs::program::links_inputs;
 use crate::shell::{Pending, Shell};
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.

@@ -22,8 +22,8 @@ use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope
 use super::outbox::{READ_SIZE_MAX, RunOutputs};
 use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::shell::directory::Directory;
+use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::current_run::CurrentRun;
-use crate::shell::runs::program::ChunkRun;
 
 /// The file that names the run of a slot.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
-use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::chunk_run::ChunkRun;
 
 /// Bytes of standard output and error that are kept if storage has no room for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;

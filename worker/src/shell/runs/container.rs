@@ -1,45 +1,32 @@
-//! Container images: unpacked once per worker, and deleted after the last job that uses them.
+//! The container of a run: its settings, the command that starts it, and its end.
 //!
 //! Each run sees its image through an overlay: its changes go to the slot's directory (`slot/<n>/container/upper`),
 //! and the image itself stays unchanged.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString, OsStr};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::thread;
 
 use image::cdi::ContainerEdits;
-use image::{
-    BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine,
-};
-use node::disk::free_bytes;
+use image::{BindMount, Container, Engine, Image, User, engine};
 use node::remove::remove_tree;
 use sandbox::{
     Credentials, ENGINE_AWAY, NulByte, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
     WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
 use serde_json::Value;
-use wire::{Executor, FileId, JobId, NodeId};
 
+use super::chunk_run::ChunkRun;
 use super::error::{FileError, NoRuntime, ProgramError, UnusableImage};
-use super::program::ChunkRun;
+use super::images::UnpackedImage;
+use super::runtime::ContainerRuntime;
 use crate::core::RunEnd;
-use crate::lock;
 use crate::shell::directory::Directory;
 use crate::shell::inputs::volumes::mount_point;
 use crate::shell::sweep::Sweeper;
-use crate::supply::InputError;
-
-/// Limits of an unpacked image.
-const LIMITS: UnpackLimits = UnpackLimits {
-    bytes_max: 256 << 30,
-    entries_max: 4_000_000,
-};
 
 /// Directory of a slot that holds the container of its run.
 pub(crate) const CONTAINER: &str = "container";
@@ -49,8 +36,6 @@ const LOG: &str = engine::LOG;
 /// Directories of a slot that belong to the user of its container.
 const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 
-/// The runtime that is used without a Docker Engine.
-const RUNTIME: &str = "crun";
 /// Arguments for crun, which runs in the container's directory. Its control group support is disabled, because the slot
 /// already has a group.
 const RUNTIME_ARGUMENTS: [&CStr; 7] = [
@@ -67,219 +52,7 @@ const STATE: &str = "state/chunk";
 /// Exit code of the runtime if it could not start the program.
 const NOT_STARTED: i32 = engine::REFUSED;
 
-/// An image that was unpacked, or found to be unusable.
-#[derive(Debug)]
-pub(crate) struct UnpackedImage {
-    runtime: Result<ContainerRuntime, NoRuntime>,
-    root: PathBuf,
-    /// The image, or why it cannot be used.
-    pub(crate) image: Result<Image, UnusableImage>,
-    /// Environment variables from the image, by name and value.
-    pub(crate) variables: Vec<(Vec<u8>, Vec<u8>)>,
-}
-
-/// The program or service that runs containers.
-#[derive(Clone, Debug)]
-pub(crate) enum ContainerRuntime {
-    /// The crun executable.
-    Crun(PathBuf),
-    Docker(Engine),
-}
-
-/// The images of all current jobs.
-#[derive(Debug)]
-pub(crate) struct Images {
-    runtime: Result<ContainerRuntime, NoRuntime>,
-    directory: PathBuf,
-    /// Disk space to leave free, in bytes.
-    free_bytes_min: u64,
-    entries: Mutex<BTreeMap<FileId, ImageEntry>>,
-}
-
-#[derive(Debug, Default)]
-struct ImageEntry {
-    jobs: BTreeSet<JobId>,
-    /// Locked while the image is being unpacked: other jobs that need it wait.
-    unpacked: Arc<Mutex<Option<Arc<UnpackedImage>>>>,
-}
-
-/// Why an image was not unpacked. All but `Invalid` are problems of this machine.
-#[derive(Debug, thiserror::Error)]
-enum UnpackError {
-    #[error(transparent)]
-    Invalid(ImageError),
-    #[error(transparent)]
-    Machine(ImageError),
-    #[error(
-        "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
-    )]
-    NoRoom { room: u64 },
-    #[error(transparent)]
-    Directory(#[from] FileError),
-    #[error("{0}")]
-    Engine(String),
-}
-
-impl Images {
-    pub(crate) fn new(
-        runtime: Result<ContainerRuntime, NoRuntime>,
-        directory: PathBuf,
-        free_bytes_min: u64,
-    ) -> Self {
-        Self {
-            runtime,
-            directory,
-            free_bytes_min,
-            entries: Mutex::default(),
-        }
-    }
-
-    /// Unpacks the image unless it is already unpacked, and keeps it until the job is released.
-    ///
-    /// If the image is unusable or this worker has no container runtime, this succeeds and records the reason, with
-    /// which the job's chunks then fail. An error means a problem with this machine, which may be temporary.
-    pub(crate) fn fetch(
-        &self,
-        job: JobId,
-        file: FileId,
-        open: impl FnOnce() -> Result<File, InputError>,
-    ) -> Result<(), InputError> {
-        let unpacked = {
-            let mut entries = lock(&self.entries);
-            let entry = entries.entry(file).or_default();
-            entry.jobs.insert(job);
-            entry.unpacked.clone()
-        };
-        let mut unpacked = lock(&unpacked);
-        if unpacked.is_some() {
-            return Ok(());
-        }
-
-        let image = match &self.runtime {
-            Ok(_) => match self.unpack(file, &open()?) {
-                Ok(image) => Ok(image),
-                Err(UnpackError::Invalid(error)) => Err(UnusableImage::Invalid(Arc::new(error))),
-                Err(error) => return Err(InputError::lasting(error)),
-            },
-            Err(why) => Err(UnusableImage::NoRuntime(why.clone())),
-        };
-        if let Err(why) = &image {
-            tracing::warn!(%file, why = why.to_string(), "cannot use a container image");
-        }
-
-        *unpacked = Some(Arc::new(UnpackedImage::new(
-            self.runtime.clone(),
-            self.path(file).join("rootfs"),
-            image,
-        )));
-        Ok(())
-    }
-
-    /// Returns the image of a staged job.
-    pub(crate) fn at(&self, file: FileId) -> Option<Arc<UnpackedImage>> {
-        let unpacked = lock(&self.entries).get(&file)?.unpacked.clone();
-        lock(&unpacked).clone()
-    }
-
-    /// Releases the job's images. `discard` deletes the directory of an image that no other job needs.
-    pub(crate) fn release(&self, job: JobId, mut discard: impl FnMut(&Path)) {
-        lock(&self.entries).retain(|file, entry| {
-            entry.jobs.remove(&job);
-            // An image that is still being unpacked stays: the job is released again afterwards.
-            let is_needed = !entry.jobs.is_empty() || Arc::strong_count(&entry.unpacked) > 1;
-            if !is_needed && let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
-                let (engine, file) = (engine.clone(), file.to_string());
-                // Remove it in the background, because that takes time. If it fails, the worker removes the image at
-                // its next start.
-                thread::spawn(move || {
-                    engine
-                        .forget(&file)
-                        .inspect_err(|why| tracing::warn!(why, "cannot remove an image"))
-                });
-            } else if !is_needed {
-                discard(&self.path(*file));
-            }
-            is_needed
-        });
-    }
-
-    /// Removes all images and containers from the Docker Engine, since this worker may never run again.
-    pub(crate) fn close(&self) {
-        if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime
-            && let Err(why) = engine.sweep()
-        {
-            tracing::warn!(why, "cannot remove images: left until the next start");
-        }
-    }
-
-    fn path(&self, file: FileId) -> PathBuf {
-        self.directory.join(file.to_string())
-    }
-
-    fn unpack(&self, file: FileId, archive: &File) -> Result<Image, UnpackError> {
-        let path = self.path(file);
-        let new = path.with_extension("new");
-        remove_tree(&new).map_err(FileError::at(&new))?;
-
-        // Use at most half of the free space: the other stager may be unpacking too, and programs write files.
-        let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
-        let limits = UnpackLimits {
-            bytes_max: LIMITS.bytes_max.min(room),
-            ..LIMITS
-        };
-        let image = match image::unpack(archive, &new, limits) {
-            Ok(image) => image,
-            Err(error) => {
-                remove_tree(&new).map_err(FileError::at(&new))?;
-                return Err(match error {
-                    ImageError::TooLarge { what: "bytes", .. } if room < LIMITS.bytes_max => {
-                        UnpackError::NoRoom { room }
-                    }
-                    error if error.is_of_machine() => UnpackError::Machine(error),
-                    error => UnpackError::Invalid(error),
-                });
-            }
-        };
-
-        if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
-            let imported = engine.import(&file.to_string(), &new.join("rootfs"));
-            remove_tree(&new).map_err(FileError::at(&new))?;
-            imported.map_err(UnpackError::Engine)?;
-        } else {
-            fs::rename(&new, &path).map_err(FileError::at(&new))?;
-        }
-        Ok(image)
-    }
-}
-
 impl UnpackedImage {
-    fn new(
-        runtime: Result<ContainerRuntime, NoRuntime>,
-        root: PathBuf,
-        image: Result<Image, UnusableImage>,
-    ) -> Self {
-        let mut variables = Vec::new();
-        if let Ok(image) = &image {
-            let given = image
-                .environment
-                .iter()
-                .filter_map(|variable| variable.split_once('='));
-            // The image's own variables come last and override the defaults.
-            let default = [("PATH", PATH_DEFAULT), ("HOME", &image.user.home)].into_iter();
-            variables.extend(
-                default
-                    .chain(given)
-                    .map(|(name, value)| (name.into(), value.into())),
-            );
-        }
-        Self {
-            runtime,
-            root,
-            image,
-            variables,
-        }
-    }
-
     /// Creates a container for the program in the slot, and returns the command that runs it.
     ///
     /// As with Docker, arguments follow the image's entry point, and the image's own arguments are used if there are
@@ -522,11 +295,6 @@ impl UnpackedImage {
         })
     }
 
-    /// True if a Docker Engine runs its containers.
-    pub(crate) fn has_engine(&self) -> bool {
-        matches!(self.runtime, Ok(ContainerRuntime::Docker(_)))
-    }
-
     /// Returns a function that finds the main process of the slot's container, if the container is running.
     pub(crate) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
         match &self.runtime {
@@ -742,41 +510,6 @@ fn reset(at: &Path) -> io::Result<()> {
     fs::remove_file(at.join(SETTINGS))
 }
 
-impl ContainerRuntime {
-    /// Finds the container runtime. The error says why jobs with an image cannot run here.
-    pub(crate) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, NoRuntime> {
-        // Only root can make the container's user the owner of the slot's directories.
-        if !rustix::process::geteuid().is_root() {
-            return Err(NoRuntime::NotRoot);
-        }
-
-        if let Some(socket) = docker_socket {
-            let engine = Engine {
-                socket: socket.to_owned(),
-                owner: format!("ziggurat-{node}"),
-            };
-            // A killed worker may have left containers.
-            engine.sweep().map_err(NoRuntime::Engine)?;
-            return Ok(Self::Docker(engine));
-        }
-
-        let search = std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
-        let found = std::env::split_paths(&search)
-            .map(|directory| directory.join(RUNTIME))
-            .find(|path| path.is_file());
-        found
-            .map(Self::Crun)
-            .ok_or(NoRuntime::NotInstalled(RUNTIME))
-    }
-
-    pub(crate) fn executor(&self) -> Executor {
-        match self {
-            Self::Crun(_) => Executor::Crun,
-            Self::Docker(_) => Executor::Docker,
-        }
-    }
-}
-
 /// Converts to UTF-8, which the runtime's settings require.
 fn text(string: impl AsRef<OsStr>) -> Result<String, ProgramError> {
     let string = string.as_ref();
@@ -850,41 +583,11 @@ pub(crate) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
 
-    #[test]
-    fn an_image_is_unpacked_once_and_deleted_with_its_last_job() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let archive = dir.path().join("archive");
-        fs::write(&archive, "no image").expect("written");
-        let runtime = ContainerRuntime::Crun("crun".into());
-        let images = Images::new(Ok(runtime), dir.path().to_owned(), 0);
-        let (file, jobs) = (FileId([1; 16]), [JobId([1; 16]), JobId([2; 16])]);
-        images
-            .fetch(jobs[0], file, || {
-                Ok(File::open(&archive).expect("it exists"))
-            })
-            .expect("this machine can read it");
-        images
-            .fetch(jobs[1], file, || panic!("it is read again"))
-            .expect("known");
-        let why = images
-            .at(file)
-            .expect("known")
-            .image
-            .clone()
-            .expect_err("it is unusable");
-        assert!(why.to_string().contains("docker save"), "{why}");
+    use wire::{FileId, JobId};
 
-        let released = |job| {
-            let mut discarded = Vec::new();
-            images.release(job, |path| discarded.push(path.to_owned()));
-            discarded
-        };
-        assert!(released(jobs[0]).is_empty());
-        assert_eq!(released(jobs[1]), [dir.path().join(file.to_string())]);
-        assert!(images.at(file).is_none());
-    }
+    use crate::shell::runs::images::Images;
 
     #[test]
     fn without_a_container_runtime_no_image_is_fetched_and_chunks_fail_with_the_reason() {

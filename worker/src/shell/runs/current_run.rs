@@ -7,8 +7,8 @@ use image::Port;
 use sandbox::Credentials;
 use wire::SandboxLevel;
 
-use super::container::UnpackedImage;
-use super::program::ChunkRun;
+use super::chunk_run::ChunkRun;
+use super::images::UnpackedImage;
 use crate::core::Take;
 
 /// The run that occupies a slot.

@@ -7,9 +7,11 @@ use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::Duration;
 use wire::{JobId, SandboxLevel};
 
-use super::container::{self, UnpackedImage};
+use super::chunk_run::{ChunkRun, working_directory};
+use super::container;
 use super::current_run::CurrentRun;
-use super::program::{ChunkRun, SlotPlace, working_directory, zg_directory};
+use super::images::UnpackedImage;
+use super::program::{SlotPlace, zg_directory};
 use super::slots::{CommandError, SlotNeeds};
 use super::user::{UnixUser, UserError};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};

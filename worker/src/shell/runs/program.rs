@@ -1,55 +1,22 @@
 //! Builds the start command of a program: arguments, environment, working directory and standard streams.
 
-use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use content::PathPattern;
-use sandbox::{
-    CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path,
-    c_string,
-};
-use wire::job::{
-    ChunkValues, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH,
-    STDIN_PATH, TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
-};
+use sandbox::{SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
+use wire::SessionCommand;
+use wire::job::{JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
 use wire::limit::NAME_SIZE_MAX;
-use wire::resources::thousandths_text;
-use wire::secret::{AssignmentProof, SecretValues};
-use wire::{Hash, JobId, NodeId, SessionCommand};
 
-use super::container::UnpackedImage;
+use super::chunk_run::{ChunkRun, working_directory};
+use super::environment::BaseEnvironment;
 use super::error::ProgramError;
-use super::gpus::Gpus;
-use super::gpus::VISIBLE_DEVICES;
-use super::user::{UnixUser, own_name};
-use crate::core::{JobDetails, KeyedRun};
+use super::images::UnpackedImage;
+use crate::core::JobDetails;
 use crate::shell::directory::{Directory, place_of};
-use crate::shell::inputs::stage::StagedJob;
-
-/// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
-const INHERITED: &[(&str, &str)] = &[
-    ("PATH", "/usr/local/bin:/usr/bin:/bin"),
-    ("HOME", "/"),
-    ("LANG", "C.UTF-8"),
-];
-const RESTARTS: &[u8] = b"%{RESTARTS}";
-
-/// Variables with the name of the user.
-const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
-
-/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of their pools.
-const POOL_VARIABLES: [&str; 5] = [
-    "OMP_NUM_THREADS",
-    "PYTHON_CPU_COUNT",
-    "LOKY_MAX_CPU_COUNT",
-    "MC_CORES",
-    "R_PARALLELLY_AVAILABLECORES_FALLBACK",
-];
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
@@ -61,264 +28,6 @@ pub(crate) struct SessionStreams {
     pub(crate) input: CString,
     /// Standard output and error; empty for a terminal.
     pub(crate) outputs: [CString; 2],
-}
-
-/// One run of a chunk on this worker.
-#[derive(Clone, Debug)]
-pub(crate) struct ChunkRun {
-    /// Number of the run, unique on this worker.
-    pub(crate) id: u64,
-    pub(crate) job: Arc<JobDetails>,
-    pub(crate) chunk: u32,
-    pub(crate) attempt: u32,
-    /// Memory limit in bytes.
-    pub(crate) memory: Option<u64>,
-    /// Thousandths of a CPU.
-    pub(crate) cpus_milli: u32,
-    /// The positions of its GPUs among those of the worker.
-    pub(crate) gpus: Vec<u32>,
-    /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
-    pub(crate) inputs: JobId,
-    /// True if `Directory::previous` has files of earlier attempts.
-    pub(crate) has_previous: bool,
-    /// `None` = the user of the worker.
-    pub(crate) user: Option<UnixUser>,
-    /// Name of this worker.
-    pub(crate) node: Arc<str>,
-    pub(crate) row: TableRow,
-    pub(crate) staged: Arc<StagedJob>,
-    /// The names in the working directory of the inputs that only this chunk has.
-    pub(crate) own_names: BTreeSet<Vec<u8>>,
-    /// Set if its job is cached.
-    pub(crate) keyed: Option<KeyedRun>,
-    /// Set if its job has secrets.
-    pub(crate) proof: Option<AssignmentProof>,
-    /// Empty once its program has started.
-    pub(crate) secrets: SecretValues,
-}
-
-impl ChunkRun {
-    /// A run with the job's memory limit and inputs, as the worker's user.
-    pub(crate) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
-        let (memory, inputs) = (job.spec.limits.memory, job.id);
-        Self {
-            id,
-            cpus_milli: job.spec.limits.cpus_milli,
-            gpus: Vec::new(),
-            job,
-            chunk,
-            attempt,
-            memory,
-            inputs,
-            has_previous: false,
-            user: None,
-            node: "".into(),
-            row: TableRow::default(),
-            staged: Arc::default(),
-            own_names: BTreeSet::new(),
-            keyed: None,
-            proof: None,
-            secrets: SecretValues::new(),
-        }
-    }
-
-    /// Number of the chunk in the job's array.
-    pub(crate) fn chunk_number(&self) -> u64 {
-        self.job.spec.array.number(self.chunk)
-    }
-
-    /// The names of the inputs in the working directory.
-    pub(crate) fn input_names(&self) -> BTreeSet<Vec<u8>> {
-        self.staged.names.union(&self.own_names).cloned().collect()
-    }
-
-    /// True if programs find input files in their working directory, or in a mount.
-    pub(crate) fn has_inputs(&self) -> bool {
-        let JobDetails { spec, inputs, .. } = &*self.job;
-        let is_visible = |position: usize| {
-            let is_reserved = spec
-                .inputs
-                .files
-                .get(position)
-                .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
-            !is_reserved
-                && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
-        };
-        !spec.inputs.results.is_empty()
-            || !spec.project.chunk_inputs.is_empty()
-            || self.places().is_some()
-            || (0..inputs.len()).any(is_visible)
-    }
-
-    /// See `SlotNeeds::places`.
-    pub(crate) fn places(&self) -> Option<Hash> {
-        let spec = &self.job.spec;
-        let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
-        let paths: Vec<&[u8]> = spec
-            .project
-            .folder
-            .as_deref()
-            .into_iter()
-            .chain(mounts)
-            .collect();
-        (!paths.is_empty()).then(|| {
-            content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
-        })
-    }
-
-    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is the slot's directory
-    /// as the program sees it.
-    pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
-        self.job
-            .spec
-            .project
-            .folder
-            .as_deref()
-            .filter(|_| zg == Path::new(SLOT) && image.is_none())
-            .map(as_path)
-    }
-
-    /// The directories to mount in a sandbox, each after those that it lies in.
-    fn shown_directories(
-        &self,
-        directory: &Directory,
-    ) -> Result<Vec<ShownDirectory>, ProgramError> {
-        let project = &self.job.spec.project;
-        let (mut inner, mut outer) = (Vec::new(), Vec::new());
-        for mount in project
-            .mounts
-            .iter()
-            .filter(|mount| mount.kind != MountKind::Folder)
-        {
-            let inputs = if mount.kind == MountKind::ChunkFiles {
-                self.inputs
-            } else {
-                self.job.id
-            };
-            let (files, source) = (
-                Some(c_path(&directory.files(inputs))?),
-                c_string([ROOT_PATH, &mount.path].concat())?,
-            );
-            match project.inner_path(mount) {
-                Some(within) => {
-                    inner.push(ShownDirectory {
-                        files,
-                        source,
-                        at: c_path(&Path::new(WORK_DIRECTORY).join(within))?,
-                    });
-                }
-                None => outer.push(ShownDirectory {
-                    files,
-                    source,
-                    at: c_path(mount.path())?,
-                }),
-            }
-        }
-
-        for folder in project.folder_paths() {
-            outer.push(ShownDirectory {
-                files: None,
-                source: c_string(WORK_DIRECTORY)?,
-                at: c_path(folder)?,
-            });
-        }
-
-        inner.sort_by_key(|shown| shown.at.count_bytes());
-        outer.sort_by_key(|shown| shown.at.count_bytes());
-        inner.append(&mut outer);
-        Ok(inner)
-    }
-
-    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of Slurm's.
-    pub(crate) fn stop_notice(&self, reason: &str, at: wire::WallTime) -> String {
-        let mut job = self.job.number.to_string();
-        if self.job.spec.array != wire::ArraySpec::plain(1) {
-            job += &format!("_{}", self.chunk_number());
-        }
-        let time = at.rfc3339();
-        let (seconds, _) = time.split_once('.').expect("it has microseconds");
-        format!(
-            "zg: *** JOB {job} ON {} CANCELLED AT {seconds}Z{reason} ***\n",
-            self.node
-        )
-    }
-
-    /// The values that replace columns and placeholders.
-    pub(crate) fn values(&self) -> ChunkValues<'_> {
-        let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
-        let placeholders = PlaceholderValues {
-            job,
-            chunk,
-            attempt,
-            node: &self.node,
-            cpus: self.cpus_milli.div_ceil(1000),
-        };
-        ChunkValues {
-            row: &self.row,
-            replace: self.job.spec.command.replace.as_deref(),
-            placeholders,
-        }
-    }
-
-    /// The paths in the working directory of the objects that are fetched for this run.
-    pub(crate) fn object_paths(&self) -> impl Iterator<Item = &[u8]> {
-        let cells = self
-            .job
-            .spec
-            .project
-            .object_columns
-            .iter()
-            .filter_map(|column| self.row.cell(column));
-        cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
-    }
-
-    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it are no results.
-    pub(crate) fn objects_time_ns(&self) -> u64 {
-        // Whole seconds, which every file system can store.
-        (self.staged.modified.s.max(0) as u64)
-            .saturating_add(1)
-            .saturating_mul(1_000_000_000)
-    }
-
-    /// The patterns of `--output`. A value in them matches only itself.
-    pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
-        let escape = |value: &[u8], _: &[u8]| {
-            let parts = value
-                .utf8_chunks()
-                .map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));
-            parts.collect::<String>().into_bytes()
-        };
-        let values = ChunkValues {
-            replace: None,
-            ..self.values()
-        };
-        self.job
-            .spec
-            .outputs
-            .patterns
-            .iter()
-            .map(|pattern| values.escaped(pattern, escape))
-            .collect()
-    }
-
-    /// Replaces the columns and placeholders in a path or variable of the job.
-    fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, ProgramError> {
-        Ok(self.values().with_placeholders(pattern)?)
-    }
-
-    /// Replaces the placeholders in a path of the job, and makes it absolute.
-    fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, ProgramError> {
-        let path = self.expand(pattern)?;
-        // A relative path is relative to the directory that the job was submitted from.
-        let submit_dir = self
-            .job
-            .spec
-            .command
-            .submit_dir
-            .as_deref()
-            .unwrap_or_default();
-        Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
-    }
 }
 
 /// The slot that a program runs in.
@@ -333,33 +42,7 @@ pub(crate) struct SlotPlace<'a> {
     pub(crate) output_size_max: u64,
 }
 
-/// The part of the environment that all programs on this worker share.
-#[derive(Debug)]
-pub(crate) struct BaseEnvironment {
-    node: String,
-    pub(crate) name: Arc<str>,
-    inherited: Vec<(Vec<u8>, Vec<u8>)>,
-    gpus: Arc<Gpus>,
-}
-
 impl BaseEnvironment {
-    pub(crate) fn new(node: NodeId, name: &str, gpus: Arc<Gpus>) -> Self {
-        let inherited = INHERITED.iter().map(|(name, default)| {
-            let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
-            (name.as_bytes().to_vec(), value.into_vec())
-        });
-        let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
-        let user = user
-            .iter()
-            .flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
-        Self {
-            node: node.to_string(),
-            name: name.into(),
-            inherited: inherited.chain(user).collect(),
-            gpus,
-        }
-    }
-
     /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
     pub(crate) fn start(
         &self,
@@ -503,156 +186,6 @@ impl BaseEnvironment {
             ..start
         })
     }
-
-    /// Returns the complete environment. `zg` is the slot's directory as the program sees it.
-    fn variables(
-        &self,
-        run: &ChunkRun,
-        zg: &Path,
-        directory: &Directory,
-        image: Option<&UnpackedImage>,
-    ) -> Result<Vec<CString>, ProgramError> {
-        let spec = &run.job.spec;
-        let mut variables = self.defaults(run, zg, image);
-
-        for (name, value) in &spec.command.environment {
-            variables.set(name, value);
-        }
-        for (name, value) in &run.secrets {
-            variables.set(name.as_bytes(), &value.0);
-        }
-        for prefix in spec
-            .project
-            .mounts
-            .iter()
-            .rev()
-            .filter(|mount| mount.kind == MountKind::Prefix)
-        {
-            variables.search_first(&[&prefix.path[..], b"/bin"].concat());
-        }
-
-        // These come after the job's variables, so that it cannot override them.
-        for (name, value) in self.run_variables(run, zg, directory, image)? {
-            variables.set(name.as_bytes(), &value);
-        }
-        if !spec.shows_chunk_numbers() {
-            variables
-                .0
-                .retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
-        }
-
-        for (name, pattern) in &spec.command.chunk_environment {
-            // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
-            if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
-                variables.set(name, &run.expand(pattern)?);
-            }
-        }
-        if let Some(visible) = self.gpus.visible_to(&run.gpus) {
-            variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
-            variables.set(
-                b"ZG_GPUS",
-                thousandths_text(spec.requirements.gpus_milli).as_bytes(),
-            );
-        }
-        for (column, cell) in &run.row.0 {
-            variables.set(column_variable(column).as_bytes(), cell);
-        }
-        if let Some(line) = run.row.cell(LINE_COLUMN) {
-            variables.set(b"ZG_ENTRY", line);
-        }
-        if let Some(port) = run.job.container_port() {
-            variables.set(b"PORT", port.to_string().as_bytes());
-        }
-
-        variables
-            .0
-            .into_iter()
-            .map(|(name, value)| Ok(c_string([&name[..], b"=", &value[..]].concat())?))
-            .collect()
-    }
-
-    /// The variables that a job can override.
-    fn defaults(&self, run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Environment {
-        let mut variables = Environment::default();
-        // Containers do not inherit variables of this machine.
-        let inherited = image.map_or(&self.inherited, |image| &image.variables);
-        for (name, value) in inherited {
-            variables.set(name, value);
-        }
-
-        if let Some(user) = &run.user {
-            // The user's home directory on this machine does not exist in a container.
-            let home = if image.is_some() {
-                CLUSTER_USER_HOME.as_bytes()
-            } else {
-                &user.home
-            };
-            variables.set(b"HOME", home);
-            for name in USER_VARIABLES {
-                variables.set(name, &user.name);
-            }
-        }
-
-        let cpus = u64::from(run.cpus_milli);
-        for name in POOL_VARIABLES {
-            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
-        }
-        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
-        variables.set(b"PYTHONUNBUFFERED", b"1");
-
-        let in_sandbox = zg == Path::new(SLOT);
-        let tmp = if in_sandbox {
-            "/tmp".into()
-        } else {
-            zg.join("tmp")
-        };
-        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
-        variables
-    }
-
-    /// The variables that describe a run and its directories.
-    fn run_variables(
-        &self,
-        run: &ChunkRun,
-        zg: &Path,
-        directory: &Directory,
-        image: Option<&UnpackedImage>,
-    ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
-        let spec = &run.job.spec;
-        let in_sandbox = zg == Path::new(SLOT);
-        let inputs = if in_sandbox || !run.has_inputs() {
-            zg.join("in")
-        } else {
-            directory.files(run.inputs).join("zg/work")
-        };
-        let previous = if in_sandbox || !run.has_previous {
-            zg.join("prev")
-        } else {
-            directory.previous(run.id)
-        };
-
-        Ok([
-            ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
-            ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
-            ("ZG_CHUNK", run.chunk_number().to_string().into()),
-            ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
-            ("ZG_ATTEMPT", run.attempt.to_string().into()),
-            ("ZG_INPUT_DIR", path_bytes(&inputs)),
-            ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
-            ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
-            ("ZG_SCRATCH_DIR", path_bytes(&zg.join("work"))),
-            ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
-            ("ZG_CPUS", thousandths_text(run.cpus_milli.into()).into()),
-            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
-            ("ZG_NODE_ID", self.node.clone().into()),
-            (
-                "ZG_SUBMIT_DIR",
-                spec.command.submit_dir.clone().unwrap_or_default(),
-            ),
-            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
-            ("PWD", path_bytes(&working_directory(run, zg, image)?)),
-        ])
-    }
 }
 
 /// The directory of inputs that has the run's standard input, and the path in it. `None` if it has none.
@@ -781,52 +314,6 @@ pub(crate) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> 
     image.map_or(!has_sandbox, UnpackedImage::has_engine)
 }
 
-/// Returns the working directory, as the program sees it. `zg` is the slot's directory.
-pub(crate) fn working_directory(
-    run: &ChunkRun,
-    zg: &Path,
-    image: Option<&UnpackedImage>,
-) -> Result<PathBuf, ProgramError> {
-    if let Some(cwd) = &run.job.spec.host.cwd {
-        return run.path_on_machine(cwd);
-    }
-    if let Some(folder) = run.folder(zg, image) {
-        return Ok(folder.to_owned());
-    }
-    let of_image = image
-        .and_then(|image| image.image.as_ref().ok())
-        .map(|image| &image.working_directory);
-    let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
-    Ok(of_image.map_or_else(|| zg.join("work"), PathBuf::from))
-}
-
-/// Environment variables in the order in which they were first set. Later values override earlier ones.
-#[derive(Default)]
-struct Environment(Vec<(Vec<u8>, Vec<u8>)>);
-
-impl Environment {
-    fn set(&mut self, name: &[u8], value: &[u8]) {
-        match self.0.iter_mut().find(|(known, _)| known == name) {
-            Some((_, known)) => *known = value.to_vec(),
-            None => self.0.push((name.to_vec(), value.to_vec())),
-        }
-    }
-
-    /// Makes a directory the first of `PATH`.
-    fn search_first(&mut self, directory: &[u8]) {
-        let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
-            return;
-        };
-        if search.split(|byte| *byte == b':').next() != Some(directory) {
-            *search = [directory, b":", search].concat();
-        }
-    }
-}
-
-fn path_bytes(path: &Path) -> Vec<u8> {
-    path.as_os_str().as_bytes().to_vec()
-}
-
 /// The file name of a program that comes with its job.
 pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
     let name = spec
@@ -840,8 +327,10 @@ pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use wire::job::{ChunkLimits, HostAccess, Invocation, JobSpec};
-    use wire::{ArraySpec, JobId};
+    use std::sync::Arc;
+
+    use wire::job::{ChunkLimits, HostAccess, Invocation, JobSpec, LINE_COLUMN, TableRow};
+    use wire::{ArraySpec, JobId, NodeId};
 
     use super::*;
 

@@ -1,0 +1,115 @@
+//! Finds the control groups that this process is in.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+pub(super) const MEMORY: &str = "memory";
+
+/// The smallest memory limit of this process's group and of the groups above it, in bytes.
+pub fn own_memory_limit() -> Option<u64> {
+    let (own, mounts) = (
+        fs::read_to_string("/proc/self/cgroup").ok()?,
+        fs::read_to_string("/proc/self/mountinfo").ok()?,
+    );
+    let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
+    let files = group
+        .ancestors()
+        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
+    files
+        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
+        .min()
+}
+
+/// Returns the directory of this process's group, if that has the controller.
+pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+    let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
+        Ok(controllers) => controllers
+            .split_ascii_whitespace()
+            .any(|name| name == controller),
+        // Version 1 has a hierarchy for each controller.
+        Err(_) => own
+            .lines()
+            .filter_map(|line| line.split(':').nth(1))
+            .any(|list| list.split(',').any(|it| it == controller)),
+    };
+    group_in_hierarchy(own, mounts, controller).filter(has_it)
+}
+
+/// Returns the directory of this process's group in the hierarchy of a controller, or else in the unified one.
+fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+    let mut unified = None;
+    for line in own.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (controllers, group) = (fields.next()?, fields.next()?);
+        if controllers.split(',').any(|name| name == controller) {
+            return mounted(mounts, "cgroup", controller, group);
+        }
+        if controllers.is_empty() {
+            unified = mounted(mounts, "cgroup2", "", group);
+        }
+    }
+    unified
+}
+
+/// Returns the directory of a group according to `/proc/self/mountinfo`.
+fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<PathBuf> {
+    mounts.lines().find_map(|line| {
+        let (mount, tree) = line.split_once(" - ")?;
+        let mut tree = tree.split(' ');
+        let is_it = tree.next()? == kind
+            && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
+        let mut mount = mount.split(' ').skip(3);
+        let (root, point) = (mount.next()?, mount.next()?);
+        // A path that begins with `/..` is above the root of the mount, and not visible here.
+        let inside = Path::new(group)
+            .strip_prefix(root)
+            .ok()
+            .filter(|inside| !inside.starts_with(".."))?;
+        is_it.then(|| Path::new(point).join(inside))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOUNTS: &str = "\
+30 25 0:26 / /sys/fs/cgroup ro,nosuid shared:4 - tmpfs tmpfs ro,mode=755
+31 30 0:27 / /sys/fs/cgroup/unified rw,nosuid shared:5 - cgroup2 cgroup2 rw,nsdelegate
+35 30 0:31 / /sys/fs/cgroup/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct
+36 30 0:32 /docker/abc /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory
+";
+
+    #[test]
+    fn a_group_is_found_by_its_controller() {
+        let found = |own: &str, controller: &str| own_group(own, MOUNTS, controller);
+        let own = "4:memory:/docker/abc/service\n3:cpu,cpuacct:/user:1000\n0::/init.scope\n";
+        assert_eq!(
+            found(own, "memory").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/memory/service"))
+        );
+        assert_eq!(
+            found(own, "cpuacct").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/cpu,cpuacct/user:1000"))
+        );
+        assert_eq!(
+            found("4:memory:/docker/abc\n", "memory").as_deref(),
+            Some(Path::new("/sys/fs/cgroup/memory/"))
+        );
+        // Groups outside of the mount, or above this namespace, are not accessible.
+        for outside in [
+            "4:memory:/docker/other\n",
+            "4:memory:/docker/abc/../other\n",
+            "4:memory:/../x\n",
+            "4:pids:/x\n",
+            "",
+        ] {
+            assert_eq!(found(outside, "memory"), None, "{outside}");
+        }
+        let unified = mounted(MOUNTS, "cgroup2", "", "/system.slice/zg.service");
+        assert_eq!(
+            unified.as_deref(),
+            Some(Path::new("/sys/fs/cgroup/unified/system.slice/zg.service"))
+        );
+    }
+}

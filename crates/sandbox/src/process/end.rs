@@ -1,0 +1,238 @@
+//! Ends a run: kills and reaps its processes, adds up their usage, and reports the result.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::time::Duration;
+
+use libc::pid_t;
+use rustix::process::{Pid, WaitOptions, waitpid};
+
+use super::{RunningProgram, SlotProcess};
+use crate::clock::now;
+use crate::grace::Grace;
+use crate::outcome::RunEnd;
+use crate::process_tree as tree;
+use crate::protocol::SlotReport;
+use crate::streams::Overflow;
+
+/// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a dead mount: the run
+/// is reported as ended, and they are reaped whenever they end.
+const KILL_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Interval of checking for remaining processes after a kill.
+const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
+const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// Why `StartProgram::sweeper` has not succeeded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SweepError {
+    #[error("the cleanup command timed out")]
+    TimedOut,
+    #[error("the cleanup command failed")]
+    Failed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl SlotProcess {
+    pub(super) fn finish(&mut self) {
+        let is_out_of_memory = self.has_run_out_of_memory();
+        let mut memory_peak_bytes = 0;
+        if is_out_of_memory && let Some(memory) = &mut self.memory {
+            memory_peak_bytes = memory.peak();
+            // Lift the limit: in-memory files may still fill the group, and the kernel would kill this process next.
+            if let Err(error) = memory.limit(None) {
+                eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
+            }
+        }
+
+        self.kill_all();
+        let error_file = std::mem::take(&mut self.error_file);
+        if is_out_of_memory {
+            error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
+        }
+        let overflow = self.streams.end();
+        // Discard a late alarm: the run has already ended.
+        self.streams.take_alarm();
+
+        let Some(RunningProgram {
+            run,
+            usage,
+            memory_max,
+            end: Some(end),
+            ..
+        }) = self.running.take()
+        else {
+            unreachable!("kill_all sets the end of the current run");
+        };
+        let end = match overflow {
+            _ if is_out_of_memory => RunEnd::OutOfMemory,
+            Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
+            None => end,
+        };
+        let memory_peak_bytes =
+            Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
+        self.report(&SlotReport::Exited {
+            run,
+            end,
+            usage,
+            memory_peak_bytes,
+        });
+
+        // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
+        let _ = self.flush();
+        if let Err(error) = self.sandbox.clean_memory() {
+            eprintln!("zg-worker slot: cannot clean up the shared memory of a run: {error}");
+        }
+    }
+
+    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a control group, if
+    /// the run exceeds its limit.
+    pub(super) fn has_run_out_of_memory(&mut self) -> bool {
+        let Some(running) = &mut self.running else {
+            return false;
+        };
+        running.is_out_of_memory |= match &mut self.memory {
+            Some(memory) => memory.has_killed(),
+            None => running
+                .memory_max
+                .is_some_and(|limit| limit < tree::memory_bytes(limit)),
+        };
+        running.is_out_of_memory
+    }
+
+    /// Kills and reaps all processes of the run, including the main process.
+    pub(super) fn kill_all(&mut self) {
+        let deadline = now() + KILL_TIME_MAX;
+        while self.reap() {
+            let left = tree::kill_descendants(&self.strays);
+            if left.is_empty() {
+                break;
+            }
+            if deadline < now() {
+                self.strays.extend(left);
+                break;
+            }
+            // A process that ends interrupts the wait.
+            if let Err(error) = self.wait(false, Some(KILL_CHECK_INTERVAL)) {
+                eprintln!("zg-worker slot: cannot wait: {error}");
+            }
+        }
+
+        self.kill_packer();
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        running.grace = None;
+        if running.end.is_none() {
+            running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
+        }
+
+        let sweeper = std::mem::take(&mut running.sweeper);
+        if !sweeper.is_empty() {
+            self.unswept = sweeper;
+            if let Err(why) = self.sweep() {
+                eprintln!("zg-worker slot: cannot clean up after a run yet: {why}");
+            }
+        }
+    }
+
+    /// Runs the sweeper command of the last run, if it is still pending, and waits for it.
+    pub(super) fn sweep(&mut self) -> Result<(), SweepError> {
+        if self.unswept.is_empty() {
+            return Ok(());
+        }
+        let pid = self.launcher.launch_plain(&self.unswept);
+        let pid = pid.map_err(io::Error::from)?;
+
+        let deadline = now() + SWEEP_TIME_MAX;
+        loop {
+            match waitpid(Pid::from_raw(pid), WaitOptions::NOHANG) {
+                Ok(None) if now() < deadline => {}
+                Ok(None) => {
+                    // It is reaped later as a stray.
+                    self.strays.extend(tree::kill_descendants(&self.strays));
+                    return Err(SweepError::TimedOut);
+                }
+                Ok(Some((_, status))) if status.exit_status() == Some(0) => {
+                    self.unswept.clear();
+                    return Ok(());
+                }
+                Ok(Some(_)) | Err(_) => return Err(SweepError::Failed),
+            }
+            self.wait(false, Some(KILL_CHECK_INTERVAL))?;
+        }
+    }
+
+    /// Reaps all ended children. Returns false if no child is left.
+    pub(super) fn reap(&mut self) -> bool {
+        loop {
+            let mut status = 0;
+            let mut usage = MaybeUninit::<libc::rusage>::uninit();
+            // SAFETY: both are written by the call before it returns a process id.
+            let pid = unsafe { libc::wait4(-1, &mut status, libc::WNOHANG, usage.as_mut_ptr()) };
+            match pid {
+                0 => return true,
+                ..0 => {
+                    self.strays.clear();
+                    return false;
+                }
+                // SAFETY: a child was reaped, so its usage was written.
+                1.. => self.count(pid, status, unsafe { usage.assume_init_ref() }),
+            }
+        }
+    }
+
+    /// Adds the usage of a reaped process to its run.
+    fn count(&mut self, pid: pid_t, status: i32, usage: &libc::rusage) {
+        if self.strays.remove(&pid).is_some() {
+            return;
+        }
+        if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
+            // It is not part of the run. If it exits with an error, its pack shows that, but a save is dropped.
+            let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
+            return self.report(&SlotReport::Packed {
+                number: packer.number,
+                is_interrupted,
+            });
+        }
+
+        if let Some((run, session)) = self.joined.remove(&pid) {
+            let exit_code = if libc::WIFSIGNALED(status) {
+                128 + libc::WTERMSIG(status) as u8
+            } else {
+                libc::WEXITSTATUS(status) as u8
+            };
+            self.report(&SlotReport::Joined {
+                run,
+                session,
+                exit_code: Some(exit_code),
+            });
+        }
+
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        running.usage.cpu_us += timeval_us(usage.ru_utime) + timeval_us(usage.ru_stime);
+        running.usage.max_rss_kib = running
+            .usage
+            .max_rss_kib
+            .max(usage.ru_maxrss.unsigned_abs());
+        if pid == running.main {
+            running.set_end(if libc::WIFSIGNALED(status) {
+                RunEnd::Signal(libc::WTERMSIG(status) as u8)
+            } else {
+                RunEnd::Code(libc::WEXITSTATUS(status) as u8)
+            });
+            if running.grace.is_none() && running.end == Some(RunEnd::Signal(libc::SIGTERM as u8)) {
+                running.grace = Some(Grace::expected());
+            }
+        }
+    }
+}
+
+fn timeval_us(time: libc::timeval) -> u64 {
+    time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_usec.unsigned_abs()
+}

@@ -1,0 +1,268 @@
+//! Starts the program of a run, and the commands of its sessions, with their standard streams and limits.
+
+use std::ffi::CStr;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+
+use libc::pid_t;
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Gid, Uid};
+use rustix::thread::{CpuSet, sched_setaffinity};
+
+use super::{RunningProgram, SlotProcess, inherited};
+use crate::clock::now;
+use crate::credentials::AsUser;
+use crate::group::OomScore;
+use crate::host_file::{self, ErrorFile};
+use crate::outcome::Usage;
+use crate::protocol::{ENGINE_AWAY, SlotReport, StartError, StartProgram};
+use crate::sandbox::Sandbox;
+use crate::spawn::{EXIT_CODE_NOT_STARTABLE, not_startable};
+
+impl SlotProcess {
+    pub(super) fn start(&mut self, start: &StartProgram) {
+        let run = start.run;
+        let started = now();
+        if self.is_exposed && inherited().ok() != Some(self.inherited) {
+            self.is_spoiled = true;
+            // The worker retries the run in a new slot process.
+            let message = "a program has changed the limits of its slot".to_owned();
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno: libc::EAGAIN,
+                message,
+            };
+            return self.report(&SlotReport::Failed { run, error });
+        }
+
+        if let Err(why) = self.sweep() {
+            // The leftover container may write to the same files.
+            let message = format!("cannot clean up after the previous run: {why}");
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno: ENGINE_AWAY,
+                message,
+            };
+            return self.report(&SlotReport::Failed { run, error });
+        }
+
+        if let Some(memory) = &mut self.memory
+            && let Err(error) = memory.limit(start.memory)
+        {
+            // Most likely the limit is too small to start anything, or is below the current usage, which includes
+            // in-memory files left by an earlier run.
+            let message = match start.memory {
+                Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
+                None => format!("cannot remove the memory limit: {error}"),
+            };
+            let errno = error.raw_os_error().unwrap_or_default();
+            let error = StartError {
+                exit_code: EXIT_CODE_NOT_STARTABLE,
+                errno,
+                message,
+            };
+            return self.report(&SlotReport::Failed { run, error });
+        }
+
+        match self.launch(start) {
+            Ok(main) => {
+                self.running = Some(RunningProgram {
+                    run,
+                    main,
+                    started,
+                    usage: Usage::default(),
+                    memory_max: start.memory,
+                    is_out_of_memory: false,
+                    sweeper: start.sweeper.clone(),
+                    end: None,
+                    grace: None,
+                });
+                self.report(&SlotReport::Started {
+                    run,
+                    pid: main.unsigned_abs(),
+                });
+            }
+            Err(error) => {
+                std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
+                self.streams.end();
+                self.report(&SlotReport::Failed { run, error });
+            }
+        }
+    }
+
+    fn launch(&mut self, start: &StartProgram) -> Result<pid_t, StartError> {
+        self.sandbox
+            .prepare(start)
+            .map_err(|error| match error.kind() {
+                ErrorKind::PermissionDenied => StartError {
+                    message: error.to_string(),
+                    ..in_slot(error)
+                },
+                _ => in_slot(error),
+            })?;
+        self.use_cpus(start).map_err(in_slot)?;
+        self.streams.begin(start.output_size_max).map_err(in_slot)?;
+        let mut stdin = self.open_stdin(start)?;
+
+        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
+        let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
+        if let Some(file) = &start.stdin_file {
+            stdin = host_file::open_input(&self.sandbox, file)
+                .map_err(|errno| not_startable("cannot read standard input from", file, errno))?;
+        }
+        let files = [
+            stdin,
+            self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?,
+            self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?,
+        ];
+        drop(acting);
+
+        self.error_file = ErrorFile::of(start, &files[2]);
+        let user = start.user.as_ref().filter(|_| !start.is_runtime);
+        self.is_exposed = user.is_none();
+        OomScore::start_first_victim(self.oom_score.as_ref(), || {
+            let _acting = AsUser::of(user).map_err(as_user)?;
+            self.launcher.launch(start, &files)
+        })
+    }
+
+    /// Opens the standard input that the worker has provided.
+    fn open_stdin(&self, start: &StartProgram) -> Result<OwnedFd, StartError> {
+        let what = "cannot read standard input from";
+        match &start.stdin_files {
+            Some(files) => self
+                .sandbox
+                .open_input(files, &start.stdin, OFlags::RDONLY)
+                .map_err(|errno| not_startable(what, &start.stdin, errno)),
+            None if start.stdin.to_bytes() == b"/dev/null" => {
+                self.null.try_clone().map_err(in_slot)
+            }
+            None => open(what, &self.sandbox, &start.stdin, OFlags::RDONLY),
+        }
+    }
+
+    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller has taken on the
+    /// run's user, so that the program can reopen a pipe as `/dev/stdout`.
+    fn open_output(
+        &mut self,
+        start: &StartProgram,
+        what: &str,
+        spool: &CStr,
+        file: Option<&CStr>,
+    ) -> Result<OwnedFd, StartError> {
+        let Some(file) = file else {
+            return self
+                .streams
+                .pipe_to(self.sandbox.host_path(spool))
+                .map_err(in_slot);
+        };
+
+        let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
+            not_startable(&format!("cannot write standard {what} to"), file, errno)
+        })?;
+        if start.is_runtime {
+            self.streams
+                .pipe_to_open(opened.into(), start.user.clone())
+                .map_err(in_slot)
+        } else {
+            Ok(opened)
+        }
+    }
+
+    /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
+    /// them.
+    fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
+        if let Some(cpu_time) = &mut self.cpu_time {
+            // The affinity alone is not enough, because a program can change it.
+            cpu_time.limit(Some(start.cpus_milli).filter(|milli| *milli > 0))?;
+        }
+        if !self.is_exposed && self.cpus == start.cpus {
+            return Ok(());
+        }
+
+        self.cpus.clone_from(&start.cpus);
+        let mut set = CpuSet::new();
+        for cpu in &start.cpus {
+            set.set(*cpu as usize);
+        }
+        Ok(sched_setaffinity(
+            None,
+            if start.cpus.is_empty() {
+                &self.all_cpus
+            } else {
+                &set
+            },
+        )?)
+    }
+
+    /// Starts a session command alongside the running program.
+    pub(super) fn join(&mut self, session: u64, start: &StartProgram) {
+        let run = start.run;
+        let exit_code = match self.is_running(run).then(|| self.launch_beside(start)) {
+            Some(Ok(pid)) => {
+                self.joined.insert(pid, (run, session));
+                None
+            }
+            Some(Err(error)) => Some(error.exit_code),
+            None => Some(EXIT_CODE_NOT_STARTABLE),
+        };
+        self.report(&SlotReport::Joined {
+            run,
+            session,
+            exit_code,
+        });
+    }
+
+    fn launch_beside(&self, start: &StartProgram) -> Result<pid_t, StartError> {
+        let (launcher, outputs, flags) = if start.stdout.is_empty() {
+            (
+                &self.joiner,
+                [&start.stdin; 2],
+                [OFlags::RDWR, OFlags::RDWR],
+            )
+        } else {
+            (
+                &self.launcher,
+                [&start.stdout, &start.stderr],
+                [OFlags::RDONLY, OFlags::WRONLY],
+            )
+        };
+        let files = [
+            open("cannot read", &self.sandbox, &start.stdin, flags[0])?,
+            open("cannot write to", &self.sandbox, outputs[0], flags[1])?,
+            open("cannot write to", &self.sandbox, outputs[1], flags[1])?,
+        ];
+
+        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
+        let user = start.user.as_ref().filter(|_| !start.is_runtime);
+        if let Some(user) = user {
+            // The command reopens its terminal, so its user must own it.
+            let (user, group) = (Uid::from_raw(user.user), Gid::from_raw(user.group));
+            rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
+        }
+
+        let launch = || {
+            let _acting = AsUser::of(user).map_err(as_user)?;
+            launcher.launch(start, &files)
+        };
+        OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
+            // If the client has disconnected, the message is lost.
+            let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
+        })
+    }
+}
+
+fn in_slot(error: io::Error) -> StartError {
+    StartError {
+        exit_code: EXIT_CODE_NOT_STARTABLE,
+        errno: error.raw_os_error().unwrap_or_default(),
+        message: format!("cannot prepare the slot: {error}"),
+    }
+}
+
+/// Opens a file that the worker has provided for a standard stream.
+fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
+    let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
+    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty())
+        .map_err(|errno| not_startable(what, path, errno))
+}

@@ -1,0 +1,229 @@
+//! Creates the namespaces and the root directory of a sandbox, once for each slot process.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileTypeExt, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change, mount_remount,
+};
+use rustix::process::{chdir, getgid, getuid, pivot_root};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+use wire::SandboxLevel;
+
+use crate::foreign;
+use crate::path::{PRIVATE, SLOT, descriptor_path, failed, open_path};
+
+/// The machine's root directory in a sandbox.
+pub(crate) const HOST: &str = "/.host";
+/// The new root directory is assembled here, because programs do not see the machine's `/tmp` anyway.
+const NEW_ROOT: &str = "/tmp";
+
+pub(crate) fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
+    let (user, group) = (getuid().as_raw(), getgid().as_raw());
+    let of_user = if level == SandboxLevel::User {
+        UnshareFlags::NEWUSER
+    } else {
+        UnshareFlags::empty()
+    };
+    let of_foreign = if is_foreign {
+        UnshareFlags::NEWNET
+    } else {
+        UnshareFlags::empty()
+    };
+    let flags =
+        UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
+    // SAFETY: only unsharing the descriptor table would be unsafe.
+    unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
+
+    if level == SandboxLevel::User {
+        // Map the user to its own id: programs would behave differently as root.
+        fs::write("/proc/self/setgroups", "deny")?;
+        fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
+        fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+    }
+
+    if is_foreign {
+        foreign::start_loopback()
+    } else {
+        Ok(())
+    }
+}
+
+/// Creates the new root directory and enters it. Returns the machine's root directory.
+pub(crate) fn make_root(
+    slot: &Path,
+    hidden: &[PathBuf],
+    memory_directories: &[PathBuf],
+    is_foreign: bool,
+) -> io::Result<OwnedFd> {
+    // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
+    mount_change(
+        "/",
+        MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM,
+    )?;
+    // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
+    let slot = open_path(slot)?;
+
+    let root = Path::new(NEW_ROOT);
+    mount("zg", root, "tmpfs", PRIVATE, c"mode=755")
+        .map_err(|error| failed("mount", NEW_ROOT, error))?;
+    if is_foreign {
+        foreign::show_system(root, memory_directories)?
+    } else {
+        show_machine(root)?
+    }
+    symlink("zg/tmp", root.join("tmp"))?;
+    mount_private(root, memory_directories)?;
+    hide_block_devices(root)?;
+    protect_groups(root);
+
+    fs::create_dir(root.join("zg"))?;
+    let own = format!("{}/zg", descriptor_path(&slot));
+    mount_bind_recursive(own, root.join("zg")).map_err(|error| failed("mount", SLOT, error))?;
+    for path in hidden {
+        cover(&root.join(path.strip_prefix("/").unwrap_or(path)))?;
+    }
+
+    fs::create_dir(root.join(".host"))?;
+    chdir(root)?;
+    pivot_root(".", ".host").map_err(|error| failed("enter", "the new root directory", error))?;
+    chdir("/")?;
+    let host = open_path(Path::new(HOST))?;
+    cover(Path::new(HOST))?;
+    mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
+    Ok(host)
+}
+
+/// Mounts the file systems of which each sandbox has its own: processes, shared memory and terminals.
+fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> {
+    fs::create_dir(root.join("proc"))?;
+    mount(
+        "proc",
+        root.join("proc"),
+        "proc",
+        PRIVATE | MountFlags::NOEXEC,
+        None,
+    )
+    .map_err(|error| failed("mount", "/proc", error))?;
+
+    for directory in memory_directories {
+        mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
+    }
+    // It shows the message queues of the machine.
+    cover(&root.join("dev/mqueue"))?;
+
+    if root.join("dev/pts").is_dir() {
+        // Use private terminals: those of the machine would expose other users' input.
+        let options = c"newinstance,ptmxmode=0666,mode=0620";
+        mount(
+            "devpts",
+            root.join("dev/pts"),
+            "devpts",
+            PRIVATE | MountFlags::NOEXEC,
+            options,
+        )
+        .map_err(|error| failed("mount", "/dev/pts", error))?;
+    }
+    Ok(())
+}
+
+/// Hides block devices: a program that runs as root could read the cluster's files from the raw disk.
+fn hide_block_devices(root: &Path) -> io::Result<()> {
+    for directory in ["dev", "dev/mapper"] {
+        for device in fs::read_dir(root.join(directory))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            if device.file_type().is_ok_and(|kind| kind.is_block_device()) {
+                cover(&device.path())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Makes control groups read-only, or a program that runs as root could raise its own limits.
+fn protect_groups(root: &Path) {
+    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path fails harmlessly.
+    let groups = root.join("sys/fs/cgroup");
+    let controllers = fs::read_dir(&groups)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    for at in controllers.chain([groups.clone()]) {
+        let _ = mount_remount(
+            &at,
+            MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE,
+            c"",
+        );
+    }
+}
+
+/// Makes the directories of the machine appear in the new root directory, except those that are private to a sandbox.
+fn show_machine(root: &Path) -> io::Result<()> {
+    show_directory(Path::new("/"), root, &["proc", "tmp", "var", "zg"])?;
+    if fs::symlink_metadata("/var").is_ok_and(|var| var.is_dir()) {
+        fs::create_dir(root.join("var"))?;
+        show_directory(Path::new("/var"), root, &["tmp"])?;
+        symlink("/zg/tmp", root.join("var/tmp"))?;
+    }
+    Ok(())
+}
+
+/// Makes the entries of a directory of the machine appear in the new root directory.
+fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if skipped.iter().any(|name| entry.file_name() == *name) {
+            continue;
+        }
+
+        let (from, kind) = (entry.path(), entry.file_type()?);
+        let to = root.join(from.strip_prefix("/").expect("the path is absolute"));
+        if kind.is_symlink() {
+            symlink(fs::read_link(&from)?, &to)?;
+            continue;
+        }
+        if kind.is_dir() {
+            fs::create_dir(&to)?
+        } else {
+            fs::write(&to, "")?
+        }
+
+        if let Err(error) = mount_bind_recursive(&from, &to) {
+            // For example, a file server does not respond. Programs that do not need it can still run.
+            eprintln!(
+                "zg-worker slot: cannot show {} in the sandbox: {error}",
+                from.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Hides a file, or the contents of a directory. Does nothing if the path does not exist.
+pub(crate) fn cover(path: &Path) -> io::Result<()> {
+    let covered = match fs::metadata(path) {
+        Ok(file) if file.is_dir() => mount(
+            "zg",
+            path,
+            "tmpfs",
+            PRIVATE | MountFlags::RDONLY,
+            c"size=4k,mode=755",
+        )
+        .map_err(io::Error::from),
+        Ok(_) => mount_bind_recursive("/dev/null", path).map_err(io::Error::from),
+        Err(_) => return Ok(()),
+    };
+    covered.map_err(|error| io::Error::other(format!("cannot hide {}: {error}", path.display())))
+}
+
+pub(crate) fn mount_in_memory(at: &Path) -> io::Result<()> {
+    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777")
+        .map_err(|error| failed("mount", at.display(), error))
+}

@@ -1,0 +1,177 @@
+//! Requests of users about a running chunk: read its output, requeue it, signal it, or run a command beside it.
+
+use wire::{
+    ChunkRange, ChunkRequeued, ChunkSignaled, Instant, JobId, OutputRead, OutputStream, PeerId,
+    ReadOutput, Record, RequeueChunk, SessionReply, SessionRequest, SessionStep, SignalChunk,
+    SignalTarget, limit::OUTPUT_READ_SIZE_MAX,
+};
+
+use super::Worker;
+use super::event::{Action, SlotIndex};
+use super::slots::StopReason;
+
+impl Worker {
+    /// The slot and the number of the run, if this attempt of the chunk is running here.
+    fn running_attempt(&self, job: JobId, chunk: u32, attempt: u32) -> Option<(SlotIndex, u64)> {
+        let mut runs = self.slots.within(job, ChunkRange::one(chunk));
+        runs.find(|(_, run)| run.attempt == attempt && run.result.is_none())
+            .map(|(slot, run)| (slot, run.run))
+    }
+
+    /// Sends the output of a running chunk. The answer is empty if the requested attempt is not running here.
+    pub(super) fn on_read_output(
+        &mut self,
+        from: PeerId,
+        request: &ReadOutput,
+        actions: &mut Vec<Action>,
+    ) {
+        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
+        let empty = OutputRead {
+            request: request.request,
+            ..OutputRead::DEFAULT
+        };
+        let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream))
+        else {
+            return self.send(from, empty, b"", actions);
+        };
+
+        let answer = OutputRead {
+            attempt: request.attempt,
+            worker_uuid: self.settings.node,
+            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of the nonce differs
+            // between boots of one worker, and the lower half between workers.
+            run: self.settings.boot.0 ^ run,
+            ..empty
+        };
+        let (offset, length) = (
+            request.offset,
+            request.length.min(OUTPUT_READ_SIZE_MAX as u32),
+        );
+        actions.push(Action::SendOutput {
+            to: from,
+            slot,
+            run,
+            stream,
+            offset,
+            length,
+            answer,
+        });
+    }
+
+    pub(super) fn on_requeue(
+        &mut self,
+        from: PeerId,
+        request: &RequeueChunk,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
+        let answer = ChunkRequeued {
+            request: request.request,
+            was_running: found.is_some(),
+            ..ChunkRequeued::DEFAULT
+        };
+        self.send(from, answer, b"", actions);
+        if let Some((slot, _)) = found {
+            self.end_run(slot, StopReason::Requeued, now, actions);
+        }
+    }
+
+    pub(super) fn on_signal(
+        &mut self,
+        from: PeerId,
+        request: &SignalChunk,
+        actions: &mut Vec<Action>,
+    ) {
+        let SignalChunk {
+            request,
+            job_uuid,
+            chunk,
+            attempt,
+            nonce,
+            signal,
+            target,
+            ..
+        } = *request;
+
+        // With an image, the program that this worker has started is the container runtime.
+        let has_image = self
+            .jobs
+            .at(job_uuid)
+            .is_some_and(|job| job.shape.has_image);
+        let found = self
+            .running_attempt(job_uuid, chunk, attempt)
+            .filter(|_| !has_image)
+            .zip(SignalTarget::from_number(target));
+        self.send(
+            from,
+            ChunkSignaled {
+                request,
+                was_running: found.is_some(),
+                ..ChunkSignaled::DEFAULT
+            },
+            b"",
+            actions,
+        );
+
+        let Some(((slot, run), target)) = found else {
+            return;
+        };
+        let nonces = &mut self
+            .slots
+            .at(slot)
+            .expect("it was just found")
+            .signal_nonces;
+        if !nonces.contains(&Some(nonce)) {
+            nonces.rotate_right(1);
+            nonces[0] = Some(nonce);
+            actions.push(Action::Signal {
+                slot,
+                run,
+                number: signal,
+                target,
+            });
+        }
+    }
+
+    /// Passes data to and from a session command (`zg job shell`).
+    pub(super) fn on_session(
+        &mut self,
+        from: PeerId,
+        fixed: &SessionRequest,
+        body: &[u8],
+        actions: &mut Vec<Action>,
+    ) {
+        let SessionRequest {
+            request,
+            job_uuid,
+            chunk,
+            attempt,
+            session,
+            ..
+        } = *fixed;
+
+        match (
+            self.running_attempt(job_uuid, chunk, attempt),
+            SessionStep::from_record(body),
+        ) {
+            (Some((slot, run)), Ok(step)) => actions.push(Action::Converse {
+                to: from,
+                slot,
+                run,
+                request,
+                session,
+                step,
+            }),
+            (None, _) | (_, Err(_)) => self.send(
+                from,
+                SessionReply {
+                    request,
+                    ..SessionReply::DEFAULT
+                },
+                b"",
+                actions,
+            ),
+        }
+    }
+}

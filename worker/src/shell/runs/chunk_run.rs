@@ -1,0 +1,300 @@
+//! One run of a chunk, and the values and paths that follow from its job and its row.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use content::PathPattern;
+use sandbox::{SLOT, ShownDirectory, c_path, c_string};
+use wire::job::{
+    ChunkValues, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, TableRow, WORK_DIRECTORY,
+    as_path,
+};
+use wire::secret::{AssignmentProof, SecretValues};
+use wire::{Hash, JobId};
+
+use super::error::ProgramError;
+use super::images::UnpackedImage;
+use super::user::UnixUser;
+use crate::core::{JobDetails, KeyedRun};
+use crate::shell::directory::Directory;
+use crate::shell::inputs::stage::StagedJob;
+
+/// One run of a chunk on this worker.
+#[derive(Clone, Debug)]
+pub(crate) struct ChunkRun {
+    /// Number of the run, unique on this worker.
+    pub(crate) id: u64,
+    pub(crate) job: Arc<JobDetails>,
+    pub(crate) chunk: u32,
+    pub(crate) attempt: u32,
+    /// Memory limit in bytes.
+    pub(crate) memory: Option<u64>,
+    /// Thousandths of a CPU.
+    pub(crate) cpus_milli: u32,
+    /// The positions of its GPUs among those of the worker.
+    pub(crate) gpus: Vec<u32>,
+    /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
+    pub(crate) inputs: JobId,
+    /// True if `Directory::previous` has files of earlier attempts.
+    pub(crate) has_previous: bool,
+    /// `None` = the user of the worker.
+    pub(crate) user: Option<UnixUser>,
+    /// Name of this worker.
+    pub(crate) node: Arc<str>,
+    pub(crate) row: TableRow,
+    pub(crate) staged: Arc<StagedJob>,
+    /// The names in the working directory of the inputs that only this chunk has.
+    pub(crate) own_names: BTreeSet<Vec<u8>>,
+    /// Set if its job is cached.
+    pub(crate) keyed: Option<KeyedRun>,
+    /// Set if its job has secrets.
+    pub(crate) proof: Option<AssignmentProof>,
+    /// Empty once its program has started.
+    pub(crate) secrets: SecretValues,
+}
+
+impl ChunkRun {
+    /// A run with the job's memory limit and inputs, as the worker's user.
+    pub(crate) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
+        let (memory, inputs) = (job.spec.limits.memory, job.id);
+        Self {
+            id,
+            cpus_milli: job.spec.limits.cpus_milli,
+            gpus: Vec::new(),
+            job,
+            chunk,
+            attempt,
+            memory,
+            inputs,
+            has_previous: false,
+            user: None,
+            node: "".into(),
+            row: TableRow::default(),
+            staged: Arc::default(),
+            own_names: BTreeSet::new(),
+            keyed: None,
+            proof: None,
+            secrets: SecretValues::new(),
+        }
+    }
+
+    /// Number of the chunk in the job's array.
+    pub(crate) fn chunk_number(&self) -> u64 {
+        self.job.spec.array.number(self.chunk)
+    }
+
+    /// The names of the inputs in the working directory.
+    pub(crate) fn input_names(&self) -> BTreeSet<Vec<u8>> {
+        self.staged.names.union(&self.own_names).cloned().collect()
+    }
+
+    /// True if programs find input files in their working directory, or in a mount.
+    pub(crate) fn has_inputs(&self) -> bool {
+        let JobDetails { spec, inputs, .. } = &*self.job;
+        let is_visible = |position: usize| {
+            let is_reserved = spec
+                .inputs
+                .files
+                .get(position)
+                .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+            !is_reserved
+                && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
+        };
+        !spec.inputs.results.is_empty()
+            || !spec.project.chunk_inputs.is_empty()
+            || self.places().is_some()
+            || (0..inputs.len()).any(is_visible)
+    }
+
+    /// See `SlotNeeds::places`.
+    pub(crate) fn places(&self) -> Option<Hash> {
+        let spec = &self.job.spec;
+        let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
+        let paths: Vec<&[u8]> = spec
+            .project
+            .folder
+            .as_deref()
+            .into_iter()
+            .chain(mounts)
+            .collect();
+        (!paths.is_empty()).then(|| {
+            content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
+        })
+    }
+
+    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is the slot's directory
+    /// as the program sees it.
+    pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
+        self.job
+            .spec
+            .project
+            .folder
+            .as_deref()
+            .filter(|_| zg == Path::new(SLOT) && image.is_none())
+            .map(as_path)
+    }
+
+    /// The directories to mount in a sandbox, each after those that it lies in.
+    pub(super) fn shown_directories(
+        &self,
+        directory: &Directory,
+    ) -> Result<Vec<ShownDirectory>, ProgramError> {
+        let project = &self.job.spec.project;
+        let (mut inner, mut outer) = (Vec::new(), Vec::new());
+        for mount in project
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind != MountKind::Folder)
+        {
+            let inputs = if mount.kind == MountKind::ChunkFiles {
+                self.inputs
+            } else {
+                self.job.id
+            };
+            let (files, source) = (
+                Some(c_path(&directory.files(inputs))?),
+                c_string([ROOT_PATH, &mount.path].concat())?,
+            );
+            match project.inner_path(mount) {
+                Some(within) => {
+                    inner.push(ShownDirectory {
+                        files,
+                        source,
+                        at: c_path(&Path::new(WORK_DIRECTORY).join(within))?,
+                    });
+                }
+                None => outer.push(ShownDirectory {
+                    files,
+                    source,
+                    at: c_path(mount.path())?,
+                }),
+            }
+        }
+
+        for folder in project.folder_paths() {
+            outer.push(ShownDirectory {
+                files: None,
+                source: c_string(WORK_DIRECTORY)?,
+                at: c_path(folder)?,
+            });
+        }
+
+        inner.sort_by_key(|shown| shown.at.count_bytes());
+        outer.sort_by_key(|shown| shown.at.count_bytes());
+        inner.append(&mut outer);
+        Ok(inner)
+    }
+
+    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of Slurm's.
+    pub(crate) fn stop_notice(&self, reason: &str, at: wire::WallTime) -> String {
+        let mut job = self.job.number.to_string();
+        if self.job.spec.array != wire::ArraySpec::plain(1) {
+            job += &format!("_{}", self.chunk_number());
+        }
+        let time = at.rfc3339();
+        let (seconds, _) = time.split_once('.').expect("it has microseconds");
+        format!(
+            "zg: *** JOB {job} ON {} CANCELLED AT {seconds}Z{reason} ***\n",
+            self.node
+        )
+    }
+
+    /// The values that replace columns and placeholders.
+    pub(crate) fn values(&self) -> ChunkValues<'_> {
+        let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
+        let placeholders = PlaceholderValues {
+            job,
+            chunk,
+            attempt,
+            node: &self.node,
+            cpus: self.cpus_milli.div_ceil(1000),
+        };
+        ChunkValues {
+            row: &self.row,
+            replace: self.job.spec.command.replace.as_deref(),
+            placeholders,
+        }
+    }
+
+    /// The paths in the working directory of the objects that are fetched for this run.
+    pub(crate) fn object_paths(&self) -> impl Iterator<Item = &[u8]> {
+        let cells = self
+            .job
+            .spec
+            .project
+            .object_columns
+            .iter()
+            .filter_map(|column| self.row.cell(column));
+        cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
+    }
+
+    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it are no results.
+    pub(crate) fn objects_time_ns(&self) -> u64 {
+        // Whole seconds, which every file system can store.
+        (self.staged.modified.s.max(0) as u64)
+            .saturating_add(1)
+            .saturating_mul(1_000_000_000)
+    }
+
+    /// The patterns of `--output`. A value in them matches only itself.
+    pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
+        let escape = |value: &[u8], _: &[u8]| {
+            let parts = value
+                .utf8_chunks()
+                .map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));
+            parts.collect::<String>().into_bytes()
+        };
+        let values = ChunkValues {
+            replace: None,
+            ..self.values()
+        };
+        self.job
+            .spec
+            .outputs
+            .patterns
+            .iter()
+            .map(|pattern| values.escaped(pattern, escape))
+            .collect()
+    }
+
+    /// Replaces the columns and placeholders in a path or variable of the job.
+    pub(super) fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, ProgramError> {
+        Ok(self.values().with_placeholders(pattern)?)
+    }
+
+    /// Replaces the placeholders in a path of the job, and makes it absolute.
+    pub(super) fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, ProgramError> {
+        let path = self.expand(pattern)?;
+        // A relative path is relative to the directory that the job was submitted from.
+        let submit_dir = self
+            .job
+            .spec
+            .command
+            .submit_dir
+            .as_deref()
+            .unwrap_or_default();
+        Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
+    }
+}
+
+/// Returns the working directory, as the program sees it. `zg` is the slot's directory.
+pub(crate) fn working_directory(
+    run: &ChunkRun,
+    zg: &Path,
+    image: Option<&UnpackedImage>,
+) -> Result<PathBuf, ProgramError> {
+    if let Some(cwd) = &run.job.spec.host.cwd {
+        return run.path_on_machine(cwd);
+    }
+    if let Some(folder) = run.folder(zg, image) {
+        return Ok(folder.to_owned());
+    }
+    let of_image = image
+        .and_then(|image| image.image.as_ref().ok())
+        .map(|image| &image.working_directory);
+    let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
+    Ok(of_image.map_or_else(|| zg.join("work"), PathBuf::from))
+}

@@ -1,0 +1,243 @@
+//! The environment variables of programs.
+
+use std::ffi::CString;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use sandbox::{CLUSTER_USER_HOME, SLOT, c_string};
+use wire::NodeId;
+use wire::job::{LINE_COLUMN, MountKind, column_variable};
+use wire::resources::thousandths_text;
+
+use super::chunk_run::{ChunkRun, working_directory};
+use super::error::ProgramError;
+use super::gpus::{Gpus, VISIBLE_DEVICES};
+use super::images::UnpackedImage;
+use super::user::own_name;
+use crate::shell::directory::Directory;
+
+/// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
+const INHERITED: &[(&str, &str)] = &[
+    ("PATH", "/usr/local/bin:/usr/bin:/bin"),
+    ("HOME", "/"),
+    ("LANG", "C.UTF-8"),
+];
+const RESTARTS: &[u8] = b"%{RESTARTS}";
+
+/// Variables with the name of the user.
+const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
+
+/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of their pools.
+const POOL_VARIABLES: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "PYTHON_CPU_COUNT",
+    "LOKY_MAX_CPU_COUNT",
+    "MC_CORES",
+    "R_PARALLELLY_AVAILABLECORES_FALLBACK",
+];
+
+/// The part of the environment that all programs on this worker share.
+#[derive(Debug)]
+pub(crate) struct BaseEnvironment {
+    node: String,
+    pub(crate) name: Arc<str>,
+    inherited: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(super) gpus: Arc<Gpus>,
+}
+
+impl BaseEnvironment {
+    pub(crate) fn new(node: NodeId, name: &str, gpus: Arc<Gpus>) -> Self {
+        let inherited = INHERITED.iter().map(|(name, default)| {
+            let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
+            (name.as_bytes().to_vec(), value.into_vec())
+        });
+        let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
+        let user = user
+            .iter()
+            .flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
+        Self {
+            node: node.to_string(),
+            name: name.into(),
+            inherited: inherited.chain(user).collect(),
+            gpus,
+        }
+    }
+
+    /// Returns the complete environment. `zg` is the slot's directory as the program sees it.
+    pub(super) fn variables(
+        &self,
+        run: &ChunkRun,
+        zg: &Path,
+        directory: &Directory,
+        image: Option<&UnpackedImage>,
+    ) -> Result<Vec<CString>, ProgramError> {
+        let spec = &run.job.spec;
+        let mut variables = self.defaults(run, zg, image);
+
+        for (name, value) in &spec.command.environment {
+            variables.set(name, value);
+        }
+        for (name, value) in &run.secrets {
+            variables.set(name.as_bytes(), &value.0);
+        }
+        for prefix in spec
+            .project
+            .mounts
+            .iter()
+            .rev()
+            .filter(|mount| mount.kind == MountKind::Prefix)
+        {
+            variables.search_first(&[&prefix.path[..], b"/bin"].concat());
+        }
+
+        // These come after the job's variables, so that it cannot override them.
+        for (name, value) in self.run_variables(run, zg, directory, image)? {
+            variables.set(name.as_bytes(), &value);
+        }
+        if !spec.shows_chunk_numbers() {
+            variables
+                .0
+                .retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
+        }
+
+        for (name, pattern) in &spec.command.chunk_environment {
+            // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
+            if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
+                variables.set(name, &run.expand(pattern)?);
+            }
+        }
+        if let Some(visible) = self.gpus.visible_to(&run.gpus) {
+            variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
+            variables.set(
+                b"ZG_GPUS",
+                thousandths_text(spec.requirements.gpus_milli).as_bytes(),
+            );
+        }
+        for (column, cell) in &run.row.0 {
+            variables.set(column_variable(column).as_bytes(), cell);
+        }
+        if let Some(line) = run.row.cell(LINE_COLUMN) {
+            variables.set(b"ZG_ENTRY", line);
+        }
+        if let Some(port) = run.job.container_port() {
+            variables.set(b"PORT", port.to_string().as_bytes());
+        }
+
+        variables
+            .0
+            .into_iter()
+            .map(|(name, value)| Ok(c_string([&name[..], b"=", &value[..]].concat())?))
+            .collect()
+    }
+
+    /// The variables that a job can override.
+    fn defaults(&self, run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Environment {
+        let mut variables = Environment::default();
+        // Containers do not inherit variables of this machine.
+        let inherited = image.map_or(&self.inherited, |image| &image.variables);
+        for (name, value) in inherited {
+            variables.set(name, value);
+        }
+
+        if let Some(user) = &run.user {
+            // The user's home directory on this machine does not exist in a container.
+            let home = if image.is_some() {
+                CLUSTER_USER_HOME.as_bytes()
+            } else {
+                &user.home
+            };
+            variables.set(b"HOME", home);
+            for name in USER_VARIABLES {
+                variables.set(name, &user.name);
+            }
+        }
+
+        let cpus = u64::from(run.cpus_milli);
+        for name in POOL_VARIABLES {
+            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
+        }
+        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
+        variables.set(b"PYTHONUNBUFFERED", b"1");
+
+        let in_sandbox = zg == Path::new(SLOT);
+        let tmp = if in_sandbox {
+            "/tmp".into()
+        } else {
+            zg.join("tmp")
+        };
+        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
+        variables
+    }
+
+    /// The variables that describe a run and its directories.
+    fn run_variables(
+        &self,
+        run: &ChunkRun,
+        zg: &Path,
+        directory: &Directory,
+        image: Option<&UnpackedImage>,
+    ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
+        let spec = &run.job.spec;
+        let in_sandbox = zg == Path::new(SLOT);
+        let inputs = if in_sandbox || !run.has_inputs() {
+            zg.join("in")
+        } else {
+            directory.files(run.inputs).join("zg/work")
+        };
+        let previous = if in_sandbox || !run.has_previous {
+            zg.join("prev")
+        } else {
+            directory.previous(run.id)
+        };
+
+        Ok([
+            ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
+            ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
+            ("ZG_CHUNK", run.chunk_number().to_string().into()),
+            ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
+            ("ZG_ATTEMPT", run.attempt.to_string().into()),
+            ("ZG_INPUT_DIR", path_bytes(&inputs)),
+            ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
+            ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
+            ("ZG_SCRATCH_DIR", path_bytes(&zg.join("work"))),
+            ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
+            ("ZG_CPUS", thousandths_text(run.cpus_milli.into()).into()),
+            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
+            ("ZG_NODE_ID", self.node.clone().into()),
+            (
+                "ZG_SUBMIT_DIR",
+                spec.command.submit_dir.clone().unwrap_or_default(),
+            ),
+            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
+            ("PWD", path_bytes(&working_directory(run, zg, image)?)),
+        ])
+    }
+}
+
+/// Environment variables in the order in which they were first set. Later values override earlier ones.
+#[derive(Default)]
+struct Environment(Vec<(Vec<u8>, Vec<u8>)>);
+
+impl Environment {
+    fn set(&mut self, name: &[u8], value: &[u8]) {
+        match self.0.iter_mut().find(|(known, _)| known == name) {
+            Some((_, known)) => *known = value.to_vec(),
+            None => self.0.push((name.to_vec(), value.to_vec())),
+        }
+    }
+
+    /// Makes a directory the first of `PATH`.
+    fn search_first(&mut self, directory: &[u8]) {
+        let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
+            return;
+        };
+        if search.split(|byte| *byte == b':').next() != Some(directory) {
+            *search = [directory, b":", search].concat();
+        }
+    }
+}
+
+fn path_bytes(path: &Path) -> Vec<u8> {
+    path.as_os_str().as_bytes().to_vec()
+}

@@ -1,0 +1,326 @@
+//! One slot: its process, its current run, and the directories that its runs use one after another.
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use image::Port;
+use node::remove::{metadata, remove_tree};
+use rustix::process::geteuid;
+use sandbox::Group;
+use sandbox::SlotLink;
+use sandbox::directory_state::{Snapshot, is_untouched};
+use wire::Instant;
+use wire::{Hash, WallTime};
+
+use super::container::{self, CONTAINER};
+use super::current_run::CurrentRun;
+use super::images::UnpackedImage;
+use crate::shell::directory::{held_by_tree, make_empty, make_empty_now, restore_mode};
+use crate::shell::outputs::left::RunRecord;
+use crate::shell::outputs::outbox::READ_SIZE_MAX;
+use crate::shell::sweep::Sweeper;
+
+/// The directories that programs find in `/zg`. The last three are mount points.
+const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
+
+/// The port of a reserved container cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot open the container's port at {address}: {source}")]
+pub(crate) struct PortError {
+    address: SocketAddr,
+    source: io::Error,
+}
+
+/// One slot.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    /// `None` if its process has been reaped or could not be started yet.
+    pub(super) link: Option<SlotLink>,
+    pub(crate) path: PathBuf,
+    pub(crate) current: Option<CurrentRun>,
+    /// True if its directories are ready for the next program.
+    pub(crate) is_clean: bool,
+    /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a later change could
+    /// go undetected.
+    clean_state: Option<Snapshot>,
+    /// The owner of these directories. Valid while they match `clean_state`.
+    owner: Option<u32>,
+    /// The user id of the account that has used the slot last. See `JobDetails::user_id`.
+    pub(super) account: Option<u32>,
+    /// True while its process is exiting because the next run needs a new one.
+    pub(crate) is_replaced: bool,
+    /// Consecutive deaths of its process before it was ready for a run.
+    pub(super) deaths: u32,
+    /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
+    pub(super) mount: Option<u64>,
+    /// See `SlotNeeds::places`.
+    pub(super) places: Option<Hash>,
+    /// See `SlotNeeds::is_shared`.
+    pub(super) is_shared: bool,
+    /// See `SlotSettings::is_foreign`.
+    pub(super) is_foreign: bool,
+    pub(super) group: Option<Group>,
+    /// The CPU time of its group in microseconds, and when it was read.
+    pub(super) cpu_time_read: Option<(u64, Instant)>,
+    /// Number of times that the worker has changed the directory that programs see as `/zg`.
+    pub(crate) changes: u64,
+    /// Set if the slot process died during a container run: the container may still be running and writing here.
+    pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
+    pub(crate) record: Option<RunRecord>,
+}
+
+impl Slot {
+    /// A slot in the directory `path`, without a process.
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self {
+            link: None,
+            path,
+            current: None,
+            is_clean: false,
+            clean_state: None,
+            owner: None,
+            account: None,
+            is_replaced: false,
+            deaths: 0,
+            mount: None,
+            places: None,
+            is_shared: true,
+            is_foreign: false,
+            group: None,
+            cpu_time_read: None,
+            changes: 0,
+            leftover_container: None,
+            record: None,
+        }
+    }
+
+    pub(crate) fn has_process(&self) -> bool {
+        self.link.is_some()
+    }
+
+    /// Records the slot's run on disk, in case the worker is killed.
+    pub(super) fn record(&mut self, at: WallTime) {
+        let Some(current) = self
+            .current
+            .as_mut()
+            .filter(|current| current.has_started && !current.is_recorded)
+        else {
+            return;
+        };
+        current.is_recorded = true;
+        let record = match self.record.take() {
+            Some(record) => Ok(record),
+            None => RunRecord::create(&self.path),
+        };
+        match record.and_then(|record| record.set(current, at).map(|()| record)) {
+            Ok(record) => self.record = Some(record),
+            Err(error) => {
+                tracing::warn!(%error, "cannot record a run: its outputs are lost if this worker is killed")
+            }
+        }
+    }
+
+    /// Disk space that the run uses, in bytes.
+    pub(super) fn held_bytes(&self) -> u64 {
+        let device = fs::symlink_metadata(&self.path)
+            .ok()
+            .map(|directory| directory.dev());
+        let deleted = self
+            .link
+            .as_ref()
+            .zip(device)
+            .map_or(0, |(link, device)| link.deleted_open_bytes(device));
+        held_by_tree(&self.path) + deleted
+    }
+
+    /// Opens the port of a reserved container on this address of the machine.
+    pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), PortError> {
+        let current = self.current.as_mut().expect("the slot has a run");
+        let service = current
+            .run
+            .job
+            .additions
+            .service
+            .as_ref()
+            .filter(|_| current.port.is_none());
+        let Some((service, image)) = service.zip(current.image.as_ref()) else {
+            return Ok(());
+        };
+
+        let address = SocketAddr::from((host, service.port as u16));
+        let inside = current
+            .run
+            .job
+            .container_port()
+            .expect("it is a reserved container");
+        let port = Port::open(address, inside, image.process_finder(&self.path));
+        current.port = Some(port.map_err(|source| PortError { address, source })?);
+        Ok(())
+    }
+
+    pub(crate) fn remove_leftover_container(&mut self) -> io::Result<()> {
+        self.leftover_container
+            .as_ref()
+            .map_or(Ok(()), |image| image.remove_container(&self.path))?;
+        self.leftover_container = None;
+        Ok(())
+    }
+
+    /// Kills a session command of a run.
+    pub(crate) fn leave(&mut self, run: u64, session: u64) {
+        self.link
+            .iter_mut()
+            .for_each(|link| link.leave(run, session));
+    }
+
+    pub(crate) fn signal(&mut self, run: u64, number: u8, target: wire::SignalTarget) {
+        self.link
+            .iter_mut()
+            .for_each(|link| link.signal(run, number, target));
+    }
+
+    pub(crate) fn terminate(&mut self, run: u64, reason: &str, at: WallTime) {
+        let notice = self
+            .current
+            .as_ref()
+            .map(|current| current.run.stop_notice(reason, at))
+            .unwrap_or_default();
+        if let Some(link) = self.link_of_ending() {
+            link.terminate(run, notice);
+        }
+    }
+
+    pub(crate) fn kill(&mut self, run: u64) {
+        if let Some(link) = self.link_of_ending() {
+            link.kill(run);
+        }
+    }
+
+    pub(crate) fn stop_pack(&mut self, run: u64) {
+        if let Some(link) = self.link_of_ending() {
+            link.stop_pack(run);
+        }
+    }
+
+    /// Notes that the slot's run is to end, and returns the link to tell its process.
+    fn link_of_ending(&mut self) -> Option<&mut SlotLink> {
+        self.current.as_mut()?.is_ending = true;
+        self.link.as_mut()
+    }
+
+    /// Makes the next program's user (id and group) the owner of the slot's directories. `None` = the worker's user.
+    pub(crate) fn give_to(&mut self, user: Option<(u32, u32)>) -> io::Result<()> {
+        if !geteuid().is_root() {
+            return Ok(());
+        }
+        let (id, group) = user.unwrap_or_default();
+        if self.owner == Some(id) {
+            return Ok(());
+        }
+
+        let zg = self.path.join("zg");
+        for path in ["work", "out", "tmp"]
+            .iter()
+            .map(|name| zg.join(name))
+            .chain([zg.clone()])
+        {
+            if fs::symlink_metadata(&path)?.uid() != id {
+                lchown(&path, Some(id), Some(group))?;
+                self.changes += 1;
+            }
+        }
+        self.owner = Some(id);
+        Ok(())
+    }
+
+    /// True if the last program has changed nothing in the directories that it saw. Otherwise they must be cleaned.
+    pub(crate) fn is_untouched(&mut self) -> bool {
+        self.clean_state = self.clean_state.take().filter(Snapshot::is_current);
+        self.clean_state.is_some()
+    }
+
+    /// Marks the slot's directories as changed by something other than a program, so that they are cleaned.
+    pub(super) fn touch(&mut self) {
+        self.clean_state = None;
+    }
+
+    /// Empties the slot's directories for the next program. A program may have done anything to them and to the disk:
+    /// anything that cannot be moved to the trash is deleted immediately.
+    pub(crate) fn clean(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
+        if let Err(error) = self.clean_by_renaming(sweeper) {
+            tracing::warn!(slot = %self.path.display(), %error, "cannot clean a slot by renaming: deleting its files now");
+            // Restart the slot process, or it would keep the deleted directories mounted.
+            self.link = None;
+            sweeper.empty_trash()?;
+            remove_tree(&self.path.join(CONTAINER))?;
+            for name in ["zg", "overlay", "spool"] {
+                make_empty_now(&self.path.join(name))?;
+            }
+            self.clean_by_renaming(sweeper)?;
+        }
+        self.is_clean = true;
+        Ok(())
+    }
+
+    fn clean_by_renaming(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
+        let is_same = self.clean_state.is_some();
+        let spool = self.path.join("spool");
+        if !is_same && !spool.is_dir() {
+            fs::create_dir_all(&spool)?;
+        }
+        for name in ["stdout", "stderr"] {
+            let path = spool.join(name);
+            // Remove special files, which would make the next run fail or hang. Remove large files too, because the
+            // slot may stay unused for a long time.
+            if metadata(&path)?.is_some_and(|file| !file.is_file() || file.len() > READ_SIZE_MAX) {
+                sweeper.discard(&path)?;
+            }
+        }
+
+        container::clean(&self.path, sweeper)?;
+        if is_same {
+            return Ok(());
+        }
+
+        self.owner = None;
+        let zg = self.path.join("zg");
+        let mut is_changed = false;
+        match restore_mode(&zg, 0o755).and_then(|()| fs::read_dir(&zg)) {
+            Ok(entries) => {
+                for entry in entries {
+                    let name = entry?.file_name();
+                    if !DIRECTORIES.iter().any(|known| name == *known) {
+                        sweeper.discard(&zg.join(name))?;
+                        is_changed = true;
+                    }
+                }
+            }
+            Err(_) => {
+                fs::create_dir_all(&zg)?;
+                fs::create_dir_all(self.path.join("overlay"))?;
+            }
+        }
+
+        for name in DIRECTORIES {
+            let (path, mode) = (zg.join(name), if *name == "tmp" { 0o1777 } else { 0o755 });
+            if !is_untouched(&path, mode) {
+                make_empty(&path, sweeper)?;
+                restore_mode(&path, mode)?;
+                is_changed = true;
+            }
+        }
+
+        self.changes += u64::from(is_changed);
+        self.clean_state = Snapshot::take(
+            DIRECTORIES
+                .iter()
+                .map(|name| zg.join(name))
+                .chain([zg.clone()]),
+        );
+        Ok(())
+    }
+}
