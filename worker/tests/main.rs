@@ -7,6 +7,7 @@ mod registration;
 mod result;
 mod saves;
 mod scenario;
+mod seed;
 mod shell_cache;
 mod shell_group;
 mod shell_integrity;

@@ -6,10 +6,9 @@ use crate::site::mounted::{MIB, Mounted, bytes, stored};
 use wire::Cause;
 
 #[test]
+#[ignore = "needs root"]
 fn an_open_file_is_not_evicted_from_a_full_cache() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let content = bytes(3 * MIB);
     let undeclared = mounted.input(&content, b"u");
     let pressing = [mounted.input(&bytes(4 * MIB), b"f")];

@@ -14,15 +14,8 @@ const MIB: u64 = 1 << 20;
 /// A shell function that uses `$1` bytes of memory and prints that number.
 const TAKE: &str = "take() { head -c $1 /dev/zero | tail | wc -c; }";
 
-/// Returns `None` if groups cannot be created, which is an error only for root.
-fn some_groups(node: NodeId) -> Option<Groups> {
-    match Groups::open(node) {
-        Ok(groups) => Some(groups),
-        Err(error) if rustix::process::geteuid().is_root() => {
-            panic!("root cannot create groups: {error}")
-        }
-        Err(_) => None,
-    }
+fn some_groups(node: NodeId) -> Groups {
+    Groups::open(node).expect("root can create groups")
 }
 
 fn slot_in(groups: &Groups, slot: u32) -> SlotLink {
@@ -43,11 +36,10 @@ fn slot_in(groups: &Groups, slot: u32) -> SlotLink {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let slot_process = slot.pid();
 
@@ -80,11 +72,10 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script(&format!("{TAKE}; take 200000000; exit 0"));
     start.memory = Some(32 * MIB);
@@ -92,11 +83,10 @@ fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     for _ in 0..3 {
         // The slot process has the program's OOM score until it is scheduled again after the start.
@@ -113,11 +103,10 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let path = format!("/dev/shm/zg-{node}");
     let mut start = dir.script(&format!(
@@ -134,11 +123,10 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_memory_limit_below_the_current_usage_fails_the_start() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script("exit 0");
     start.memory = Some(1);
@@ -161,11 +149,10 @@ fn a_memory_limit_below_the_current_usage_fails_the_start() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_fork_bomb_is_stopped_by_the_process_limit() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut limits = groups_of(node)
         .into_iter()
@@ -183,11 +170,10 @@ fn a_fork_bomb_is_stopped_by_the_process_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn daemons_die_with_their_slot_process() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let start = dir.script("setsid sh -c 'echo $$ >daemon; exec sleep 1000' & sleep 1000");
     let main = started(&mut slot, start);
@@ -226,11 +212,10 @@ fn a_death_before_the_slot_process_is_ready_is_reported_as_such() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn groups_are_removed_with_their_last_user() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let other = slot_in(&groups, 1);
     // A program may create groups of its own and move there.
@@ -257,11 +242,10 @@ fn groups_are_removed_with_their_last_user() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_next_start_kills_leftover_processes() {
     let node = NodeId::random();
-    let Some(groups) = some_groups(node) else {
-        return;
-    };
+    let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let main = started(&mut slot, dir.script("setsid sleep 1000 & sleep 1000"));
     // The worker and its slot process are killed at the same time, so neither cleans up.
@@ -272,7 +256,7 @@ fn the_next_start_kills_leftover_processes() {
         .expect("kill exists");
     std::mem::forget((slot, groups));
     assert!(is_alive(main));
-    let groups = some_groups(node).expect("it was possible before");
+    let groups = some_groups(node);
     wait_until("the program is killed", TIMEOUT, || !is_alive(main));
     assert!(groups_of(node).iter().all(|home| !home.join("0").exists()));
     let mut slot = slot_in(&groups, 0);

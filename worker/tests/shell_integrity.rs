@@ -1,6 +1,4 @@
 //! A chunk fails if it may have missed an input or read wrong data, even if its program succeeds.
-//!
-//! Tests that need a mount are skipped on machines that cannot mount file systems.
 
 use std::fs;
 use std::path::Path;
@@ -49,10 +47,9 @@ fn cause(mounted: &mut Mounted, job: JobId, chunk: u32) -> Cause {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_chunk_runs_again_if_its_open_input_is_changed() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [(b"f", 9 * MIB), (b"p", 24 * MIB), (b"s", 40_000)];
     let inputs = inputs.map(|(name, length)| mounted.input(&bytes(length), name));
@@ -118,10 +115,9 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
@@ -154,10 +150,9 @@ fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
@@ -193,10 +188,9 @@ fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_read_fails_only_the_chunk_that_read() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     // Too large to be fetched before it is read.

@@ -12,11 +12,6 @@ const MIB: u64 = 1 << 20;
 /// `tail` keeps all 200 MB in memory, because its input contains no newline.
 const TAKE_200_MB: &str = "head -c 200000000 /dev/zero | tail | wc -c";
 
-/// Only root can always create control groups, which most of these tests need.
-fn may_make_groups() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 fn with_memory(memory: u64) -> JobSpec {
     JobSpec {
         limits: ChunkLimits {
@@ -46,10 +41,8 @@ fn ended(site: &mut Site, running: &mut Running) -> ExitStatus {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
-    if !may_make_groups() {
-        return;
-    }
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let (result, streams) = site.shell(
@@ -100,10 +93,8 @@ fn without_groups_a_program_that_keeps_too_much_memory_is_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_worker_leaves_neither_process_nor_group() {
-    if !may_make_groups() {
-        return;
-    }
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let pids = start_a_daemon(&mut site);
@@ -114,10 +105,8 @@ fn a_killed_worker_leaves_neither_process_nor_group() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn processes_left_by_a_killed_worker_and_its_slots_are_killed_at_the_next_start() {
-    if !may_make_groups() {
-        return;
-    }
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let pids = start_a_daemon(&mut site);

@@ -1,6 +1,4 @@
 //! Tests of inputs through a real mount, and of the mount when the worker exits, is suspended, or is killed.
-//!
-//! Tests that need a mount are skipped on machines that cannot mount file systems.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -25,10 +23,9 @@ fn reader(command: &str) -> Child {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn inputs_of_any_name_and_size_are_read_through_the_mount() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let running = mounted.site.start_in_cluster();
     let sizes = [0, 1, MIB - 1, MIB, MIB + 1, 9 * MIB + 7];
     let names: [&[u8]; 6] = [
@@ -92,10 +89,9 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let job = mounted.begin(
@@ -122,10 +118,9 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
     let mut running = mounted.site.start_in_cluster();
     let read = "cat \"$ZG_INPUT_DIR/f\" >/dev/null; echo begun; exec sleep 1000";
@@ -181,10 +176,9 @@ impl OutputOf for Child {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_next_start_removes_a_leftover_mount() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     // Kill the watchdog and then the worker, so that neither can unmount.
     for process in watchdogs(&running) {
@@ -223,10 +217,9 @@ fn watchdogs(running: &Running) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continues() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     mounted.begin(&inputs, "echo begun; exec sleep 1000", "said");
@@ -250,10 +243,9 @@ fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continu
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_mount_programs_find_the_same_input_directory() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut inputs: Vec<_> = [(&b"a"[..], 5), (b"d/b c", MIB + 1), (b"d/e/f", 0)]
         .map(|(name, size)| mounted.input(&bytes(size), name))
         .into();
@@ -288,10 +280,9 @@ fn without_a_mount_programs_find_the_same_input_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cached_input_that_was_changed_is_never_shown() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let sum = "cksum <\"$ZG_INPUT_DIR/f\"";
@@ -326,10 +317,9 @@ fn a_cached_input_that_was_changed_is_never_shown() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let go = mounted.site.path("go");
     for (number, end) in ["", "; true"].into_iter().enumerate() {
@@ -359,10 +349,9 @@ fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unread_blocks_are_not_fetched() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let content = bytes(200 * MIB);
     // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a running worker would
     // consider them dead.
@@ -404,10 +393,9 @@ fn unread_blocks_are_not_fetched() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster_with("read_timeout_ms = 2000");
     let inputs = [
         mounted.input(&bytes(9 * MIB), b"f"),
@@ -446,10 +434,9 @@ fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let (pack, large) = (b"onetwo#!/bin/sh\necho ran".to_vec(), bytes(3 * MIB));
     let mut to = wire::tree::TreeWriter::new(1000);
@@ -500,9 +487,7 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
 
 /// Checks that readers blocked on missing data are released after the worker receives this signal.
 fn waiting_readers_are_released_after(killing: Signal) {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
     let running = mounted
         .site
@@ -553,10 +538,9 @@ fn waiting_readers_of_a_stopped_worker_are_released() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_flipped_bit_in_the_cache_is_repaired_and_one_in_storage_fails_the_read() {
-    let Some(mut mounted) = Mounted::new() else {
-        return;
-    };
+    let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let content = bytes(24 * MIB);
     let inputs = [mounted.input(&content, b"f")];

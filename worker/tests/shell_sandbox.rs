@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, run, started, string};
+use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, started, string};
 use crate::site::{Site, children, words};
 use sandbox::{SlotLink, SlotSettings, StartProgram};
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
@@ -14,6 +14,26 @@ use worker::core::RunEnd;
 /// An ordinary user.
 const USER: u32 = 65_534;
 
+/// Makes two tests of a function that takes a [`Sandboxed`]: one for each level of the sandbox.
+macro_rules! test_at_both_levels {
+    ($check:ident) => {
+        mod $check {
+            use super::*;
+
+            #[test]
+            fn as_an_ordinary_user() {
+                $check(Sandboxed::new(SandboxLevel::User));
+            }
+
+            #[test]
+            #[ignore = "needs root"]
+            fn as_root() {
+                $check(Sandboxed::new(SandboxLevel::Full));
+            }
+        }
+    };
+}
+
 /// A slot in a sandbox, with a directory of inputs.
 struct Sandboxed {
     dir: SlotDir,
@@ -21,15 +41,6 @@ struct Sandboxed {
 }
 
 impl Sandboxed {
-    /// Returns one slot for each available sandbox level: `Full` and `User` as root, otherwise only `User`.
-    fn all() -> Vec<Sandboxed> {
-        if rustix::process::geteuid().is_root() {
-            vec![Self::new(SandboxLevel::Full), Self::new(SandboxLevel::User)]
-        } else {
-            vec![Self::new(SandboxLevel::User)]
-        }
-    }
-
     fn new(level: SandboxLevel) -> Self {
         let dir = SlotDir::new();
         for name in [
@@ -51,7 +62,7 @@ impl Sandboxed {
         let mut executable = PathBuf::from(EXECUTABLE);
         if level == SandboxLevel::User && rustix::process::geteuid().is_root() {
             let copy = dir.path("zg-worker");
-            fs::copy(EXECUTABLE, &copy).expect("copied");
+            install(Path::new(EXECUTABLE), &copy, 0o755);
             let own = format!("--reuid {USER} --regid {USER} --clear-groups");
             let text = format!(
                 "#!/bin/sh\nexec setpriv {own} '{}' \"$@\"\n",
@@ -110,173 +121,161 @@ fn give(path: &Path) {
     }
 }
 
-#[test]
-fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots() {
-    for mut sandboxed in Sandboxed::all() {
-        let (dir, keys) = (
-            sandboxed.dir.directory.path().to_owned(),
-            sandboxed.dir.path("keys/secret"),
-        );
-        let script = format!(
+test_at_both_levels!(a_program_finds_neither_keys_nor_other_processes_nor_other_slots);
+fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots(mut sandboxed: Sandboxed) {
+    let (dir, keys) = (
+        sandboxed.dir.directory.path().to_owned(),
+        sandboxed.dir.path("keys/secret"),
+    );
+    let script = format!(
             "cat '{}' 2>/dev/null; ls '{}' 2>/dev/null; ls -A /.host 2>/dev/null; ls /proc/1/root /proc/1/cwd/ 2>/dev/null
             umount /.host 2>/dev/null; unshare -Urm umount /.host 2>/dev/null
             set -- /proc/[0-9]*; echo $#; find / -xdev -name secret 2>/dev/null; touch /new 2>/dev/null; ls -A /tmp",
             keys.display(),
             dir.display(),
         );
-        let start = sandboxed.script(&script);
-        // The only visible processes are the slot process and the shell.
-        assert_eq!(sandboxed.run(start), "2\n");
-    }
+    let start = sandboxed.script(&script);
+    // The only visible processes are the slot process and the shell.
+    assert_eq!(sandboxed.run(start), "2\n");
 }
 
-#[test]
-fn no_path_leads_out_through_the_open_files_of_the_slot() {
-    for mut sandboxed in Sandboxed::all() {
-        std::os::unix::fs::symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link"))
-            .expect("created");
-        for from in ["/proc/self/fd", "/proc/1/fd", "/dev/fd", "/zg/out/link"] {
-            for number in 3..20 {
-                let start = sandboxed.script("true");
-                let outside = StartProgram {
-                    directory: string(format!("{from}/{number}")),
-                    ..start
-                };
-                failure(&mut sandboxed.slot, outside);
-                let start = sandboxed.script("true");
-                let outside = StartProgram {
-                    program: string(format!("{from}/{number}/bin/true")),
-                    ..start
-                };
-                failure(&mut sandboxed.slot, outside);
-            }
+test_at_both_levels!(no_path_leads_out_through_the_open_files_of_the_slot);
+fn no_path_leads_out_through_the_open_files_of_the_slot(mut sandboxed: Sandboxed) {
+    std::os::unix::fs::symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link"))
+        .expect("created");
+    for from in ["/proc/self/fd", "/proc/1/fd", "/dev/fd", "/zg/out/link"] {
+        for number in 3..20 {
+            let start = sandboxed.script("true");
+            let outside = StartProgram {
+                directory: string(format!("{from}/{number}")),
+                ..start
+            };
+            failure(&mut sandboxed.slot, outside);
+            let start = sandboxed.script("true");
+            let outside = StartProgram {
+                program: string(format!("{from}/{number}/bin/true")),
+                ..start
+            };
+            failure(&mut sandboxed.slot, outside);
         }
-        let look = "for fd in /proc/1/fd/*; do ls $fd/ 2>/dev/null; done; ls /dev/pts
-            for at in /dev/*; do test -b $at && echo $at; done; true";
-        let start = sandboxed.script(look);
-        assert_eq!(
-            sandboxed.run(start),
-            "ptmx\n",
-            "no foreign terminal and no disk is visible"
-        );
     }
+    let look = "for fd in /proc/1/fd/*; do ls $fd/ 2>/dev/null; done; ls /dev/pts
+            for at in /dev/*; do test -b $at && echo $at; done; true";
+    let start = sandboxed.script(look);
+    assert_eq!(
+        sandboxed.run(start),
+        "ptmx\n",
+        "no foreign terminal and no disk is visible"
+    );
 }
 
-#[test]
-fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
-    for mut sandboxed in Sandboxed::all() {
-        let inputs = string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes());
-        let change = "cat a.txt sub/b.txt; echo more >>a.txt; rm sub/b.txt; touch sub/new; mv a.txt /tmp/x
+test_at_both_levels!(inputs_are_in_the_working_directory_and_changes_stay_in_the_slot);
+fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot(mut sandboxed: Sandboxed) {
+    let inputs = string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes());
+    let change = "cat a.txt sub/b.txt; echo more >>a.txt; rm sub/b.txt; touch sub/new; mv a.txt /tmp/x
             mv /tmp/x ../out/a.txt; ls -R; cat /zg/in/a.txt; echo x 2>/dev/null >/zg/in/a.txt || echo read-only";
+    let start = StartProgram {
+        inputs: Some(inputs.clone()),
+        changes: 1,
+        ..sandboxed.script(change)
+    };
+    assert_eq!(
+        sandboxed.run(start),
+        "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n"
+    );
+    assert_eq!(
+        fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"),
+        "a\nmore\n"
+    );
+    assert_eq!(
+        fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"),
+        "a\n"
+    );
+    // Clean the slot as the worker would.
+    for name in ["zg/work", "zg/out"] {
+        fs::remove_dir_all(sandboxed.dir.path(name)).expect("removed");
+        fs::create_dir(sandboxed.dir.path(name)).expect("created");
+        chown(sandboxed.dir.path(name), Some(USER), Some(USER)).unwrap_or_default();
+    }
+    for changes in [2, 2, 3] {
         let start = StartProgram {
             inputs: Some(inputs.clone()),
-            changes: 1,
-            ..sandboxed.script(change)
+            changes,
+            ..sandboxed.script("cat a.txt sub/*")
         };
-        assert_eq!(
-            sandboxed.run(start),
-            "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n"
-        );
-        assert_eq!(
-            fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"),
-            "a\nmore\n"
-        );
-        assert_eq!(
-            fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"),
-            "a\n"
-        );
-        // Clean the slot as the worker would.
-        for name in ["zg/work", "zg/out"] {
-            fs::remove_dir_all(sandboxed.dir.path(name)).expect("removed");
-            fs::create_dir(sandboxed.dir.path(name)).expect("created");
-            chown(sandboxed.dir.path(name), Some(USER), Some(USER)).unwrap_or_default();
-        }
-        for changes in [2, 2, 3] {
-            let start = StartProgram {
-                inputs: Some(inputs.clone()),
-                changes,
-                ..sandboxed.script("cat a.txt sub/*")
-            };
-            assert_eq!(sandboxed.run(start), "a\nb\n");
-        }
-        let start = sandboxed.script("ls -A . /zg/in");
-        assert_eq!(
-            sandboxed.run(start),
-            ".:\n\n/zg/in:\n",
-            "a run without inputs"
-        );
+        assert_eq!(sandboxed.run(start), "a\nb\n");
     }
+    let start = sandboxed.script("ls -A . /zg/in");
+    assert_eq!(
+        sandboxed.run(start),
+        ".:\n\n/zg/in:\n",
+        "a run without inputs"
+    );
 }
 
-#[test]
-fn a_run_leaves_no_shared_memory_and_no_daemon() {
-    for mut sandboxed in Sandboxed::all() {
-        let script = "echo x >/dev/shm/x; ipcmk -M 4096 >/dev/null; setsid sh -c 'trap \"\" TERM; sleep 1000' & exec true";
-        let start = sandboxed.script(script);
-        sandboxed.run(start);
-        let start = sandboxed
-            .script("ls -A /dev/shm; ipcs -m | grep -c 4096; set -- /proc/[0-9]*; echo $#");
-        assert_eq!(
-            sandboxed.run(start),
-            "0\n2\n",
-            "the slot process and the shell"
-        );
-    }
+test_at_both_levels!(a_run_leaves_no_shared_memory_and_no_daemon);
+fn a_run_leaves_no_shared_memory_and_no_daemon(mut sandboxed: Sandboxed) {
+    let script = "echo x >/dev/shm/x; ipcmk -M 4096 >/dev/null; setsid sh -c 'trap \"\" TERM; sleep 1000' & exec true";
+    let start = sandboxed.script(script);
+    sandboxed.run(start);
+    let start =
+        sandboxed.script("ls -A /dev/shm; ipcs -m | grep -c 4096; set -- /proc/[0-9]*; echo $#");
+    assert_eq!(
+        sandboxed.run(start),
+        "0\n2\n",
+        "the slot process and the shell"
+    );
 }
 
-#[test]
-fn a_run_that_ignores_signals_ends_with_a_kill() {
-    for mut sandboxed in Sandboxed::all() {
-        let start = sandboxed
-            .script("trap '' TERM; echo begun; setsid sleep 1000 & while :; do sleep 1; done");
-        let run = start.run;
-        started(&mut sandboxed.slot, start);
-        sandboxed.slot.terminate(run, String::new());
-        sandboxed.slot.kill(run);
-        assert_eq!(
-            end(&mut sandboxed.slot, run).end,
-            RunEnd::Signal(libc::SIGKILL as u8)
-        );
-        let inside = children(sandboxed.slot.pid());
-        assert_eq!(
-            children(inside.trim().parse().expect("process 1 of the sandbox")),
-            ""
-        );
-    }
+test_at_both_levels!(a_run_that_ignores_signals_ends_with_a_kill);
+fn a_run_that_ignores_signals_ends_with_a_kill(mut sandboxed: Sandboxed) {
+    let start =
+        sandboxed.script("trap '' TERM; echo begun; setsid sleep 1000 & while :; do sleep 1; done");
+    let run = start.run;
+    started(&mut sandboxed.slot, start);
+    sandboxed.slot.terminate(run, String::new());
+    sandboxed.slot.kill(run);
+    assert_eq!(
+        end(&mut sandboxed.slot, run).end,
+        RunEnd::Signal(libc::SIGKILL as u8)
+    );
+    let inside = children(sandboxed.slot.pid());
+    assert_eq!(
+        children(inside.trim().parse().expect("process 1 of the sandbox")),
+        ""
+    );
 }
 
-#[test]
-fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there() {
-    for mut sandboxed in Sandboxed::all() {
-        let path = sandboxed.dir.path("job/work");
-        let directory = string(path.as_os_str().as_encoded_bytes());
-        let start = StartProgram {
-            directory: directory.clone(),
-            ..sandboxed.script("cat a.txt; ls -A /tmp | wc -l")
-        };
-        assert_eq!(sandboxed.run(start), "a\n1\n");
-        let script = "cat a.txt; ls ../..; ls ../../keys | wc -l";
-        let start = StartProgram {
-            host_tmp: true,
-            directory,
-            ..sandboxed.script(script)
-        };
-        let output = sandboxed.run(start);
-        assert!(
-            output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"),
-            "{output}"
-        );
-        let start = StartProgram {
-            directory: string("/tmp/none"),
-            ..sandboxed.script("true")
-        };
-        let (exit_code, message) = failure(&mut sandboxed.slot, start);
-        assert_eq!(
-            (exit_code, message.contains("/tmp/none")),
-            (126, true),
-            "{message}"
-        );
-    }
+test_at_both_levels!(a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there);
+fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there(mut sandboxed: Sandboxed) {
+    let path = sandboxed.dir.path("job/work");
+    let directory = string(path.as_os_str().as_encoded_bytes());
+    let start = StartProgram {
+        directory: directory.clone(),
+        ..sandboxed.script("cat a.txt; ls -A /tmp | wc -l")
+    };
+    assert_eq!(sandboxed.run(start), "a\n1\n");
+    let script = "cat a.txt; ls ../..; ls ../../keys | wc -l";
+    let start = StartProgram {
+        host_tmp: true,
+        directory,
+        ..sandboxed.script(script)
+    };
+    let output = sandboxed.run(start);
+    assert!(
+        output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"),
+        "{output}"
+    );
+    let start = StartProgram {
+        directory: string("/tmp/none"),
+        ..sandboxed.script("true")
+    };
+    let (exit_code, message) = failure(&mut sandboxed.slot, start);
+    assert_eq!(
+        (exit_code, message.contains("/tmp/none")),
+        (126, true),
+        "{message}"
+    );
 }
 
 #[test]
@@ -351,10 +350,8 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_root_worker_runs_programs_as_other_users() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
     let mut sandboxed = Sandboxed::new(SandboxLevel::Full);
     for name in ["zg", "zg/work", "zg/out", "zg/tmp"] {
         chown(sandboxed.dir.path(name), Some(70_001), Some(70_002)).expect("we are root");

@@ -200,8 +200,7 @@ fn a_cache(dir: &Path) -> Arc<Cache> {
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Returns `None` if this process may not mount file systems.
-    fn mount(path: &Path, mebibytes: u32) -> Option<Self> {
+    fn mount(path: &Path, mebibytes: u32) -> Self {
         fs::create_dir(path).expect("created");
         let size = CString::new(format!("size={mebibytes}m")).expect("no NUL");
         let mounted = rustix::mount::mount(
@@ -211,10 +210,8 @@ impl SmallDisk {
             MountFlags::empty(),
             size.as_c_str(),
         );
-        if let Err(error) = mounted {
-            eprintln!("skipped: cannot mount here: {error}");
-        }
-        mounted.is_ok().then(|| Self(path.to_owned()))
+        mounted.expect("root can mount");
+        Self(path.to_owned())
     }
 }
 
@@ -569,11 +566,10 @@ fn a_file_removed_while_it_is_read_is_fetched_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_evicts_files_once_and_then_reports_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
-    let Some(_disk) = SmallDisk::mount(&dir.path().join("disk"), 8) else {
-        return;
-    };
+    let _disk = SmallDisk::mount(&dir.path().join("disk"), 8);
     let storages = vec![Storage::start(dir.path(), "s0")];
     let cache = a_cache(&dir.path().join("disk"));
     let site = site_of(storages, cache, dir);

@@ -225,6 +225,7 @@ fn an_output_that_keeps_changing_does_not_affect_others() {
 fn a_program_receives_its_arguments_environment_and_inputs() {
     let mut site = Site::new();
     let _running = site.start_in_cluster();
+
     let (first, first_hash) = site.store(b"0123456789");
     let (second, second_hash) = site.store(b"#!/bin/sh\necho ran \"$1\"\n");
     let input = |hash, file_length, path: &str| {
@@ -236,6 +237,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
             ..Input::default()
         }
     };
+
     let spec = JobSpec {
         array: array("1-3:2"),
         table: JobTable {
@@ -268,11 +270,13 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         },
         ..JobSpec::default()
     };
+
     let program = b"#!/bin/sh\nprintf '%s' \"$0|$1\" >&2
         cat; cat \"$ZG_INPUT_DIR/piece\"; \"$ZG_INPUT_DIR/tool\" \"$MINE\"; echo \"$ZG_ENTRY $ZG_CHUNK $ZG_JOB_NUMBER\"
         [ \"$PWD\" = \"$ZG_SCRATCH_DIR\" ] && echo here; ls; touch litter
         echo result >\"$ZG_OUTPUT_DIR/r\"; mkdir \"$ZG_OUTPUT_DIR/d\"; echo two >\"$ZG_OUTPUT_DIR/d/x y\"\n";
     let job = site.run(program, &[first, first, second], &spec);
+
     for (chunk, number, line) in [(0, 1, "line one"), (1, 3, "line two")] {
         let result = site.results[&(job, chunk)];
         let streams = site.streams(result.bundle);
@@ -299,6 +303,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
             ]
         );
     }
+
     let script = "stat -c %a \"$ZG_INPUT_DIR/piece\"";
     let arguments = words(&["sh", "-c", script]);
     let job = site.run(

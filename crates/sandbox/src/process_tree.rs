@@ -366,12 +366,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn deleted_open_files_count_in_an_overlay_too() {
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: only root mounts");
-        }
+
         let dir = tempfile::tempdir().expect("a directory");
         let script = "set -e; mount -t tmpfs zg .; cd \"$PWD\"; mkdir lower upper work root
             mount -t overlay zg -o lowerdir=lower,upperdir=upper,workdir=work root

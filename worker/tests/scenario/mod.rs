@@ -633,29 +633,7 @@ fn name(job: JobId) -> String {
 /// A message as text, with the fields that the tests check.
 fn message_text(frame: &[u8]) -> String {
     match Message::decode(frame).expect("a worker's own message") {
-        Message::WorkerStatus(status, body) if status.num_runs > 0 => {
-            let ResultBody { files, runs, .. } =
-                decode_batch(&status, body).expect("a worker's own results");
-            let runs: Vec<String> = runs
-                .iter()
-                .map(|run| {
-                    format!(
-                        "{}+{} {}",
-                        run.first,
-                        run.range().count,
-                        run.results[0].result.cause
-                    )
-                })
-                .collect();
-            format!(
-                "batch {} {} attempt {}: {} with {} files",
-                status.batch,
-                name(status.job_uuid),
-                status.attempt,
-                runs.join(", "),
-                files.len()
-            )
-        }
+        Message::WorkerStatus(status, body) if status.num_runs > 0 => batch_text(&status, body),
         Message::WorkerStatus(status, body) => {
             let state = StatusState::from_number(status.state).expect("a state");
             match state {
@@ -711,6 +689,31 @@ fn message_text(frame: &[u8]) -> String {
         }
         other => format!("{other:?}"),
     }
+}
+
+fn batch_text(status: &wire::WorkerStatus, body: &[u8]) -> String {
+    let ResultBody { files, runs, .. } =
+        decode_batch(status, body).expect("a worker's own results");
+    let runs: Vec<String> = runs
+        .iter()
+        .map(|run| {
+            format!(
+                "{}+{} {}",
+                run.first,
+                run.range().count,
+                run.results[0].result.cause
+            )
+        })
+        .collect();
+
+    format!(
+        "batch {} {} attempt {}: {} with {} files",
+        status.batch,
+        name(status.job_uuid),
+        status.attempt,
+        runs.join(", "),
+        files.len()
+    )
 }
 
 /// The running chunks, and for how many milliseconds each has run.

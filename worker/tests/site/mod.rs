@@ -126,6 +126,7 @@ impl Site {
         for name in ["certificates", "store"] {
             std::fs::create_dir(dir.path().join(name)).expect("created");
         }
+
         let node = NodeId::random();
         let own = Certificate::new()
             .with("role", Role::Worker)
@@ -134,6 +135,7 @@ impl Site {
             .expect("saved");
         own.save_public(dir.path().join("certificates/worker.key"))
             .expect("saved");
+
         let [load_balancer, master, storage] = [Role::LoadBalancer, Role::Master, Role::Storage]
             .map(|role| Peer::new(dir.path(), role));
         std::fs::write(dir.path().join("node"), node.to_string()).expect("written");
@@ -177,6 +179,7 @@ impl Site {
              grace_max_ms = 300\n{sandbox}\n{more}\n"
         );
         std::fs::write(self.path("worker.toml"), settings).expect("written");
+
         let mut child = Command::new(env!("CARGO_BIN_EXE_zg-worker"))
             .arg(self.path("worker.toml"))
             .env("ZG_LOG", "warn")
@@ -185,6 +188,7 @@ impl Site {
             .stdout(Stdio::piped())
             .spawn()
             .expect("started");
+
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("piped"))
             .read_line(&mut line)
@@ -286,6 +290,7 @@ impl Site {
                             usize::from(self.results.insert((job, chunk), result).is_some());
                     }
                 }
+
                 let confirmed = ResultConfirmed {
                     batch: status.batch,
                     job_uuid: status.job_uuid,
@@ -359,6 +364,7 @@ impl Site {
                         wire::error_frame(node, code, kind, commit.request, JobId::NIL, "changed");
                     return self.storage.send(came.from, frame);
                 };
+
                 let fixed = PutDone {
                     request: commit.request,
                     upload: commit.upload,
@@ -385,6 +391,7 @@ impl Site {
             Message::HaveRequest(..) => return,
             other => panic!("the storage node did not expect {other:?}"),
         };
+
         self.storage
             .endpoint
             .send(came.from, answer)

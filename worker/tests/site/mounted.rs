@@ -19,13 +19,10 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// Returns `None` if this machine cannot mount file systems.
-    pub fn new() -> Option<Self> {
-        let can = fs::metadata("/dev/fuse").is_ok() && geteuid().is_root();
-        if !can {
-            eprintln!("skipped: needs root and /dev/fuse");
-        }
-        can.then(|| Self { site: Site::new() })
+    pub fn new() -> Self {
+        assert!(geteuid().is_root(), "this test needs root");
+        fs::metadata("/dev/fuse").expect("this test needs /dev/fuse");
+        Self { site: Site::new() }
     }
 
     pub fn dir(&self) -> PathBuf {

@@ -3,11 +3,11 @@
 use std::ffi::CString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use sandbox::{SlotEvent, SlotLink, SlotReport, SlotSettings, StartError, StartProgram};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use wire::SandboxLevel;
 use worker::core::{RunEnd, Usage};
 
@@ -17,6 +17,17 @@ pub const EXECUTABLE: &str = env!("CARGO_BIN_EXE_zg-worker");
 
 pub fn string(bytes: impl AsRef<[u8]>) -> CString {
     CString::new(bytes.as_ref()).expect("no NUL in it")
+}
+
+/// Copies a file in a child process. If this process wrote it, the child of another test could inherit the descriptor,
+/// and a file that is open for writing cannot be executed.
+pub fn install(from: &Path, to: &Path, mode: u32) {
+    let status = Command::new("install")
+        .arg(format!("--mode={mode:o}"))
+        .args([from, to])
+        .status()
+        .expect("install exists");
+    assert!(status.success());
 }
 
 /// A directory with a slot's spool files.
@@ -63,8 +74,9 @@ impl SlotDir {
 
     pub fn file(&self, name: &str, text: &str, mode: u32) -> PathBuf {
         let path = self.path(name);
-        fs::write(&path, text).expect("the temporary directory is writable");
-        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("we own it");
+        let draft = NamedTempFile::new().expect("a temporary file");
+        fs::write(&draft, text).expect("it is writable");
+        install(draft.path(), &path, mode);
         path
     }
 

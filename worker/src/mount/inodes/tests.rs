@@ -250,12 +250,14 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     inodes
         .publish(JOB, 0, None, vec![plain.clone(), file(b"x", 1)])
         .expect("it has no base");
+
     let at =
         |inodes: &InodeTable, path: &str| find(inodes, &inputs(JOB, path)).expect("it is visible");
     assert_eq!(
         names(&inodes, at(&inodes, "t").inode, 2),
         ["d", "empty", "large", "link", "small"]
     );
+
     let small = at(&inodes, "t/small");
     assert_eq!((small.length, small.modified.s, small.mode), (7, 55, 0o644));
     let hash = Hash([8; 32]);
@@ -272,6 +274,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
         Some(expected)
     );
     assert_eq!(at(&inodes, "t/d/small").mode, 0o755);
+
     assert_eq!(
         inodes
             .content(at(&inodes, "t/empty").inode)
@@ -283,6 +286,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
         Some(&b"d/small"[..])
     );
     assert_eq!(inodes.link_target(small.inode), None);
+
     let large = at(&inodes, "t/large");
     assert!(
         inodes
@@ -322,6 +326,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
         inodes.jobs_with(content(1, 10).file).collect::<Vec<_>>(),
         [JOB]
     );
+
     assert!(inodes.withdraw(JOB).contains(&content(1, 10).file));
     assert_eq!(inodes.attr(small.inode), Some(small));
     assert_eq!(
@@ -330,6 +335,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
         "the tree, its pack and its large file"
     );
     assert_eq!(inodes.attr(small.inode), None);
+
     let again = PublishedInput {
         path: b"again".to_vec(),
         kind: InputKind::Tree(tree),
@@ -368,6 +374,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         path: b"r".to_vec(),
         kind: InputKind::Listing(Arc::new(listing)),
     };
+
     let mut inodes = InodeTable::new(5, 0);
     inodes
         .publish(JOB, 0, None, vec![input.clone(), file(b"x", 1)])
@@ -386,6 +393,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
     assert!(!inodes.entries(chunk.inode, 0, &mut |_, _, _| false));
     assert_eq!(inodes.unlisted(chunk.inode).map(|(_, page)| page), Some(0));
     assert!(inodes.unlisted(results).is_none());
+
     let mut to = TreeWriter::new(0);
     let pack = to.add_stored(Hash([8; 32]), 30);
     to.open_directory(0);
@@ -400,6 +408,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
     let tree =
         InputTree::decode(FileId([9; 16]), TreeBytes(Arc::new(to.finish()))).expect("a tree");
     inodes.add_page(chunk.inode, 0, Arc::new(tree));
+
     assert_eq!(
         at(&inodes, "r/002").map(|attr| attr.inode),
         Some(chunk.inode),
@@ -415,6 +424,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         ),
         [""; 0]
     );
+
     let last = at(&inodes, "r/520").expect("it is visible").inode;
     assert_eq!(inodes.unlisted(last).map(|(_, page)| page), Some(1));
     assert_eq!(
@@ -429,6 +439,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         (inodes.attr(results), inodes.attr(chunk.inode)),
         (None, None)
     );
+
     inodes.add_page(last, 1, Arc::new(a_tree()));
     inodes
         .publish(JOB, 0, None, vec![input])
