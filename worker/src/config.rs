@@ -229,10 +229,8 @@ mod tests {
     #[test]
     fn paths_are_relative_to_the_file_and_unknown_keys_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, text) = (
-            dir.path().join("worker.toml"),
-            "dir = 'w'\nname = 'w'\ncertificate = 'keys/w'\n",
-        );
+        let path = dir.path().join("worker.toml");
+        let text = "dir = 'w'\nname = 'w'\ncertificate = 'keys/w'\n";
         std::fs::write(&path, text).expect("written");
         assert_eq!(
             Config::load(&path).expect("readable").certificate,

@@ -65,10 +65,8 @@ impl BatchJob {
 
         let Some(id) = variable("SLURM_JOB_ID") else {
             let id = variable("PBS_JOBID")?.split('.').next()?.to_owned();
-            let (cpus, ends_at) = (
-                cpus_of(&["NCPUS", "PBS_NUM_PPN"]),
-                number("PBS_WALLTIME").map(|it| after(now, it)),
-            );
+            let cpus = cpus_of(&["NCPUS", "PBS_NUM_PPN"]);
+            let ends_at = number("PBS_WALLTIME").map(|it| after(now, it));
             return Some(Self {
                 id,
                 is_slurm: false,
@@ -226,10 +224,8 @@ impl GuestDir {
             fs::DirBuilder::new().mode(0o700).create(&path)?;
 
             // The file gets its name once it is locked, so that no other guest takes this directory for abandoned.
-            let (fresh, named) = (
-                path.join("new"),
-                path.join(format!("{LOCK}-{}", host_name())),
-            );
+            let fresh = path.join("new");
+            let named = path.join(format!("{LOCK}-{}", host_name()));
             let lock = File::create(&fresh)?;
             match lock.lock() {
                 Ok(()) => fs::rename(fresh, named)?,
@@ -269,10 +265,8 @@ impl Drop for GuestDir {
 /// Removes the directories of this user's guests on this machine that no longer run. A shared file system may not
 /// show the locks of other machines.
 fn remove_abandoned(parent: &Path) {
-    let (user, lock) = (
-        rustix::process::geteuid().as_raw(),
-        format!("{LOCK}-{}", host_name()),
-    );
+    let user = rustix::process::geteuid().as_raw();
+    let lock = format!("{LOCK}-{}", host_name());
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_own = entry
             .file_name()

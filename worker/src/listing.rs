@@ -230,11 +230,10 @@ pub fn restore(
     place: Option<FileAddress>,
     from: &StoredReader<'_>,
 ) -> Result<(), InputError> {
-    let (store, file) = (from.cache.store(), FileId::of(entry.hash));
-    let (is_cached, proof) = (
-        store.have(file),
-        (file, place.map(|place| (place.file, place.piece))),
-    );
+    let store = from.cache.store();
+    let file = FileId::of(entry.hash);
+    let is_cached = store.have(file);
+    let proof = (file, place.map(|place| (place.file, place.piece)));
     if is_cached && lock(&PROVEN).contains(&proof) {
         return Ok(());
     }
@@ -311,8 +310,10 @@ fn read_with_holes(
 }
 
 fn directory(modified_ns: u64) -> OutputEntry {
-    let (target, holes) = (Vec::new(), Vec::new());
-    let (kind, mode) = (EntryKind::Directory, 0o755);
+    let target = Vec::new();
+    let holes = Vec::new();
+    let kind = EntryKind::Directory;
+    let mode = 0o755;
     OutputEntry {
         name: Vec::new(),
         kind,

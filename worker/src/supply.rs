@@ -109,9 +109,10 @@ impl Supplier {
         let (requests, incoming) = channel::to_owner(REQUESTS_MAX, &bell);
         let (done, finished) = channel::to_owner(TASKS_MAX, &bell);
         let (tasks, waiting) = channel::to_helper(TASKS_MAX);
-        let (bytes_fetched, unanswered_heartbeats) =
-            (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let bytes_fetched = Arc::new(AtomicU64::new(0));
+        let unanswered_heartbeats = Arc::new(AtomicU64::new(0));
         let recent = Arc::new(Recent::default());
+
         for _ in 0..FILLERS {
             let filler = Filler {
                 cache: cache.clone(),
@@ -122,6 +123,7 @@ impl Supplier {
             };
             spawn("filler", move || filler.run())?;
         }
+
         // Request numbers must not repeat those of an earlier process of this node.
         let supply = Supply::new(NodeId::random().halves().0 >> 1, settings);
         let thread = SupplyThread {
@@ -143,6 +145,7 @@ impl Supplier {
             events: VecDeque::new(),
         };
         spawn("supply", move || thread.run())?;
+
         let requests = Some(requests);
         let inner = SupplierInner {
             requests,
@@ -194,6 +197,7 @@ impl Supplier {
                     .map_err(FetchError::clone),
             );
         });
+
         let mut wait = timeout;
         loop {
             match rx.recv_timeout(wait) {
@@ -453,6 +457,7 @@ impl SupplyThread {
         let key = |address: &HolderAddress| -> (String, Option<ClientKey>) {
             (address.endpoint.clone(), address.key)
         };
+
         let mut before = std::mem::take(&mut self.holders);
         for address in addresses {
             if let Some(at) = before
@@ -475,6 +480,7 @@ impl SupplyThread {
         for (_, peer) in before {
             self.endpoint.disconnect(peer);
         }
+
         let peers: Vec<(PeerId, String)> = self
             .holders
             .iter()

@@ -54,7 +54,8 @@ impl Credentials {
     }
 
     fn assume(&self, saved_user: Uid, saved_group: Gid) -> Result<(), Errno> {
-        let (user, group) = (Uid::from_raw(self.user), Gid::from_raw(self.group));
+        let user = Uid::from_raw(self.user);
+        let group = Gid::from_raw(self.group);
         set_thread_groups(
             &self
                 .groups

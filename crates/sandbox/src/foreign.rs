@@ -74,7 +74,8 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
         symlink(target, root.join(path))?;
     }
 
-    let (user, group) = (getuid().as_raw(), getgid().as_raw());
+    let user = getuid().as_raw();
+    let group = getgid().as_raw();
     let name = if user == 0 { "root" } else { CLUSTER_USER_NAME };
     fs::write(
         root.join("etc/passwd"),
@@ -89,7 +90,8 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
 
 /// Makes a path of the machine appear in the new root directory, if it exists.
 fn show(path: &Path, root: &Path) -> io::Result<()> {
-    let (from, to) = (Path::new("/").join(path), root.join(path));
+    let from = Path::new("/").join(path);
+    let to = root.join(path);
     let Ok(metadata) = fs::symlink_metadata(&from) else {
         return Ok(());
     };

@@ -43,16 +43,19 @@ pub(crate) fn open_output(
     );
     rustix::process::umask(own_umask);
     let file = opened?;
+
     let found = rustix::fs::fstat(&file)?;
     let kind = FileType::from_raw_mode(found.st_mode);
     // Not with O_TRUNC, which would act before the sandbox has refused a file that it hides.
     if start.truncates && kind.is_file() && found.st_size > 0 {
         rustix::fs::ftruncate(&file, 0)?;
     }
+
     if !start.is_runtime {
         rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
         return Ok(file);
     }
+
     // This process copies the output of a container, and must not wait for a reader.
     let is_null = kind.is_char_device() && found.st_rdev == rustix::fs::makedev(1, 3);
     if is_null || is_plain(&file)? {

@@ -431,7 +431,9 @@ impl SlotLink {
     fn start_killer(&self) -> io::Result<UnixStream> {
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
-        let (pid, level, group) = (self.child_pid(), self.level, self.group.clone());
+        let pid = self.child_pid();
+        let level = self.level;
+        let group = self.group.clone();
         std::thread::Builder::new()
             .name("slot-killer".into())
             .spawn(move || {

@@ -89,10 +89,8 @@ impl MountPoints {
     ) -> io::Result<OwnedFd> {
         let target = {
             let _acting = AsUser::of(user)?;
-            let (flags, entered) = (
-                OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-                Path::new(name).join("."),
-            );
+            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let entered = Path::new(name).join(".");
             openat2(
                 parent,
                 entered,
@@ -103,6 +101,7 @@ impl MountPoints {
             .ok()
             .filter(|_| keeps_target)
         };
+
         let device = fstat(parent)?.st_dev;
         let own = self
             .covers
@@ -123,6 +122,7 @@ impl MountPoints {
             }
             None => self.cover_keeping_entries(parent, name, user)?,
         };
+
         let directory = openat(&parent, name, PLACE, Mode::empty())?;
         target.map_or(Ok(directory.try_clone()?), |target| {
             bind(&target, &directory)
@@ -148,6 +148,7 @@ impl MountPoints {
             let _acting = AsUser::of(user)?;
             open()
         };
+
         // A user who cannot list the directory still reaches its entries by their names.
         let mode = if readable.is_ok() { "755" } else { "711" };
         let entries = readable
@@ -156,6 +157,7 @@ impl MountPoints {
             .into_iter()
             .flatten()
             .flatten();
+
         self.cover(directory, mode, |cover| {
             for entry in entries.take(ENTRIES_MAX) {
                 let other = OsStr::from_bytes(entry.file_name().to_bytes());

@@ -22,7 +22,8 @@ pub(crate) const HOST: &str = "/.host";
 const NEW_ROOT: &str = "/tmp";
 
 pub(crate) fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
-    let (user, group) = (getuid().as_raw(), getgid().as_raw());
+    let user = getuid().as_raw();
+    let group = getgid().as_raw();
     let of_user = if level == SandboxLevel::User {
         UnshareFlags::NEWUSER
     } else {
@@ -183,7 +184,8 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
             continue;
         }
 
-        let (from, kind) = (entry.path(), entry.file_type()?);
+        let from = entry.path();
+        let kind = entry.file_type()?;
         let to = root.join(from.strip_prefix("/").expect("the path is absolute"));
         if kind.is_symlink() {
             symlink(fs::read_link(&from)?, &to)?;

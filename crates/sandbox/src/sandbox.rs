@@ -620,10 +620,8 @@ impl Sandbox {
     /// Mounts the slot's directory at `/zg` again, as the writable layer above `inputs`.
     fn mount_overlay(&mut self, inputs: &CStr) -> io::Result<()> {
         self.clear_overlay_mark()?;
-        let (upper, work) = (
-            self.on_host(&self.slot.join("zg")),
-            self.on_host(&self.slot.join("overlay")),
-        );
+        let upper = self.on_host(&self.slot.join("zg"));
+        let work = self.on_host(&self.slot.join("overlay"));
         let lower = self.host_path(inputs);
 
         // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not survive a crash. Without

@@ -97,7 +97,9 @@ impl Launcher {
         }
 
         let spawn = |program, arguments: &[*const c_char]| {
-            let (has_terminal, directory, umask) = (self.has_terminal, &directory, start.umask);
+            let has_terminal = self.has_terminal;
+            let directory = &directory;
+            let umask = start.umask;
             NewProcess {
                 program,
                 arguments,
@@ -138,8 +140,10 @@ impl Launcher {
             &arguments[0]
         };
 
-        let (arguments, variables, files, directory) =
-            (&arguments_list[..], &[ptr::null()][..], &files, &directory);
+        let arguments = &arguments_list[..];
+        let variables = &[ptr::null()][..];
+        let files = &files;
+        let directory = &directory;
         NewProcess {
             program,
             arguments,

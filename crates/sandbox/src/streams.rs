@@ -91,8 +91,9 @@ impl Streams {
 
     /// Starts the thread, which runs as long as the process.
     fn start_thread(&self) -> io::Result<()> {
-        let (watched, epoll, alarm) =
-            (self.watched.clone(), self.epoll.clone(), self.alarm.clone());
+        let watched = self.watched.clone();
+        let epoll = self.epoll.clone();
+        let alarm = self.alarm.clone();
         let thread = std::thread::Builder::new()
             .name("streams".into())
             .stack_size(STACK_SIZE);

@@ -105,12 +105,14 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (epoch, sequence) = (request.epoch, request.sequence);
+        let epoch = request.epoch;
+        let sequence = request.sequence;
         if epoch == 0 && sequence == 0 {
             return self.on_seed_request(from, request, body, now, actions);
         }
 
-        let (kind, job) = (Kind::WorkerRequest, request.job_uuid);
+        let kind = Kind::WorkerRequest;
+        let job = request.job_uuid;
         if !self.is_this_boot(request.worker_boot)
             || !self.accepts_epoch(from, kind, sequence, job, epoch, actions)
         {
@@ -318,7 +320,9 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (epoch, sequence, job) = (retract.epoch, retract.sequence, retract.job_uuid);
+        let epoch = retract.epoch;
+        let sequence = retract.sequence;
+        let job = retract.job_uuid;
         let range = ChunkRange::new(retract.first, retract.count);
         if !self.is_this_boot(retract.worker_boot)
             || !self.accepts_epoch(from, Kind::Retract, sequence, job, epoch, actions)
@@ -377,7 +381,8 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (request, job) = (kill.request, kill.job_uuid);
+        let request = kill.request;
+        let job = kill.job_uuid;
         let range = ChunkRange::new(kill.first, kill.count);
         if !self.accepts_epoch(from, Kind::Kill, request, job, kill.epoch, actions) {
             return;

@@ -43,10 +43,8 @@ impl Worker {
             run: self.settings.boot.0 ^ run,
             ..empty
         };
-        let (offset, length) = (
-            request.offset,
-            request.length.min(OUTPUT_READ_SIZE_MAX as u32),
-        );
+        let offset = request.offset;
+        let length = request.length.min(OUTPUT_READ_SIZE_MAX as u32);
         actions.push(Action::SendOutput {
             to: from,
             slot,

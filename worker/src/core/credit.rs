@@ -55,10 +55,8 @@ impl Worker {
         let mut jobs = BTreeMap::<JobId, JobCredit>::new();
         let mut long_runs = BTreeMap::<JobId, u32>::new();
         for (_, run) in self.slots.runs() {
-            let (job, credit) = (
-                self.jobs.at(run.job).expect("it has chunks"),
-                jobs.entry(run.job).or_default(),
-            );
+            let job = self.jobs.at(run.job).expect("it has chunks");
+            let credit = jobs.entry(run.job).or_default();
             credit.held.add(&self.slots.need_of(run.run).resources, 1);
             let has_ended = run.result.is_some();
             credit.ends_at.extend(if has_ended {
@@ -70,13 +68,12 @@ impl Worker {
                 *long_runs.entry(run.job).or_default() += 1;
             }
         }
+
         // The first chunks of a job in the queue are those that hold resources.
         let mut waiting = BTreeMap::<JobId, u32>::new();
         for queued in self.queue.entries() {
-            let (job, credit) = (
-                self.jobs.at(queued.job).expect("it has chunks"),
-                jobs.entry(queued.job).or_default(),
-            );
+            let job = self.jobs.at(queued.job).expect("it has chunks");
+            let credit = jobs.entry(queued.job).or_default();
             let left = waiting
                 .entry(queued.job)
                 .or_insert(job.holding - job.running);
@@ -84,6 +81,7 @@ impl Worker {
             *left -= holding;
             let can_start =
                 u64::from(holding) <= room.count_of(&job.need) && self.ends_in_time(job, now);
+
             room.take(&job.need, holding);
             credit.held.add(&job.need.resources, holding.into());
             credit.ends_at.extend(
@@ -94,6 +92,7 @@ impl Worker {
                 credit.queued_at.get_or_insert(queued.since);
             }
         }
+
         let listed = self
             .jobs
             .all()
@@ -110,7 +109,9 @@ impl Worker {
             has_succeeded: job.pace.has_succeeded(),
             ..jobs.remove(&id).unwrap_or_default()
         });
-        let (ends_at, unreadable) = (self.settings.ends_at, self.assignment.unreadable.clone());
+
+        let ends_at = self.settings.ends_at;
+        let unreadable = self.assignment.unreadable.clone();
         Credit {
             room,
             chunks: self.chunks_accepted(),

@@ -36,6 +36,7 @@ impl Worker {
             held.entry(job).or_default().insert(range);
             *count.entry(job).or_default() += u64::from(range.count);
         };
+
         let mut queued = 0;
         for entry in self.queue.entries() {
             queued += u64::from(entry.range.count);
@@ -48,6 +49,7 @@ impl Worker {
         for (job, chunk) in self.results.ended.keys() {
             hold(*job, ChunkRange::one(*chunk));
         }
+
         for (id, job) in self.jobs.all() {
             assert_eq!(
                 job.running as usize,
@@ -61,6 +63,7 @@ impl Worker {
                 u64::from(waiting) <= self.queue.count_of(id),
                 "job {id} holds resources for no chunk"
             );
+
             let found = held.remove(&id).unwrap_or_default();
             assert_eq!(
                 job.held, found,

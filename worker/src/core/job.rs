@@ -129,6 +129,7 @@ impl Worker {
         {
             self.remove_job(idle, actions);
         }
+
         let spec = &details.spec;
         let has_files = !details.program.is_empty()
             || details.has_inputs()
@@ -159,15 +160,17 @@ impl Worker {
                 .image
                 .and(self.settings.containers)
                 .unwrap_or(Executor::Process),
-            sandbox: match spec.host.no_sandbox || spec.inputs.image.is_some() {
-                true => SandboxLevel::None,
-                false => self.settings.sandbox,
+            sandbox: if spec.host.no_sandbox || spec.inputs.image.is_some() {
+                SandboxLevel::None
+            } else {
+                self.settings.sandbox
             },
             is_noop: spec.command.is_noop,
             keep: spec.outputs.keep,
             save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
             idle_since: now,
         };
+
         self.jobs.jobs.insert(details.id, job);
         self.timers
             .set_earlier(Timer::IdleJobs, now + self.settings.job_idle_max);
@@ -191,7 +194,8 @@ impl Worker {
     /// False if a chunk of the job could not start even if this worker were idle. The pools of the cluster are left to
     /// the load balancer. A job in an image may start without a runtime, because it then fails with the reason.
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
-        let (shape, owner) = (&job.shape, job.need.account);
+        let shape = &job.shape;
+        let owner = job.need.account;
         let demand = JobDemand {
             shape,
             owner,

@@ -148,7 +148,8 @@ impl Worker {
             .at_mut(self.queue.at(index).job)
             .expect("a job with chunks is known");
         job.running += 1;
-        let (need, seed_peer) = (job.need.clone(), job.seed_peer);
+        let need = job.need.clone();
+        let seed_peer = job.seed_peer;
         let disturbance =
             (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
 
@@ -327,7 +328,8 @@ impl Worker {
             run.stop = stop;
         }
 
-        let (number, has_ended) = (run.run, run.result.is_some());
+        let number = run.run;
+        let has_ended = run.result.is_some();
         let grace = self
             .jobs
             .at(run.job)

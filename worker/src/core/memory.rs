@@ -35,10 +35,8 @@ impl Worker {
             .slots
             .find(run)
             .expect("a run is in its slot until it has exited");
-        let (mut used, attempt) = (
-            measured(killed).max(usage.max_rss_kib.saturating_mul(1024)),
-            killed.attempt,
-        );
+        let mut used = measured(killed).max(usage.max_rss_kib.saturating_mul(1024));
+        let attempt = killed.attempt;
         if attempt > UNMEASURED_ATTEMPTS_MAX {
             let taken = |held: &SlotRun| match self.slots.need_of(held.run) {
                 need if need.is_memory_reserved => need.resources.memory,
@@ -79,10 +77,8 @@ impl Worker {
 
     /// The part of the worker's memory that corresponds to the CPUs of a run, in bytes.
     fn memory_part(&self, run: u64) -> u64 {
-        let (cpus_milli, total) = (
-            self.slots.need_of(run).resources.cpus_milli,
-            &self.kind.total,
-        );
+        let cpus_milli = self.slots.need_of(run).resources.cpus_milli;
+        let total = &self.kind.total;
         (u128::from(total.memory) * u128::from(cpus_milli) / u128::from(total.cpus_milli.max(1)))
             as u64
     }

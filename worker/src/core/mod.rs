@@ -180,7 +180,8 @@ impl Worker {
     /// Handles one event, and appends the actions to perform, in order.
     pub fn step(&mut self, event: Event<'_>, now: Instant, actions: &mut Vec<Action>) {
         let leader = self.masters.leader();
-        let (has_left, first_action) = (self.load_balancers.has_left, actions.len());
+        let has_left = self.load_balancers.has_left;
+        let first_action = actions.len();
 
         match event {
             Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
@@ -305,7 +306,8 @@ matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
     /// Proves to the masters that the chunk in this slot was assigned to this worker.
     pub fn proof_for(&self, slot: SlotIndex) -> Option<AssignmentProof> {
         let (_, run) = self.slots.runs().find(|(other, _)| *other == slot)?;
-        let (epoch, seal) = (run.origin.epoch, run.origin.seal);
+        let epoch = run.origin.epoch;
+        let seal = run.origin.seal;
         Some(AssignmentProof {
             chunk: run.chunk,
             attempt: run.attempt,
@@ -339,7 +341,8 @@ matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
             }
         };
 
-        let (kind, role) = (message.kind(), self.role_of(from));
+        let kind = message.kind();
+        let role = self.role_of(from);
         match message {
             ToWorker::Error(error, detail) if role == Some(Role::Master) => {
                 self.on_master_error(from, &error, detail, now, actions);

@@ -84,7 +84,8 @@ impl LoadBalancers {
             (None, _) | (_, None) => link.server.endpoint == server.endpoint,
         };
         if !server.endpoint.is_empty() && !self.links.iter().any(is_same) {
-            let (peer, attempt) = (None, None);
+            let peer = None;
+            let attempt = None;
             self.links.push(Link {
                 server,
                 peer,
@@ -264,14 +265,17 @@ impl Worker {
             // Any results that the masters accepted from an earlier boot of this node are at or before this index.
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
         }
+
         let left = self.load_balancers.follow(&nodes);
         actions.extend(left.into_iter().map(|peer| Action::Disconnect { peer }));
         self.connect_load_balancers(actions);
+
         let storage = nodes
             .into_iter()
             .filter(|node| node.role == Role::Storage)
             .collect();
         actions.push(Action::UseStorage { nodes: storage });
+
         let waiting = self
             .load_balancers
             .links

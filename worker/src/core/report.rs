@@ -41,6 +41,7 @@ impl Worker {
         if self.results.first_postponed().is_some() {
             return;
         }
+
         while self.results.batches.len() < BATCHES_MAX
             && let Some(((job, state, attempt, epoch), chunks)) = self.results.take_ready()
         {
@@ -65,6 +66,7 @@ impl Worker {
                 ..self.inputs.add_to(self.status())
             };
             let frame = status.frame(self.settings.node, &body.bytes);
+
             self.results.mark_sent(job, &chunks, batch);
             let interval = self.settings.resend_interval_min;
             let receipts_at = self.results.receipts_at(job, &chunks);
@@ -76,6 +78,7 @@ impl Worker {
                     frame: frame.clone(),
                 });
             }
+
             let sent = Batch {
                 job,
                 chunks,
@@ -187,7 +190,8 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (code, request) = (ErrorCode::from_number(error.code), error.request);
+        let code = ErrorCode::from_number(error.code);
+        let request = error.request;
         self.masters.on_error(from, code, detail, now, actions);
         if error.regarding == Kind::Query as u8 {
             return self.on_question_refused(error, detail, actions);
@@ -197,6 +201,7 @@ impl Worker {
         {
             return;
         }
+
         if code == Some(ErrorCode::UnknownJob) {
             if self
                 .results
@@ -208,6 +213,7 @@ impl Worker {
             }
             return;
         }
+
         // After any other error, the batch is sent again when it is due.
         let Some(batch) = self.results.batches.get_mut(&request) else {
             if code == Some(ErrorCode::ReceiptInvalid) {

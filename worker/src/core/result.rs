@@ -282,6 +282,7 @@ impl Results {
             if parcel.is_refused && ended.is_success() {
                 ended.result.cause = Cause::Policy;
             }
+
             ended.result.bundle = parcel.bundle;
             if parcel.bundle.is_some() {
                 let file = file.expect("a bundle is in a file");
@@ -333,6 +334,7 @@ impl Results {
             .remove(&(job, chunk))
             .expect("only an ended chunk has a result");
         self.holds.remove(&(job, chunk));
+
         match ended.state {
             ResultState::Held => {}
             ResultState::Uploading => {
@@ -361,6 +363,7 @@ impl Results {
                 }
             }
         }
+
         ended.drop_bundle(&mut self.files);
         actions.extend(ended.kept.map(|run| Action::Release { run }));
     }
@@ -543,6 +546,7 @@ impl Results {
                 *references.entry(bundle.file).or_default() += 1;
             }
         }
+
         assert_eq!(ready, self.ready_count);
         assert_eq!(ready, self.ready.values().map(ChunkSet::len).sum::<u64>());
         for (key, chunks) in &self.ready {
@@ -551,6 +555,7 @@ impl Results {
                 assert_eq!((ended.key(key.0), ended.state), (*key, ResultState::Ready));
             }
         }
+
         for (id, batch) in &self.batches {
             assert!(!batch.chunks.is_empty());
             let is_in_batch =
@@ -560,6 +565,7 @@ impl Results {
                 "batch {id} lists a chunk of another batch"
             );
         }
+
         let sent: u64 = self.batches.values().map(|batch| batch.chunks.len()).sum();
         assert_eq!(
             self.uploading.len() as u64 + held + ready + sent,

@@ -135,7 +135,8 @@ impl Worker {
             .slots
             .at(slot)
             .expect("a run keeps its slot during a pause");
-        let (run, job) = (held.run, held.job);
+        let run = held.run;
+        let job = held.job;
         match held
             .retry
             .take()

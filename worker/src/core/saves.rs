@@ -95,7 +95,9 @@ impl Worker {
 
         let started_at =
             WallTime(at.0.saturating_sub(now.since(run.started_at).as_micros() as u64));
-        let (job, chunk, attempt) = (run.job, run.chunk, run.attempt);
+        let job = run.job;
+        let chunk = run.chunk;
+        let attempt = run.attempt;
         let left = LeftRun {
             job,
             chunk,

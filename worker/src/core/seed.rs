@@ -21,7 +21,8 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        let (kind, id) = (Some(Kind::WorkerRequest), request.job_uuid);
+        let kind = Some(Kind::WorkerRequest);
+        let id = request.job_uuid;
         if let Some(job) = self.jobs.at(id) {
             if job.seed_peer != Some(from) {
                 let detail = format!("job {id} was already sent by another peer");

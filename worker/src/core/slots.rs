@@ -116,7 +116,8 @@ impl Slots {
     /// The resources that no run holds.
     pub(super) fn room(&self) -> WorkerRoom {
         let mut room = self.unused.clone();
-        let (mut counted, mut used) = (0_u64, 0_u64);
+        let mut counted = 0_u64;
+        let mut used = 0_u64;
         for (_, run) in self.runs() {
             let RunHold { need, devices } = &self.holds[&run.run];
             room.take_on(need, devices);

@@ -195,8 +195,9 @@ impl InodeTable {
             None => self.empty_directory(),
         };
 
-        let (mut trees, mut files, mut directories) =
-            (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut trees = BTreeSet::new();
+        let mut files = BTreeSet::new();
+        let mut directories = Vec::new();
         for PublishedInput { path, kind } in inputs {
             let leaf = match kind {
                 InputKind::File {
@@ -371,10 +372,8 @@ impl InodeTable {
         let Some((base, Inode::Listing { .. })) = self.inodes.range(..=inode).next_back() else {
             return;
         };
-        let (base, files) = (
-            *base,
-            tree.files().map(|(file, ..)| file).collect::<Vec<_>>(),
-        );
+        let base = *base;
+        let files = tree.files().map(|(file, ..)| file).collect::<Vec<_>>();
         let tree = self.add_tree(tree);
         if let Some(Inode::Listing { pages, .. }) = self.inodes.get_mut(&base) {
             pages.insert(page, tree);
@@ -456,7 +455,8 @@ impl InodeTable {
     pub fn attr(&self, inode: u64) -> Option<Attr> {
         let (owner, plain) = split(inode);
         let user = *self.owners.get((owner >> OWNER_SHIFT) as usize)?;
-        let (kind, modified) = (EntryKind::Directory, self.modified);
+        let kind = EntryKind::Directory;
+        let modified = self.modified;
         let directory = Attr {
             inode,
             kind,

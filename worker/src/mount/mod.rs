@@ -65,7 +65,8 @@ impl Mount {
             settings.read_timeout,
         ));
 
-        let (path, current) = (settings.path(), Arc::default());
+        let path = settings.path();
+        let current = Arc::default();
         let keeper = Keeper::mount(settings, Arc::clone(&server), Arc::clone(&current))?;
         let (withdrawn, waiting) = channel::to_helper(WITHDRAWN_MAX);
         let thread = thread::Builder::new()

@@ -302,6 +302,7 @@ impl FuseConnection {
         server: &Arc<FileServer<Fuser>>,
     ) -> io::Result<Self> {
         server.reset_open_files();
+
         let mut config = Config::default();
         config.mount_options = vec![
             MountOption::RO,
@@ -316,6 +317,7 @@ impl FuseConnection {
         config.acl = SessionACL::All;
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
+
         let session = Session::new(
             FuseHandler {
                 server: server.clone(),

@@ -218,10 +218,8 @@ pub(super) fn held_by_tree(path: &Path) -> u64 {
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
         // A running program may replace a directory with a link. Unreadable and vanished directories count as empty.
-        let (flags, resolve) = (
-            OFlags::DIRECTORY | OFlags::CLOEXEC,
-            ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV,
-        );
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else {
             continue;
         };

@@ -70,7 +70,8 @@ impl Shell {
 
         let is_low = self.disk.is_low();
         if is_low != was_low {
-            let (free, free_bytes_min) = (self.disk.free_bytes, self.disk.free_bytes_min);
+            let free = self.disk.free_bytes;
+            let free_bytes_min = self.disk.free_bytes_min;
             if is_low {
                 tracing::error!(
                     free,

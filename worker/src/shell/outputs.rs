@@ -52,6 +52,7 @@ impl OutputState {
             bell,
             ..
         } = startup;
+
         let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
         let disk = OutboxDisk {
             root: config.dir.clone(),
@@ -65,12 +66,14 @@ impl OutputState {
             cache,
             uploaded_tx,
         )?;
+
         let limits = OutputLimits {
             size_max: config.output_size_max,
             free_bytes_min: config.free_bytes_min / 2,
         };
         let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
         let left_runs = collect_left(directory, limits, now, &left_tx)?;
+
         let outputs = Self {
             limits,
             outbox_memory: 0,

@@ -99,11 +99,13 @@ impl Filler {
             cached,
             bytes,
         } = order;
-        let (mut stored, mut dropped) = (None, Vec::new());
+        let mut stored = None;
+        let mut dropped = Vec::new();
         let cached = match (task, cached) {
             (SupplyTask::Open(wanted), _) => return self.open(work, wanted),
             (_, cached) => cached.expect("a file is opened before it is used"),
         };
+
         let result = match task {
             SupplyTask::Open(_) => unreachable!("handled above"),
             SupplyTask::Fill { block, .. } => {
@@ -131,6 +133,7 @@ impl Filler {
                 sealed
             }
         };
+
         let outcome = match result {
             Ok(true) => Outcome::Right,
             Ok(false) | Err(StoreError::Mismatch(_)) => Outcome::Wrong,

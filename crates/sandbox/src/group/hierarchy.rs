@@ -7,10 +7,8 @@ pub(super) const MEMORY: &str = "memory";
 
 /// The smallest memory limit of this process's group and of the groups above it, in bytes.
 pub fn own_memory_limit() -> Option<u64> {
-    let (own, mounts) = (
-        fs::read_to_string("/proc/self/cgroup").ok()?,
-        fs::read_to_string("/proc/self/mountinfo").ok()?,
-    );
+    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
     let files = group
         .ancestors()
@@ -40,7 +38,8 @@ fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathB
     let mut unified = None;
     for line in own.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, group) = (fields.next()?, fields.next()?);
+        let controllers = fields.next()?;
+        let group = fields.next()?;
         if controllers.split(',').any(|name| name == controller) {
             return mounted(mounts, "cgroup", controller, group);
         }
@@ -59,7 +58,8 @@ fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<Pa
         let is_it = tree.next()? == kind
             && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
         let mut mount = mount.split(' ').skip(3);
-        let (root, point) = (mount.next()?, mount.next()?);
+        let root = mount.next()?;
+        let point = mount.next()?;
         // A path that begins with `/..` is above the root of the mount, and not visible here.
         let inside = Path::new(group)
             .strip_prefix(root)

@@ -196,7 +196,8 @@ impl Area {
     }
 
     fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
-        let (parent, target) = (path(parent_of(link)), path(target));
+        let parent = path(parent_of(link));
+        let target = path(target);
         match &self.links {
             LinkView::Sandbox { area, .. } => open(
                 CWD,

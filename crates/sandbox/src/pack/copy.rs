@@ -48,11 +48,13 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         listed: 0,
         buffer: Vec::new(),
     };
+
     let is_live = order.scope == PackScope::Save;
     if !is_live {
         allow(&files.slot, 0o700);
         writer.copy_error_file(&slot_area(order, &files, "", true)?, &mut manifest);
     }
+
     if order.scope != PackScope::ErrorFile {
         let out = existing(
             slot_area(order, &files, "out", !is_live),
@@ -76,10 +78,12 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         writer.copy_outputs(found, &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
     }
+
     // A save replaces the one before it, which may hold the file that is missing here.
     if is_live && manifest.is_incomplete {
         return Err(io::Error::other("the save is incomplete"));
     }
+
     let mut pack = &files.pack;
     pack.set_len(writer.length)?;
     pack.seek(SeekFrom::End(0))?;
@@ -142,18 +146,20 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
             seen: seen.into(),
         })
     };
+
     let area = match (&order.directory, &files.container) {
         (WorkingDirectory::Slot, _) => slot_area(order, files, "work", true)?,
         _ if order.patterns.is_empty() => return Ok(None),
         (WorkingDirectory::Machine(seen), _) => {
             let seen = path(seen.as_bytes());
             let directory = open_directory_of_machine(seen)?;
-            let links = match files.is_in_sandbox {
-                true => LinkView::Sandbox {
+            let links = if files.is_in_sandbox {
+                LinkView::Sandbox {
                     area: seen.into(),
                     folders: Vec::new(),
-                },
-                false => beneath(&directory, seen)?,
+                }
+            } else {
+                beneath(&directory, seen)?
             };
             Area::new(directory, false, links)
         }
@@ -218,9 +224,11 @@ fn find<'a>(
         is_live,
         is_full: false,
     };
+
     if let Some(out) = out {
         finder.add_all(out, &[]);
     }
+
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_live) {
         let is_matched = work
@@ -233,12 +241,14 @@ fn find<'a>(
             is_success = false;
         }
     }
+
     // If the program failed, or a pattern was mistyped, the other files may be wanted too.
     if let Some(work) =
         work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success))
     {
         finder.add_all(work, &order.input_links);
     }
+
     finder.drop_input_directories();
     let is_declared =
         |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
@@ -317,6 +327,7 @@ impl PackWriter<'_> {
         if entry.kind != EntryKind::File {
             return Ok(());
         }
+
         let file = match linked {
             Some((target, real)) => area.open_target(&entry.name, target, real)?,
             None => area.open_file(&entry.name)?,
@@ -333,12 +344,15 @@ impl PackWriter<'_> {
             entry.holes = holes(&file, entry.length)?;
             self.list(entry.holes.len() * 20)?;
         }
-        let (length, room) = (entry.stored_length(), self.order.size_max - self.length);
+
+        let length = entry.stored_length();
+        let room = self.order.size_max - self.length;
         if length > room {
             let why =
                 format!("it has {length} bytes, but only {room} are left of the limit for outputs");
             return Err(io::Error::other(why));
         }
+
         let may_take = area.is_disposable
             && linked.is_none()
             && metadata.nlink() == 1
@@ -371,7 +385,8 @@ impl PackWriter<'_> {
     ) -> io::Result<Hash> {
         let pack = self.pack;
         let free_bytes_min = self.order.free_bytes_min;
-        let (mut end, mut released) = (self.length, 0);
+        let mut end = self.length;
+        let mut released = 0;
         let hashed = self.read(file, length, holes, |at, bytes| {
             pack.write_all_at(bytes, end)?;
             let has_passed_step = (end + bytes.len() as u64) / RELEASE_SIZE > end / RELEASE_SIZE;
@@ -379,6 +394,7 @@ impl PackWriter<'_> {
             if !has_passed_step {
                 return Ok(());
             }
+
             let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // A small file gives back its space when it is closed.
             if is_taken && length <= 2 * RELEASE_SIZE {
@@ -390,6 +406,7 @@ impl PackWriter<'_> {
                 released = at;
                 return Ok(());
             }
+
             let disk = fstatvfs(pack)?;
             let is_full = disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min;
             if is_full {
@@ -398,6 +415,7 @@ impl PackWriter<'_> {
                 Ok(())
             }
         });
+
         match hashed {
             Ok(_) => self.length = end,
             Err(_) => pack.set_len(self.length)?,
@@ -415,6 +433,7 @@ impl PackWriter<'_> {
     ) -> io::Result<Hash> {
         self.buffer
             .resize(self.buffer.len().max(length.min(STEP) as usize), 0);
+
         let mut hasher = Hasher::default();
         let mut at = 0;
         for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
@@ -430,6 +449,7 @@ impl PackWriter<'_> {
                 take(at, bytes)?;
                 at += bytes.len() as u64;
             }
+
             self.buffer[..hole_length.min(STEP) as usize].fill(0);
             while at < hole + hole_length {
                 check_time()?;

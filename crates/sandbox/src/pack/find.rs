@@ -128,6 +128,7 @@ impl<'a> Finder<'a, '_> {
         if self.is_full {
             return false;
         }
+
         let output = match self.describe(area, name) {
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
             Ok(Some(entry)) => FoundOutput {
@@ -141,6 +142,7 @@ impl<'a> Finder<'a, '_> {
                 return false;
             }
         };
+
         let is_directory = output.entry.kind == EntryKind::Directory;
         let below_file = |parent| {
             self.found
@@ -179,6 +181,7 @@ impl<'a> Finder<'a, '_> {
                 name.len()
             )));
         }
+
         let metadata = area.metadata(name)?;
         let Some(kind) = kind_of(&metadata) else {
             if !is_deleted_input(&metadata) {
@@ -194,6 +197,7 @@ impl<'a> Finder<'a, '_> {
                 "it is nested more than {DEPTH_MAX} directories deep"
             )));
         }
+
         let target = if kind == EntryKind::Symlink {
             area.link_target(name)?
         } else {
@@ -246,21 +250,21 @@ impl<'a> Finder<'a, '_> {
         if links.is_empty() {
             return;
         }
+
         let roots: Vec<(&Area, PathBuf)> = areas
             .iter()
             .filter_map(|area| Some((*area, area.real_path()?)))
             .collect();
         for name in links {
-            let (area, target) = (
-                self.found[&name].area,
-                self.found[&name].entry.target.clone(),
-            );
+            let area = self.found[&name].area;
+            let target = self.found[&name].entry.target.clone();
             let next = area.resolve(&name, &target, false);
             let last = area.resolve(&name, &target, true);
             let kept = next
                 .iter()
                 .chain(&last)
                 .find_map(|(real, _)| self.kept_name(real, &roots));
+
             let output = self.found.get_mut(&name).expect("found above");
             match (kept, last) {
                 (Some(kept), _) => output.entry.target = relative(&name, &kept),
@@ -272,13 +276,15 @@ impl<'a> Finder<'a, '_> {
                     if is_required(area)
                         && area.is_fleeting(&target, last.as_ref().map(|it| &*it.0)) =>
                 {
-                    let (name, target) = (shown(&name), shown(&target));
+                    let name = shown(&name);
+                    let target = shown(&target);
                     self.manifest.fail(format!(
                         "'{name}' is a link to '{target}', which is not kept. Move or copy it"
                     ));
                 }
                 (None, _) => {
-                    let (name, target) = (shown(&name), shown(&target));
+                    let name = shown(&name);
+                    let target = shown(&target);
                     self.manifest.note(format!(
                         "'{name}' is kept as a link to '{target}', which is not kept"
                     ));
@@ -309,6 +315,7 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     if text.starts_with('/') || text.split('/').any(|name| name == "..") {
         return Ok(Vec::new());
     }
+
     let text = text.trim_start_matches("./").trim_end_matches('/');
     let matcher = PathPattern::new(text).map_err(io::Error::other)?;
     // A pattern without `**` cannot match below its own depth.
@@ -318,21 +325,17 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     } else {
         names.len()
     };
+
     // Start in the directory that the pattern names without wildcards: the working directory may be a large home
     // directory.
-    let is_literal = |name: &&str| !PathPattern::has_wildcard(name);
-    let start = names[..names.len() - 1]
-        .iter()
-        .copied()
-        .take_while(is_literal)
-        .collect::<Vec<_>>()
-        .join("/");
+    let start = literal_directory(&names);
     if area.is_disposable {
         // Listing a directory restores the permissions that the next one needs.
         for (end, _) in start.match_indices('/') {
             let _ = area.names(&start.as_bytes()[..end]);
         }
     }
+
     let mut found = Vec::new();
     let mut waiting = vec![start.as_bytes().to_vec()];
     while let Some(directory) = waiting.pop().filter(|_| found.len() <= OUTPUTS_MAX) {
@@ -354,6 +357,7 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
             }
             Err(error) => return Err(error),
         };
+
         for name in names {
             check_time()?;
             let name = joined(&directory, &name?);
@@ -371,8 +375,19 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
             }
         }
     }
+
     found.sort();
     Ok(found)
+}
+
+/// The directory that the names of a pattern lead to before the first wildcard.
+fn literal_directory(names: &[&str]) -> String {
+    names[..names.len() - 1]
+        .iter()
+        .copied()
+        .take_while(|name| !PathPattern::has_wildcard(name))
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 fn is_input_link(area: &Area, name: &[u8], input_links: &[CString]) -> bool {

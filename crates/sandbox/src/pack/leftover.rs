@@ -80,10 +80,12 @@ fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
         area.open_file(name)
             .map(|file| BufReader::with_capacity(MIB, file))
     };
-    let (mut left, mut input) = (open(work)?, open(inputs)?);
+    let mut left = open(work)?;
+    let mut input = open(inputs)?;
     loop {
         check_time()?;
-        let (one, other) = (left.fill_buf()?, input.fill_buf()?);
+        let one = left.fill_buf()?;
+        let other = input.fill_buf()?;
         let length = one.len().min(other.len());
         if length == 0 || one[..length] != other[..length] {
             return Ok(one.is_empty() && other.is_empty());

@@ -191,7 +191,10 @@ mod tests {
     use super::*;
 
     fn a_file(name: &str, offset: u64, length: u64) -> PackedFile {
-        let (name, kind, target, holes) = (name.into(), EntryKind::File, Vec::new(), Vec::new());
+        let name = name.into();
+        let kind = EntryKind::File;
+        let target = Vec::new();
+        let holes = Vec::new();
         let entry = OutputEntry {
             name,
             kind,

@@ -29,7 +29,8 @@ impl<K: Kernel> FileServer<K> {
             Lookup::Missing => K::fail_lookup(reply, libc::ENOENT),
             Lookup::ById(file) => self.lookup_by_id(file, reader, reply),
             Lookup::Unlisted => {
-                let (server, name) = (self.clone(), name.to_vec());
+                let server = self.clone();
+                let name = name.to_vec();
                 self.when_listed(parent, reader, move |listed| match listed {
                     Ok(()) => server.lookup(reader, parent, &name, reply),
                     Err(error) => K::fail_lookup(reply, error),

@@ -64,7 +64,8 @@ fn inputs(job: JobId, path: &str) -> String {
 }
 
 fn names(inodes: &InodeTable, inode: u64, at_once: usize) -> Vec<String> {
-    let (mut names, mut from) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut from = 0;
     loop {
         let mut taken = 0;
         let is_directory = inodes.entries(inode, from, &mut |next, name, attr| {
@@ -163,10 +164,8 @@ fn files_keep_their_inodes_when_jobs_come_and_go() {
     inodes
         .publish(JOB, 0, None, vec![file(b"x", 1)])
         .expect("it has no base");
-    let (directory, x) = (
-        find(&inodes, &inputs(JOB, "x")),
-        find(&inodes, &format!("job/{JOB}")),
-    );
+    let directory = find(&inodes, &inputs(JOB, "x"));
+    let x = find(&inodes, &format!("job/{JOB}"));
     let other = JobId([2; 16]);
     inodes
         .publish(other, 0, None, vec![file(b"y", 1)])

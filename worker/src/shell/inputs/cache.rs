@@ -412,7 +412,8 @@ impl FileCache for Cache {
     }
 
     fn overflow(&self) -> Option<String> {
-        let (used, free) = (self.used(), free_bytes(&self.limits.disk));
+        let used = self.used();
+        let free = free_bytes(&self.limits.disk);
         let is_cause = free < (self.limits.free_bytes_min / 2).max(2 * BLOCK_SIZE as u64)
             && used > self.limits.size_max;
         let [used, size_max] = [used, self.limits.size_max].map(mebibytes);

@@ -168,7 +168,8 @@ impl Stager {
         keys: &JobKeys,
         layout: Option<&InputLayout>,
     ) -> Result<Hash, InputError> {
-        let (spec, values) = (&run.job.spec, run.values());
+        let spec = &run.job.spec;
+        let values = run.values();
         let mut key = KeyHasher::default();
         key.add("job", &[&keys.shared.0]);
         for argument in spec.command.arguments_with(&values) {
@@ -267,7 +268,8 @@ impl Stager {
             return Ok(hash);
         }
 
-        let (file, mut hasher) = (input.address.file, Hasher::default());
+        let file = input.address.file;
+        let mut hasher = Hasher::default();
         self.context.cache.need_for(self.job, file);
         match input.address.piece {
             Some((offset, length)) => {
@@ -336,12 +338,10 @@ impl Stager {
                     .ok_or_else(|| "the stored table is too short".to_owned())
             };
 
-            let (alone, mut seen) = (
-                JobTable {
-                    factors: vec![factor.clone()],
-                },
-                BTreeMap::<Hash, u64>::new(),
-            );
+            let alone = JobTable {
+                factors: vec![factor.clone()],
+            };
+            let mut seen = BTreeMap::<Hash, u64>::new();
             for index in 0..factor.count() {
                 let cells: Vec<Vec<u8>> = alone
                     .row(index + 1, read)?

@@ -21,7 +21,8 @@ pub(crate) enum Unfit {
 
 /// Returns why the job cannot run here. If it can, returns a note for its user, if there is one.
 pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String>, Unfit> {
-    let (project, own) = (&spec.project, std::env::consts::ARCH);
+    let project = &spec.project;
+    let own = std::env::consts::ARCH;
     if let Some(other) = project
         .architecture
         .as_ref()
@@ -57,7 +58,8 @@ pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String
 }
 
 fn check_python(python: &SystemPython) -> Result<(), Unfit> {
-    let (path, needed) = (as_path(&python.path), &python.version);
+    let path = as_path(&python.path);
+    let needed = &python.version;
     let found = match path.canonicalize() {
         Ok(real) if has_version(&real, needed) => return Ok(()),
         Ok(real) => format!("{} is {} on this worker", path.display(), real.display()),
@@ -71,10 +73,8 @@ fn check_python(python: &SystemPython) -> Result<(), Unfit> {
 
 /// True if the name of an interpreter has this version or, if it has none, the name of its library.
 fn has_version(real: &Path, version: &str) -> bool {
-    let (name, versioned) = (
-        real.file_name().unwrap_or_default().to_string_lossy(),
-        format!("python{version}"),
-    );
+    let name = real.file_name().unwrap_or_default().to_string_lossy();
+    let versioned = format!("python{version}");
     if name.contains('.') {
         return name
             .strip_prefix(&versioned)

@@ -284,7 +284,8 @@ impl Stager {
         job: &JobRecord,
         to: &[u8],
     ) -> Result<InputFile, InputError> {
-        let (mut known, mut waited) = (0, StdDuration::ZERO);
+        let mut known = 0;
+        let mut waited = StdDuration::ZERO;
         while waited < self.context.timeout {
             let segments = masters.segments(job.job, 0)?;
             if segments.len() > known {
@@ -337,7 +338,9 @@ fn split_chunk_number(path: &[u8]) -> Result<(u64, &[u8]), InputError> {
 impl InputFile {
     /// A file of which only the address is known.
     pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
-        let (hash, file_length, tree) = (None, None, None);
+        let hash = None;
+        let file_length = None;
+        let tree = None;
         Self {
             address,
             hash,

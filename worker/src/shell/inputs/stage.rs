@@ -133,7 +133,9 @@ impl StagingContext {
     ) -> io::Result<channel::Orders<StageOrder>> {
         let (orders, waiting) = channel::to_helper::<StageOrder>(ORDERS_MAX);
         for _ in 0..count {
-            let (waiting, done, context) = (waiting.clone(), done.clone(), self.clone());
+            let waiting = waiting.clone();
+            let done = done.clone();
+            let context = self.clone();
             thread::Builder::new()
                 .name("stager".into())
                 .spawn(move || {
@@ -381,7 +383,8 @@ impl Stager {
         let mut awaited_budget = AWAITED_TOTAL_MAX.min(budget);
         let mut pins = Vec::with_capacity(files.len());
         for input in &files {
-            let (file, length) = (input.address.file, input.file_length.unwrap_or(0));
+            let file = input.address.file;
+            let length = input.file_length.unwrap_or(0);
             let is_awaited = length <= AWAITED_SIZE_MAX && spend(&mut awaited_budget, length);
             pins.push(is_awaited.then(|| CachePin::new(cache, file)));
             cache.need_for(self.job, file);
@@ -449,7 +452,8 @@ impl Stager {
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
 
-        let (mode, modified) = (input.mode, input.modified.unwrap_or_default());
+        let mode = input.mode;
+        let modified = input.modified.unwrap_or_default();
         if input.file_length == Some(0) {
             return Ok(InputKind::File {
                 content: Content::whole(file, hash, 0),

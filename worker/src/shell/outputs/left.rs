@@ -144,7 +144,9 @@ pub(crate) fn collect_left(
             None
         });
         if let Some((CurrentRun { run, .. }, started_at)) = &recorded {
-            let (job, chunk, attempt) = (run.job.id, run.chunk, run.attempt);
+            let job = run.job.id;
+            let chunk = run.chunk;
+            let attempt = run.attempt;
             tracing::info!(%job, chunk, attempt, "found an earlier run");
             found.push(LeftRun {
                 job,
@@ -155,7 +157,8 @@ pub(crate) fn collect_left(
             });
         }
 
-        let (directory, done) = (directory.clone(), done.clone());
+        let directory = directory.clone();
+        let done = done.clone();
         thread::Builder::new().name("left".into()).spawn(move || {
             if let Some((current, _)) = recorded {
                 // An error means that the worker is stopping.

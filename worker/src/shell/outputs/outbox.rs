@@ -207,7 +207,8 @@ impl RunOutputs {
             ));
         }
 
-        let (stdout_length, stderr_length) = (self.stdout.length(), self.stderr.length());
+        let stdout_length = self.stdout.length();
+        let stderr_length = self.stderr.length();
         let (stdout_kept, stderr_kept) =
             fit_streams(stdout_length, stderr_length, size_max, &mut notes);
         let is_truncated = stdout_kept < stdout_length || stderr_kept < stderr_length;
@@ -316,7 +317,8 @@ mod tests {
     /// Returns the bundle's bytes after its index, and whether the chunk fails.
     fn bundled(outputs: &RunOutputs, size_max: u64) -> (String, bool) {
         let packed = outputs.bundle(size_max);
-        let (start, length) = (packed.bundle.index_length, packed.length());
+        let start = packed.bundle.index_length;
+        let length = packed.length();
         let mut source = Source::new(packed.parts);
         assert_eq!(source.length(), length);
         let bytes = source
@@ -330,13 +332,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let spool = dir.path().join("spool");
         fs::write(&spool, "out0123456789").expect("written");
-        let (stdout, stderr) = (
-            Piece::File {
-                path: spool,
-                length: 13,
-            },
-            Piece::Bytes(b"err".to_vec()),
-        );
+        let stdout = Piece::File {
+            path: spool,
+            length: 13,
+        };
+        let stderr = Piece::Bytes(b"err".to_vec());
         let outputs = RunOutputs {
             stdout,
             stderr,

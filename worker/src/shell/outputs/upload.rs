@@ -111,8 +111,10 @@ impl Uploader {
             .name("uploader".into())
             .spawn(move || {
                 let connections = Connections::new(ourselves, storage);
-                let (slow, postponed) = (BTreeMap::new(), Vec::new());
-                let (clock, retry_at) = (Clock::new(), Instant::default());
+                let slow = BTreeMap::new();
+                let postponed = Vec::new();
+                let clock = Clock::new();
+                let retry_at = Instant::default();
                 let mut uploader = Self {
                     connections,
                     output_size_max,

@@ -59,7 +59,8 @@ pub(crate) struct ChunkRun {
 impl ChunkRun {
     /// A run with the job's memory limit and inputs, as the worker's user.
     pub(crate) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
-        let (memory, inputs) = (job.spec.limits.memory, job.id);
+        let memory = job.spec.limits.memory;
+        let inputs = job.id;
         Self {
             id,
             cpus_milli: job.spec.limits.cpus_milli,
@@ -143,7 +144,8 @@ impl ChunkRun {
         directory: &Directory,
     ) -> Result<Vec<ShownDirectory>, ProgramError> {
         let project = &self.job.spec.project;
-        let (mut inner, mut outer) = (Vec::new(), Vec::new());
+        let mut inner = Vec::new();
+        let mut outer = Vec::new();
         for mount in project
             .mounts
             .iter()
@@ -154,10 +156,8 @@ impl ChunkRun {
             } else {
                 self.job.id
             };
-            let (files, source) = (
-                Some(c_path(&directory.files(inputs))?),
-                c_string([ROOT_PATH, &mount.path].concat())?,
-            );
+            let files = Some(c_path(&directory.files(inputs))?);
+            let source = c_string([ROOT_PATH, &mount.path].concat())?;
             match project.inner_path(mount) {
                 Some(within) => {
                     inner.push(ShownDirectory {
@@ -204,7 +204,9 @@ impl ChunkRun {
 
     /// The values that replace columns and placeholders.
     pub(crate) fn values(&self) -> ChunkValues<'_> {
-        let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
+        let job = self.job.number;
+        let chunk = self.chunk_number();
+        let attempt = self.attempt;
         let placeholders = PlaceholderValues {
             job,
             chunk,

@@ -299,7 +299,8 @@ impl UnpackedImage {
     pub(crate) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
-                let (socket, name) = (engine.socket.clone(), engine.container(&slot_name(slot)));
+                let socket = engine.socket.clone();
+                let name = engine.container(&slot_name(slot));
                 Box::new(move || engine::process(&socket, &name))
             }
             Ok(ContainerRuntime::Crun(_)) | Err(_) => {

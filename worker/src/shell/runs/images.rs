@@ -135,7 +135,8 @@ impl Images {
             // An image that is still being unpacked stays: the job is released again afterwards.
             let is_needed = !entry.jobs.is_empty() || Arc::strong_count(&entry.unpacked) > 1;
             if !is_needed && let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
-                let (engine, file) = (engine.clone(), file.to_string());
+                let engine = engine.clone();
+                let file = file.to_string();
                 // Remove it in the background, because that takes time. If it fails, the worker removes the image at
                 // its next start.
                 thread::spawn(move || {

@@ -86,7 +86,8 @@ impl BaseEnvironment {
         slot: &SlotPlace<'_>,
         image: Option<&UnpackedImage>,
     ) -> Result<StartProgram, ProgramError> {
-        let (job, spec) = (&run.job, &run.job.spec);
+        let job = &run.job;
+        let spec = &run.job.spec;
         let zg = zg_directory(slot.path, slot.has_sandbox, image);
         let arguments = spec.command.arguments_with(&run.values());
         let stdin = standard_input(run, directory);

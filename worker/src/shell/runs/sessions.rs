@@ -146,7 +146,8 @@ impl Shell {
 
     /// Ends sessions whose client is gone or whose run has ended.
     pub(crate) fn end_unused_sessions(&mut self) {
-        let (slots, now) = (&mut self.runs.slots, self.now);
+        let slots = &mut self.runs.slots;
+        let now = self.now;
         self.runs.sessions.by_number.retain(|number, session| {
             let is_running = slots.is_running(session.slot, session.run);
             let is_used = now.since(session.used_at) < SILENCE_MAX;
@@ -433,7 +434,8 @@ mod tests {
 
     /// Runs `cat` in a session with this input, and returns its output.
     fn copy(input: &[u8]) -> Vec<u8> {
-        let (mut sessions, now) = (Sessions::default(), Instant(0));
+        let mut sessions = Sessions::default();
+        let now = Instant(0);
         let directory = tempfile::tempdir().expect("a directory");
         let streams = sessions
             .open(1, false, (0, 1), directory.path(), now)
@@ -453,7 +455,8 @@ mod tests {
         let mut running = program.spawn().expect("it starts");
         drop(program);
         sessions.on_joined(1, None);
-        let (mut taken, mut output) = (0, Vec::new());
+        let mut taken = 0;
+        let mut output = Vec::new();
         loop {
             let step = SessionStep {
                 start: None,

@@ -306,7 +306,8 @@ impl Slot {
         }
 
         for name in DIRECTORIES {
-            let (path, mode) = (zg.join(name), if *name == "tmp" { 0o1777 } else { 0o755 });
+            let path = zg.join(name);
+            let mode = if *name == "tmp" { 0o1777 } else { 0o755 };
             if !is_untouched(&path, mode) {
                 make_empty(&path, sweeper)?;
                 restore_mode(&path, mode)?;

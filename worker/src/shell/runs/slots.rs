@@ -403,7 +403,8 @@ impl SlotPool {
             .iter()
             .flat_map(|group| group.directories())
             .map(|path| c_path(path));
-        let (group, is_foreign) = (group.collect::<io::Result<_>>()?, slot.is_foreign);
+        let group = group.collect::<io::Result<_>>()?;
+        let is_foreign = slot.is_foreign;
         let settings = SlotSettings {
             level,
             directory,

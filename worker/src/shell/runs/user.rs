@@ -55,7 +55,8 @@ impl UnixUser {
             return Ok(None);
         };
 
-        let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
+        let has_image = job.spec.inputs.image.is_some();
+        let is_operator = id == USER_ID_FIRST;
         if !geteuid().is_root() || has_image && is_operator && !job.is_foreign {
             return Ok(None);
         }
