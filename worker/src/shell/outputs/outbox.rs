@@ -48,7 +48,7 @@ impl Piece {
             Self::Bytes(bytes) => hasher.update(bytes),
             // Data that is still being appended is not included.
             Self::File { path, length } => {
-                drop(io::copy(&mut File::open(path)?.take(*length), &mut hasher)?)
+                io::copy(&mut File::open(path)?.take(*length), &mut hasher)?;
             }
         }
         Ok(hasher.finish())

@@ -588,6 +588,7 @@ mod tests {
 
     use wire::{FileId, JobId};
 
+    use super::*;
     use crate::shell::runs::images::Images;
 
     #[test]
