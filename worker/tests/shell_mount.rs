@@ -528,11 +528,13 @@ fn waiting_readers_are_released_after(killing: Signal) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn waiting_readers_of_a_killed_worker_are_released() {
     waiting_readers_are_released_after(Signal::KILL);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn waiting_readers_of_a_stopped_worker_are_released() {
     waiting_readers_are_released_after(Signal::STOP);
 }

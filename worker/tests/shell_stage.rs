@@ -56,6 +56,7 @@ fn a_damaged_input_fails_immediately_without_a_mount() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_damaged_input_fails_immediately_with_a_mount() {
     a_damaged_input_fails_immediately_until_it_is_repaired("");
 }
