@@ -102,6 +102,7 @@ impl Checker {
         let Ok(message) = Message::decode(frame) else {
             return StaleCommandCheck::default();
         };
+
         if let Some(Process::Master(shell)) = machines[to.0].process.as_ref() {
             self.history
                 .on_arrival_at_master(machines, shell, from, &message, now);
@@ -114,6 +115,7 @@ impl Checker {
             self.reruns.on_request_arriving(&machines[to.0], request);
             self.has_request_arrived = true;
         }
+
         StaleCommandCheck::of(&machines[to.0], &message)
     }
 
@@ -132,6 +134,7 @@ impl Checker {
         {
             return;
         }
+
         let message = Message::decode(frame).expect("cores send valid messages");
         if role == Role::Master {
             if let Message::Error(error, _) = &message {
@@ -139,6 +142,7 @@ impl Checker {
             }
             return durable::on_sent(machines, from, to, &message);
         }
+
         self.epochs.on_sent(&machines[from.0], &message);
         if let Message::WorkerRequest(request, _) = message {
             self.reruns.on_dispatch(machines, from, to, &request, now);
@@ -161,6 +165,7 @@ impl Checker {
     ) {
         self.waits
             .check(machines, &self.history.state, journal, now);
+
         match machines[host.0].process.as_ref() {
             Some(Process::Master(shell)) => {
                 for effect in self.history.advance(host, shell, machines, journal, now) {
@@ -210,8 +215,10 @@ impl Checker {
                 self.history.check_equal(shell, &machine.name);
             }
         }
+
         self.history.check_end(machines, journal);
         self.acknowledgements.check_end(machines, &self.history);
+
         for machine in machines {
             let Some(Process::Worker(shell)) = machine.process.as_ref() else {
                 continue;

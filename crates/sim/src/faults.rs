@@ -15,7 +15,7 @@ pub const FAULTS_UNTIL: Instant = Instant(42_000_000);
 const FAULTS_MIN: u64 = 12;
 const FAULTS_MAX: u64 = 32;
 
-/// From this seed on, every third also switches builds. The smaller ones are those that known bugs refer to.
+/// From this seed on, every third also switches builds.
 const SWITCHES_FROM_SEED: u64 = 1_000_000;
 
 /// Plans the faults of a seed, and returns their number.
@@ -60,6 +60,7 @@ fn draw_length(random: &mut Random) -> Duration {
 
 fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
     let end = (at + draw_length(random)).min(FAULTS_UNTIL);
+
     match random.between(0, 100) {
         0..5 => {
             // Longer than the election timeout. On resuming, the process handles the messages that arrived meanwhile.
@@ -68,96 +69,17 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
             world.plan(at, FaultStep::Depose { pause, cut });
         }
         5..7 => world.plan(at, FaultStep::PowerCut),
-        7..38 => {
-            let host = any_host(world, random);
-            let crashes_on_write = world.masters().contains(&host) && random.happens(500);
-            let is_stopped = world.workers().any(|worker| worker == host) && random.happens(300);
-            let change = match (crashes_on_write, is_stopped) {
-                (true, _) => FaultStep::CrashOnWrite { host },
-                (_, true) => FaultStep::Stop { host },
-                (false, false) => FaultStep::Crash { host },
-            };
-            world.plan(at, change);
-            world.plan(end, FaultStep::Restart { host });
-        }
+        7..38 => plan_crash(world, at, end, random),
         38..52 => {
             let host = any_host(world, random);
             world.plan(at, FaultStep::Pause { host });
             world.plan(end, FaultStep::Resume { host });
         }
         52..80 => plan_cut(world, at, end, random),
-        80..84 => {
-            let host = any_host(world, random);
-            if !world.masters().contains(&host) {
-                world.plan(
-                    at,
-                    FaultStep::Drain {
-                        host,
-                        is_drained: true,
-                    },
-                );
-                world.plan(
-                    end,
-                    FaultStep::Drain {
-                        host,
-                        is_drained: false,
-                    },
-                );
-            }
-        }
-        84..90 => {
-            let loss_per_mille = random.between(0, 300);
-            let duplicate_per_mille = random.between(0, 300);
-            let late_per_mille = random.between(0, 200);
-            let keeps_order = random.happens(500);
-            let quality = LinkQuality {
-                loss_per_mille,
-                duplicate_per_mille,
-                late_per_mille,
-                keeps_order,
-                ..LinkQuality::BAD
-            };
-            world.plan(at, FaultStep::LinkQuality(quality));
-            world.plan(end, FaultStep::LinkQuality(LinkQuality::GOOD));
-        }
-        90..92 => {
-            let host = any_master(world, random);
-            world.plan(
-                at,
-                FaultStep::DiskFull {
-                    host,
-                    is_full: true,
-                },
-            );
-            world.plan(
-                end,
-                FaultStep::DiskFull {
-                    host,
-                    is_full: false,
-                },
-            );
-        }
-        92..96 => {
-            let host = if random.between(0, 2) == 0 {
-                any_master(world, random)
-            } else {
-                any_storage(world, random)
-            };
-            world.plan(
-                at,
-                FaultStep::DiskPace {
-                    host,
-                    pace: DiskPace::SLOW,
-                },
-            );
-            world.plan(
-                end,
-                FaultStep::DiskPace {
-                    host,
-                    pace: DiskPace::FAST,
-                },
-            );
-        }
+        80..84 => plan_drain(world, at, end, random),
+        84..90 => plan_bad_links(world, at, end, random),
+        90..92 => plan_full_disk(world, at, end, random),
+        92..96 => plan_slow_disk(world, at, end, random),
         96..98 => {
             let host = any_storage(world, random);
             world.plan(at, FaultStep::DamageFile { host });
@@ -171,6 +93,67 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
     }
 }
 
+fn plan_crash(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
+    let host = any_host(world, random);
+    let crashes_on_write = world.masters().contains(&host) && random.happens(500);
+    let is_stopped = world.workers().any(|worker| worker == host) && random.happens(300);
+    let change = if crashes_on_write {
+        FaultStep::CrashOnWrite { host }
+    } else if is_stopped {
+        FaultStep::Stop { host }
+    } else {
+        FaultStep::Crash { host }
+    };
+
+    world.plan(at, change);
+    world.plan(end, FaultStep::Restart { host });
+}
+
+fn plan_drain(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
+    let host = any_host(world, random);
+    if world.masters().contains(&host) {
+        return;
+    }
+
+    for (time, is_drained) in [(at, true), (end, false)] {
+        world.plan(time, FaultStep::Drain { host, is_drained });
+    }
+}
+
+fn plan_bad_links(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
+    let loss_per_mille = random.between(0, 300);
+    let duplicate_per_mille = random.between(0, 300);
+    let late_per_mille = random.between(0, 200);
+    let keeps_order = random.happens(500);
+    let quality = LinkQuality {
+        loss_per_mille,
+        duplicate_per_mille,
+        late_per_mille,
+        keeps_order,
+        ..LinkQuality::BAD
+    };
+    world.plan(at, FaultStep::LinkQuality(quality));
+    world.plan(end, FaultStep::LinkQuality(LinkQuality::GOOD));
+}
+
+fn plan_full_disk(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
+    let host = any_master(world, random);
+    for (time, is_full) in [(at, true), (end, false)] {
+        world.plan(time, FaultStep::DiskFull { host, is_full });
+    }
+}
+
+fn plan_slow_disk(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
+    let host = if random.between(0, 2) == 0 {
+        any_master(world, random)
+    } else {
+        any_storage(world, random)
+    };
+    for (time, pace) in [(at, DiskPace::SLOW), (end, DiskPace::FAST)] {
+        world.plan(time, FaultStep::DiskPace { host, pace });
+    }
+}
+
 /// Cuts the connection of two machines, in one direction or both.
 fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
     let worker = any_worker(world, random);
@@ -178,6 +161,7 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
     let master = any_master(world, random);
     let storage = any_storage(world, random);
     let load_balancer = any_load_balancer(world, random);
+
     let masters = world.masters();
     let mut pairs = vec![
         (worker, load_balancer),
@@ -197,12 +181,14 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
         .collect();
     pairs.extend(others.iter().map(|other| (master, *other)));
     pairs.extend(others.iter().map(|other| (master, *other)));
+
     let (a, b) = *random.pick(&pairs);
     let mut directions = match random.between(0, 4) {
         0 => vec![(a, b)],
         1 => vec![(b, a)],
         _ => vec![(a, b), (b, a)],
     };
+
     let both_ways = |a: Host, b: Host| [(a, b), (b, a)];
     // Sometimes a master is cut off from the other masters, but not from its clients.
     if random.happens(200) {
@@ -217,6 +203,7 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
         let servers = masters.into_iter().chain(world.load_balancers());
         directions.extend(servers.flat_map(|server| both_ways(worker, server)));
     }
+
     for (from, to) in directions {
         world.plan(at, FaultStep::CutOneWay { from, to });
         world.plan(end, FaultStep::MendOneWay { from, to });

@@ -14,6 +14,7 @@ fn main() -> ExitCode {
         let position = arguments.iter().position(|argument| argument == name)?;
         arguments.get(position + 1)?.parse().ok()
     };
+
     let first = number("--first").unwrap_or(1);
     match (number("--seed"), number("--seeds")) {
         (Some(one), None) => {
@@ -53,6 +54,7 @@ fn run_one(number: u64, level: CheckLevel) -> ExitCode {
 fn run_many(first: u64, count: u64) -> ExitCode {
     let began = Instant::now();
     let seeds: Vec<u64> = (first..first + count).collect();
+
     let mut sum = SeedReport {
         faults: 0,
         acknowledged: 0,
@@ -77,6 +79,7 @@ fn run_many(first: u64, count: u64) -> ExitCode {
             Err(_) => failures += 1,
         }
     }
+
     let seconds = began.elapsed().as_secs_f64();
     let passed = (count - failures).max(1) as f64;
     println!(

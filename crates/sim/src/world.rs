@@ -145,6 +145,7 @@ impl World {
             draining: None,
         };
         world.checker.history.copies = settings.copies;
+
         world.add(
             Role::Master,
             "m1".into(),
@@ -162,6 +163,7 @@ impl World {
         for client in 1..=settings.clients {
             world.add(Role::Client, format!("c{client}"), MachineDisk::None);
         }
+
         // These are added last, so that the other machines keep their indices.
         for master in 2..=settings.masters {
             world.add(
@@ -184,6 +186,7 @@ impl World {
                 MachineDisk::None,
             );
         }
+
         for (host, hardware) in world.workers().zip(settings.hardware) {
             world.machines[host.0].hardware = hardware;
         }
@@ -195,8 +198,7 @@ impl World {
 
     fn add(&mut self, role: Role, name: String, disk: MachineDisk) {
         let host = Host(self.machines.len());
-        let (upper, lower) = (self.random.draw(), self.random.draw());
-        let node = NodeId::from_halves(upper, lower);
+        let node = NodeId::from_halves(self.random.draw(), self.random.draw());
         let machine = Machine::new(host, role, node, name, disk);
         self.machines.push(Machine {
             is_traced: self.settings.is_traced,
@@ -285,6 +287,7 @@ impl World {
             .into_iter()
             .flatten()
             .min();
+
         // The deadline of a machine that was paused may have passed.
         let next = self.now.max(next.expect("a cluster always has a deadline"));
         self.steps_now = if next == self.now {
@@ -297,6 +300,7 @@ impl World {
             "{deadline:?} keeps expiring without progress"
         );
         self.now = next;
+
         if planned.is_some_and(|at| at <= self.now) {
             let (_, due) = self.schedule.pop_first().expect("it was peeked above");
             self.run_event(due);
@@ -327,6 +331,7 @@ impl World {
         {
             return machine.waiting.push(due);
         }
+
         match due {
             Scheduled::Arrival(envelope) => {
                 // File transfers rely on an ordered connection: a message of a storage node does not arrive after the
@@ -386,6 +391,7 @@ impl World {
             mut frames,
             ..
         } = envelope;
+
         if self.machines[to.0].is_older_release
             && frames[0]
                 .windows(NEWER_JOB.len())
@@ -393,6 +399,7 @@ impl World {
         {
             frames[0].extend(UNKNOWN_FIELD);
         }
+
         self.trace.arrival(
             self.now,
             &self.machines[to.0].name,
@@ -400,6 +407,7 @@ impl World {
             &frames[0],
             mark,
         );
+
         let before = self
             .checker
             .before_arrival(&self.machines, from, to, &frames[0], self.now);
@@ -424,11 +432,13 @@ impl World {
         if self.draining != Some(host) {
             process.tick(&mut context);
         }
+
         machine.deadline = process.next_deadline();
         if self.steps.is_multiple_of(self.settings.invariants_every) {
             process.check_invariants();
         }
         self.trace.notes(self.now, &machine.name, process);
+
         let TurnContext {
             sent,
             due,
@@ -440,6 +450,7 @@ impl World {
         } = context;
         let starts_afresh = starts_afresh || process.is_outdated();
         machine.generation = generation.unwrap_or(machine.generation);
+
         self.post(host, sent);
         let boots = self.machines[host.0].boots;
         for (at, number) in due {
@@ -452,8 +463,10 @@ impl World {
                 },
             );
         }
+
         self.checker
             .after_turn(&self.machines, host, &self.journal, self.now);
+
         if crashes_machine {
             self.crash_and_restart(host);
         }
@@ -482,6 +495,7 @@ impl World {
             } else {
                 network::caller(from, boots)
             };
+
             let mark = self.trace.sent(
                 self.now,
                 &self.machines[from.0].name,
@@ -498,6 +512,7 @@ impl World {
                     frame: frames[0].clone(),
                 });
             }
+
             let envelope = Box::new(Envelope {
                 from,
                 from_boot: boots,
@@ -512,12 +527,12 @@ impl World {
                 .iter_mut()
                 .find(|filter| filter.is_on && (filter.which)(&envelope));
             if let Some(filter) = filter {
-                filter
-                    .held
-                    .iter_mut()
-                    .for_each(|held| held.push((*envelope).clone()));
+                if let Some(held) = &mut filter.held {
+                    held.push(*envelope);
+                }
                 continue;
             }
+
             // File transfers rely on their connection: messages may be lost, but not duplicated or reordered.
             let is_transfer = [from, to]
                 .iter()
@@ -534,10 +549,11 @@ impl World {
 
     /// Runs the final checks.
     pub fn check_end(&mut self) {
-        self.machines
-            .iter_mut()
-            .filter_map(|machine| machine.process.as_mut())
-            .for_each(Process::check_invariants);
+        for machine in &mut self.machines {
+            if let Some(process) = &mut machine.process {
+                process.check_invariants();
+            }
+        }
         self.checker.check_end(&self.machines, &self.journal);
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use master::core::state::State;
 use wire::{Instant, JobId};
 
 use super::history::History;
@@ -29,7 +30,8 @@ impl AcknowledgementChecker {
             client.unexpected_errors, [""; 0],
             "a valid request was refused"
         );
-        let (seen, state) = (self.seen.entry(host).or_default(), &history.state);
+
+        let seen = self.seen.entry(host).or_default();
         while let Some(Acknowledgement {
             request,
             index,
@@ -38,6 +40,7 @@ impl AcknowledgementChecker {
         }) = client.acknowledgements.get(*seen)
         {
             *seen += 1;
+
             let before = self.highest.partition_point(|(at, _)| at < began_at);
             let earlier = before.checked_sub(1).map_or(0, |last| self.highest[last].1);
             let is_new_entry = matches!(
@@ -48,52 +51,12 @@ impl AcknowledgementChecker {
                 *index > earlier || (*index == earlier && !is_new_entry),
                 "{request:?} has index {index}, but index {earlier} was acknowledged before it was sent"
             );
-            let check_job = |job: &JobId| match state.jobs.get(job) {
-                Some(known) => {
-                    assert_eq!(
-                        known.index, *index,
-                        "job {job} was acknowledged with a wrong index"
-                    );
-                    let is_same = known.is_repeated_by(&client.jobs[job].frame);
-                    assert!(is_same, "job {job} differs from the submitted one");
-                }
-                None => assert!(
-                    state.is_forgotten(*job),
-                    "job {job} was acknowledged but is not in the log"
-                ),
-            };
-            match request {
-                ClientRequest::Submit { job } => check_job(job),
-                ClientRequest::SubmitGraph { jobs } => jobs.iter().for_each(check_job),
-                ClientRequest::Record { file } => {
-                    assert!(
-                        history.files_seen.contains(&file.file),
-                        "{file:?} was acknowledged but never recorded"
-                    );
-                }
-                ClientRequest::Cancel { job } => {
-                    assert!(
-                        !state.jobs_live.contains(job),
-                        "job {job} was canceled but is still live"
-                    );
-                }
-                ClientRequest::Forget { job } => {
-                    assert!(
-                        state.is_forgotten(*job),
-                        "job {job} was forgotten but is still known"
-                    );
-                }
-                // No check: a later request may already have stored the file again or undrained the node.
-                ClientRequest::Remove { .. }
-                | ClientRequest::Drain { .. }
-                | ClientRequest::Pin { .. }
-                | ClientRequest::Command
-                | ClientRequest::Switch
-                | ClientRequest::Setup
-                | ClientRequest::Access => {}
-                // A query can see entries that are not acknowledged yet, so its index is no lower bound for later
-                // acknowledgements.
-                ClientRequest::Query { .. } => continue,
+            check_effect(request, *index, client, history);
+
+            // A query can see entries that are not acknowledged yet, so its index is no lower bound
+            // for later acknowledgements.
+            if matches!(request, ClientRequest::Query { .. }) {
+                continue;
             }
             self.count += 1;
             let highest = self
@@ -118,6 +81,7 @@ impl AcknowledgementChecker {
             client
                 .ledger_client
                 .check_end(history.state.ledger.as_ref());
+
             for (id, job) in &client.jobs {
                 let (number, _) = job
                     .accepted
@@ -129,6 +93,7 @@ impl AcknowledgementChecker {
                     );
                     continue;
                 };
+
                 assert_eq!(known.number, number);
                 assert!(
                     known.is_repeated_by(&job.frame),
@@ -136,5 +101,62 @@ impl AcknowledgementChecker {
                 );
             }
         }
+    }
+}
+
+/// Checks that an acknowledged request has taken effect in the log.
+fn check_effect(request: &ClientRequest, index: u64, client: &Client, history: &History) {
+    let state = &history.state;
+    match request {
+        ClientRequest::Submit { job } => check_job(job, index, client, state),
+        ClientRequest::SubmitGraph { jobs } => {
+            for job in jobs {
+                check_job(job, index, client, state);
+            }
+        }
+        ClientRequest::Record { file } => {
+            assert!(
+                history.files_seen.contains(&file.file),
+                "{file:?} was acknowledged but never recorded"
+            );
+        }
+        ClientRequest::Cancel { job } => {
+            assert!(
+                !state.jobs_live.contains(job),
+                "job {job} was canceled but is still live"
+            );
+        }
+        ClientRequest::Forget { job } => {
+            assert!(
+                state.is_forgotten(*job),
+                "job {job} was forgotten but is still known"
+            );
+        }
+        // No check: a later request may already have stored the file again or undrained the node.
+        ClientRequest::Remove { .. }
+        | ClientRequest::Drain { .. }
+        | ClientRequest::Pin { .. }
+        | ClientRequest::Command
+        | ClientRequest::Switch
+        | ClientRequest::Setup
+        | ClientRequest::Access
+        | ClientRequest::Query { .. } => {}
+    }
+}
+
+fn check_job(job: &JobId, index: u64, client: &Client, state: &State) {
+    match state.jobs.get(job) {
+        Some(known) => {
+            assert_eq!(
+                known.index, index,
+                "job {job} was acknowledged with a wrong index"
+            );
+            let is_same = known.is_repeated_by(&client.jobs[job].frame);
+            assert!(is_same, "job {job} differs from the submitted one");
+        }
+        None => assert!(
+            state.is_forgotten(*job),
+            "job {job} was acknowledged but is not in the log"
+        ),
     }
 }

@@ -143,6 +143,7 @@ impl History {
         let Some(leader_term) = leader_term else {
             return;
         };
+
         let sender = message.header().sender();
         if let Message::WorkerStatus(status, _) = message {
             let boot = status.boot;
@@ -187,6 +188,7 @@ impl History {
         if machines[host.0].is_corrupted {
             return effects;
         }
+
         let (index, term) = (shell.core.state().index, shell.core.term());
         for next in self.checked_to.get(&host).copied().unwrap_or(0) + 1..=index {
             // Skip entries that this master's snapshot covers: they have been checked already, and its log may still
@@ -194,6 +196,7 @@ impl History {
             if next <= self.state.index && next <= shell.disk.snapshot_index {
                 continue;
             }
+
             let entry = shell.disk.entry(next);
             let entry = entry
                 .unwrap_or_else(|| panic!("{name} applied entry {next}, which is not on its disk"));
@@ -210,6 +213,7 @@ impl History {
                 build.as_ref().is_none_or(|it| it == own),
                 "{name} runs {own}, but applied entry {next} of {build:?}"
             );
+
             let mark = (trace::fold(0, data), entry.term);
             match self.entries.get((next - self.base) as usize - 1) {
                 Some(known) => assert_eq!(
@@ -232,9 +236,11 @@ impl History {
             }
         }
         self.checked_to.insert(host, index);
+
         if shell.core.is_ready() {
             self.check_leader(host, index, term, now);
         }
+
         let is_due = !self.compared.contains(&host) || index.is_multiple_of(ENTRIES_PER_COMPARISON);
         if index == self.state.index && is_due {
             self.compared.insert(host);
@@ -287,6 +293,7 @@ impl History {
             self.build = Some(next.clone());
             self.switches.push(index);
         }
+
         let mut records = &applied.journal[..];
         while let Some(record) = JournalRecord::decode(&mut records) {
             self.replay
@@ -296,6 +303,7 @@ impl History {
         for event in &applied.events {
             self.on_event(event, index, journal, machines);
         }
+
         let Ok((_, frames)) = log::decode_entry(entry) else {
             return;
         };
@@ -340,6 +348,7 @@ impl History {
         let LogEvent::ChunksEnded { job, state, ranges } = event else {
             return;
         };
+
         let ended = self.ended.entry(*job).or_default();
         for range in ranges {
             for (before, set) in ended.iter() {
@@ -354,6 +363,7 @@ impl History {
                 self.records.on_ended(job, *range);
             }
         }
+
         // Redundant copies of a job are deleted as soon as they are compared.
         let is_kept = self.state.jobs.contains_key(job);
         for range in ranges
@@ -382,6 +392,7 @@ impl History {
             range.count as usize,
             "each finished chunk of job {job} has one result"
         );
+
         for ChunkRecord { chunk, node, .. } in records() {
             let (chunk, node) = (*chunk, *node);
             let is_it = |run: &&crate::process::RunEntry| {
@@ -452,6 +463,7 @@ impl History {
             live.len(),
             stuck.join("; ")
         );
+
         for (job, ended) in &self.ended {
             let Some(known) = self.state.jobs.get(job) else {
                 continue;
@@ -470,6 +482,7 @@ impl History {
                 self.check_finished(*job, range, journal, machines);
             }
         }
+
         let untidy = self.untidy(machines);
         assert!(
             untidy.is_empty(),
@@ -482,6 +495,7 @@ impl History {
             short.len(),
             &short[..short.len().min(9)]
         );
+
         self.records.check(&self.state, machines);
         metering::check_end(&self.state, &self.records, journal);
     }
@@ -505,6 +519,7 @@ impl History {
             let Some(Process::Storage(storage)) = machine.process.as_ref() else {
                 continue;
             };
+
             let here: BTreeSet<FileId> = storage.disk.list().collect();
             let all = self.state.files.all_after(FileId::NIL);
             let listed: BTreeSet<FileId> = all
@@ -521,6 +536,7 @@ impl History {
                     .map(|file| (*file, format!("not on {}", machine.name))),
             );
         }
+
         let all = self.state.files.all_after(FileId::NIL);
         untidy.extend(
             all.filter(|(_, known)| known.is_condemned)
@@ -543,6 +559,7 @@ impl History {
     fn stuck(&self, id: JobId, machines: &[Machine]) -> String {
         let job = &self.state.jobs[&id];
         let mut text = format!("job {} ({id}) has {:?} open", job.number, job.open);
+
         let balancers = machines
             .iter()
             .filter_map(|machine| match machine.process.as_ref() {

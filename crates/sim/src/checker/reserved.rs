@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use master::core::state::State;
+use wire::credit::Credit;
 use wire::resources::WHOLE;
 use wire::{BootNonce, Duration, Instant, JobId, Resources, WorkerRequest};
 
@@ -52,7 +53,9 @@ impl ReservedRoom {
         let Some((credit, acked)) = balancer.core.credit_of(to.node) else {
             return;
         };
-        let (kind, sequence) = (to.hardware.kind(), request.sequence);
+
+        let kind = to.hardware.kind();
+        let sequence = request.sequence;
         let sent = self
             .sent
             .entry((request.epoch, to.host, request.worker_boot))
@@ -61,11 +64,10 @@ impl ReservedRoom {
         if request.count == 0 || sent.contains_key(&sequence) {
             return;
         }
+
         let new = state.jobs.get(&request.job_uuid).map(|job| {
-            let (shape, limit_ms) = (
-                job.shape(),
-                Some(request.time_limit_ms).filter(|limit| *limit != u64::MAX),
-            );
+            let shape = job.shape();
+            let limit_ms = Some(request.time_limit_ms).filter(|limit| *limit != u64::MAX);
             let end = limit_ms.map(|limit| now + Duration::from_millis(limit) + shape.grace);
             let each = HeldUntil {
                 resources: shape.need_on(&kind, job.owner).resources,
@@ -80,6 +82,7 @@ impl ReservedRoom {
         });
         let earlier: Option<Vec<SentChunks>> = sent.values().cloned().collect();
         sent.insert(sequence, new.clone());
+
         let kept = balancer
             .core
             .kept_for(to.node)
@@ -94,47 +97,13 @@ impl ReservedRoom {
             to.name, kept.number
         );
 
-        let mut held = Vec::new();
-        let mut counts = BTreeMap::new();
-        for job in &credit.jobs {
-            let resources = job.held.part(job.holding.into());
-            let until = |chunk| HeldUntil {
-                resources: resources.clone(),
-                end: job.ends_at.get(chunk).copied(),
-            };
-            held.extend((0..job.holding as usize).map(until));
-            counts.insert(job.job, job.holding);
-        }
-        for SentChunks {
-            job,
-            count,
-            behind,
-            each,
-        } in earlier
-        {
-            let holding: &mut u32 = counts.entry(job).or_default();
-            let more = if behind == 0 {
-                count
-            } else {
-                behind.saturating_sub(*holding).min(count)
-            };
-            *holding += more;
-            let each = HeldUntil {
-                end: each.end.filter(|_| behind == 0),
-                ..each
-            };
-            held.extend(std::iter::repeat_n(each, more as usize));
-        }
+        let mut held = held_chunks(credit, earlier);
         let need = kept.shape().need_on(&kind, kept.owner).resources;
         // Credit does not say on which device a fraction is, so the time of the room is not exact.
-        if held
-            .iter()
-            .map(|it| &it.resources)
-            .chain([&need])
-            .any(|it| !it.gpus_milli.is_multiple_of(WHOLE))
-        {
+        if has_gpu_fraction(&need) || held.iter().any(|it| has_gpu_fraction(&it.resources)) {
             return;
         }
+
         let before = ExpectedRoom::of(&kind.total, &held, &need, now);
         held.extend(std::iter::repeat_n(new.each, new.count as usize));
         let after = ExpectedRoom::of(&kind.total, &held, &need, now);
@@ -147,6 +116,48 @@ impl ReservedRoom {
         );
         self.backfills += 1;
     }
+}
+
+/// The chunks that hold resources on a worker: those in its credit, and those sent since.
+fn held_chunks(credit: &Credit, sent: Vec<SentChunks>) -> Vec<HeldUntil> {
+    let mut held = Vec::new();
+    let mut counts = BTreeMap::new();
+    for job in &credit.jobs {
+        let resources = job.held.part(job.holding.into());
+        for chunk in 0..job.holding as usize {
+            held.push(HeldUntil {
+                resources: resources.clone(),
+                end: job.ends_at.get(chunk).copied(),
+            });
+        }
+        counts.insert(job.job, job.holding);
+    }
+
+    for SentChunks {
+        job,
+        count,
+        behind,
+        each,
+    } in sent
+    {
+        let holding: &mut u32 = counts.entry(job).or_default();
+        let more = if behind == 0 {
+            count
+        } else {
+            behind.saturating_sub(*holding).min(count)
+        };
+        *holding += more;
+        let each = HeldUntil {
+            end: each.end.filter(|_| behind == 0),
+            ..each
+        };
+        held.extend(std::iter::repeat_n(each, more as usize));
+    }
+    held
+}
+
+fn has_gpu_fraction(resources: &Resources) -> bool {
+    !resources.gpus_milli.is_multiple_of(WHOLE)
 }
 
 /// The prospects of the chunk for which a worker is kept.

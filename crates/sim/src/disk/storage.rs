@@ -107,7 +107,9 @@ impl StorageDisk {
             .pending
             .remove(&number)
             .expect("each order is performed once");
-        let (result, content) = self.result(order, &payload);
+
+        let mut content = Vec::new();
+        let result = self.result(order, &payload, &mut content);
         StorageWork {
             ticket,
             result,
@@ -115,97 +117,31 @@ impl StorageDisk {
         }
     }
 
-    fn result(&mut self, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<Vec<u8>>) {
+    /// Performs an order. The bytes that it reads are appended to `content`.
+    fn result(
+        &mut self,
+        order: DiskOrder,
+        payload: &[u8],
+        content: &mut Vec<Vec<u8>>,
+    ) -> DiskResult {
         let output = match order {
-            DiskOrder::Begin { hash, .. } if self.damaged.contains(&FileId::of(hash)) => {
-                return (Err(DiskError::Unchecked(FileId::of(hash))), Vec::new());
-            }
-            DiskOrder::Begin {
-                upload,
-                length: _,
-                hash,
-                is_result: _,
-                is_checked: _,
-            } => match self.files.get(&FileId::of(hash)) {
-                Some(bytes) if !hash.is_nil() => DiskOutput::Exists {
-                    length: bytes.len() as u64,
-                },
-                Some(_) | None => {
-                    self.uploads.insert(upload, Vec::new());
-                    DiskOutput::Begun
-                }
-            },
-            DiskOrder::Write {
-                upload,
-                offset,
-                length: _,
-            } => match self.uploads.get_mut(&upload) {
-                Some(bytes) => {
-                    if offset as usize <= bytes.len() {
-                        bytes.truncate(offset as usize);
-                        bytes.extend_from_slice(payload);
-                    }
-                    DiskOutput::Written {
-                        contiguous: bytes.len() as u64,
-                    }
-                }
-                None => return (Err(refused(ErrorCode::UploadUnknown)), Vec::new()),
-            },
+            DiskOrder::Begin { upload, hash, .. } => self.begin(upload, hash)?,
+            DiskOrder::Write { upload, offset, .. } => self.write(upload, offset, payload)?,
             DiskOrder::Commit {
                 upload,
                 hash,
                 length,
-            } => return (self.commit(upload, hash, length), Vec::new()),
+            } => self.commit(upload, hash, length)?,
             DiskOrder::Abort { upload } => {
                 self.uploads.remove(&upload);
                 DiskOutput::Aborted
             }
-            DiskOrder::Read { ask } if self.damaged.contains(&ask.file) => {
-                return (Err(DiskError::Unchecked(ask.file)), Vec::new());
-            }
-            DiskOrder::Read { ask } => match self.files.get(&ask.file) {
-                Some(bytes) => {
-                    let range = |of: &[u8], offset: u64, length: u64| {
-                        let start = (offset as usize).min(of.len());
-                        of[start..(start + length as usize).min(of.len())].to_vec()
-                    };
-                    let part = match ask.range {
-                        AskRange::Whole => bytes.clone(),
-                        AskRange::Part { offset, length } => range(bytes, offset, length),
-                        AskRange::Outline { offset, length } => {
-                            let mut hasher = OutlineHasher::default();
-                            hasher.update(bytes);
-                            range(&hasher.finish().encode(), offset, length)
-                        }
-                        AskRange::Unknown { .. } => {
-                            return (Err(refused(ErrorCode::InvalidRequest)), Vec::new());
-                        }
-                    };
-                    return (
-                        Ok(DiskOutput::Read {
-                            file_length: bytes.len() as u64,
-                        }),
-                        vec![part],
-                    );
-                }
-                None => return (Err(refused(ErrorCode::FileUnknown)), Vec::new()),
-            },
+            DiskOrder::Read { ask } => self.read_range(ask.file, ask.range, content)?,
             DiskOrder::Copy { .. } => unreachable!("the shell performs copies"),
             DiskOrder::Check { file } => DiskOutput::Checked {
                 is_right: self.check(file),
             },
-            DiskOrder::Have { files, is_read } => {
-                let damaged = files
-                    .iter()
-                    .copied()
-                    .filter(|file| is_read && self.has(*file) && !self.check(*file));
-                let damaged = damaged.collect();
-                let is_here = |file: &FileId| self.has(*file) && !self.damaged.contains(file);
-                DiskOutput::Had {
-                    bits: wire::bits(files.iter().map(is_here)),
-                    damaged,
-                }
-            }
+            DiskOrder::Have { files, is_read } => self.have(&files, is_read),
             DiskOrder::Compare {
                 group: _,
                 after,
@@ -229,22 +165,40 @@ impl StorageDisk {
                 DiskOutput::Discarded
             }
             DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
-            DiskOrder::Scrub { after } => {
-                // A simulated run is too short to scrub all files, so check the damaged ones first.
-                let next = self
-                    .damaged
-                    .first()
-                    .copied()
-                    .or_else(|| self.list().find(|file| *file > after));
-                let is_right = next.is_none_or(|file| self.check(file));
-                DiskOutput::Scrubbed {
-                    file: next.unwrap_or(FileId::NIL),
-                    length: 0,
-                    is_right,
-                }
-            }
+            DiskOrder::Scrub { after } => self.scrub(after),
         };
-        (Ok(output), Vec::new())
+        Ok(output)
+    }
+
+    fn begin(&mut self, upload: u64, hash: wire::Hash) -> DiskResult {
+        let file = FileId::of(hash);
+        if self.damaged.contains(&file) {
+            return Err(DiskError::Unchecked(file));
+        }
+        if let Some(bytes) = self.files.get(&file)
+            && !hash.is_nil()
+        {
+            return Ok(DiskOutput::Exists {
+                length: bytes.len() as u64,
+            });
+        }
+
+        self.uploads.insert(upload, Vec::new());
+        Ok(DiskOutput::Begun)
+    }
+
+    fn write(&mut self, upload: u64, offset: u64, payload: &[u8]) -> DiskResult {
+        let Some(bytes) = self.uploads.get_mut(&upload) else {
+            return Err(refused(ErrorCode::UploadUnknown));
+        };
+
+        if offset as usize <= bytes.len() {
+            bytes.truncate(offset as usize);
+            bytes.extend_from_slice(payload);
+        }
+        Ok(DiskOutput::Written {
+            contiguous: bytes.len() as u64,
+        })
     }
 
     fn commit(&mut self, upload: u64, hash: wire::Hash, length: u64) -> DiskResult {
@@ -252,16 +206,69 @@ impl StorageDisk {
         if self.damaged.contains(&file) {
             return Err(DiskError::Unchecked(file));
         }
+
         let bytes = self.uploads.remove(&upload);
         if self.has(file) {
             return Ok(DiskOutput::Committed(Sealed { file, hash, length }));
         }
+
         let bytes = bytes.ok_or_else(|| refused(ErrorCode::UploadUnknown))?;
         if hash_bytes(&bytes) != hash || bytes.len() as u64 != length {
             return Err(refused(ErrorCode::HashMismatch));
         }
         self.files.insert(file, bytes);
         Ok(DiskOutput::Committed(Sealed { file, hash, length }))
+    }
+
+    fn read_range(&self, file: FileId, range: AskRange, content: &mut Vec<Vec<u8>>) -> DiskResult {
+        if self.damaged.contains(&file) {
+            return Err(DiskError::Unchecked(file));
+        }
+        let Some(bytes) = self.files.get(&file) else {
+            return Err(refused(ErrorCode::FileUnknown));
+        };
+
+        content.push(match range {
+            AskRange::Whole => bytes.clone(),
+            AskRange::Part { offset, length } => part_of(bytes, offset, length),
+            AskRange::Outline { offset, length } => {
+                let mut hasher = OutlineHasher::default();
+                hasher.update(bytes);
+                part_of(&hasher.finish().encode(), offset, length)
+            }
+            AskRange::Unknown { .. } => return Err(refused(ErrorCode::InvalidRequest)),
+        });
+        Ok(DiskOutput::Read {
+            file_length: bytes.len() as u64,
+        })
+    }
+
+    fn have(&mut self, files: &[FileId], is_read: bool) -> DiskOutput {
+        let damaged = files
+            .iter()
+            .copied()
+            .filter(|file| is_read && self.has(*file) && !self.check(*file));
+        let damaged = damaged.collect();
+        let is_here = |file: &FileId| self.has(*file) && !self.damaged.contains(file);
+        DiskOutput::Had {
+            bits: wire::bits(files.iter().map(is_here)),
+            damaged,
+        }
+    }
+
+    fn scrub(&mut self, after: FileId) -> DiskOutput {
+        // A simulated run is too short to scrub all files, so check the damaged ones first.
+        let next = self
+            .damaged
+            .first()
+            .copied()
+            .or_else(|| self.list().find(|file| *file > after));
+        let is_right = next.is_none_or(|file| self.check(file));
+        DiskOutput::Scrubbed {
+            file: next.unwrap_or(FileId::NIL),
+            length: 0,
+            is_right,
+        }
     }
 
     /// Completes a random number of the pending orders without reporting them.
@@ -273,6 +280,12 @@ impl StorageDisk {
         }
         self.start();
     }
+}
+
+fn part_of(bytes: &[u8], offset: u64, length: u64) -> Vec<u8> {
+    let start = (offset as usize).min(bytes.len());
+    let end = (start + length as usize).min(bytes.len());
+    bytes[start..end].to_vec()
 }
 
 fn refused(code: ErrorCode) -> DiskError {

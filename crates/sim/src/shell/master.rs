@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use master::core::{Action, Core, Event, Ticket, check_snapshot};
 use master::{CoreConfig, Limits, Retention, Timings};
 use wire::record::NodeRecord;
-use wire::{ClientKey, Duration, FileClass, Instant, PeerId, Role, ToClient};
+use wire::{ClientKey, Duration, FileClass, Instant, NodeId, PeerId, Role, ToClient};
 
 use crate::client::ledger_client;
 use crate::context::{self, BROKEN_BUILD, RECEIPT_KEY, SimSettings, TurnContext};
@@ -64,6 +64,7 @@ impl MasterShell {
             record_bytes_max: context.random.between(500, 20_000),
             ..Limits::default()
         };
+
         // Short, so that some unused files are deleted before clients want to use them again. Job records need no short
         // retention, because clients delete them explicitly.
         let idle_files_s = Duration::from_millis(context.random.between(2_000, 12_000));
@@ -71,6 +72,7 @@ impl MasterShell {
             idle_files_s,
             ..Retention::default()
         };
+
         let first_build = disk
             .first_build
             .get_or_insert_with(|| identity.installed.clone())
@@ -99,6 +101,7 @@ impl MasterShell {
                 .collect(),
             ..CoreConfig::new(identity.node, identity.boot, RECEIPT_KEY)
         };
+
         let core =
             Core::new(config, disk.recover(), context.now).expect("the recovered log is complete");
         let identity = identity.clone();
@@ -122,11 +125,9 @@ impl MasterShell {
         let Some(frame) = frames.first() else { return };
         let (host, _) = network::resolve(from);
         if self.identity.roles[host.0] == Role::Master {
-            let (peer, from, payload) = (
-                from,
-                self.identity.nodes[host.0],
-                frames.get(1).map_or(&[][..], |payload| payload),
-            );
+            let peer = from;
+            let from = self.identity.nodes[host.0];
+            let payload = frames.get(1).map_or(&[][..], |payload| payload);
             return self.step(
                 Event::FromMaster {
                     peer,
@@ -137,6 +138,7 @@ impl MasterShell {
                 context,
             );
         }
+
         // The sender is a storage node that this master connected to.
         if network::server(host) == from {
             let storing = self
@@ -148,6 +150,7 @@ impl MasterShell {
             }
             return self.continue_upload(context);
         }
+
         // Guests send their key in a second frame. All others are nodes and operators.
         let key = frames
             .get(1)
@@ -175,6 +178,7 @@ impl MasterShell {
                 context,
             );
         }
+
         if context.is_disk_full {
             context.after(FULL_DISK_PAUSE, 0);
             if self.disk.is_persist_next() {
@@ -182,6 +186,7 @@ impl MasterShell {
             }
             return;
         }
+
         match self.disk.perform() {
             Written::Persist(ticket) => self.step(Event::Persisted { ticket }, context),
             Written::Snapshot(ticket) => self.step(Event::SnapshotSaved { ticket }, context),
@@ -219,6 +224,7 @@ impl MasterShell {
         if self.storing.is_some() {
             return self.step(Event::SegmentNotStored { ticket }, context);
         }
+
         self.transfers += 1;
         let number = self.identity.number_base + self.transfers;
         let host = |node: &NodeRecord| {
@@ -246,7 +252,9 @@ impl MasterShell {
         let Some(storing) = &mut self.storing else {
             return;
         };
-        let (ticket, storage) = (storing.ticket, network::server(storing.upload.to));
+
+        let ticket = storing.ticket;
+        let storage = network::server(storing.upload.to);
         if let Some(file) = storing.upload.stored() {
             self.storing = None;
             return self.step(
@@ -257,10 +265,12 @@ impl MasterShell {
                 context,
             );
         }
+
         if storing.until <= context.now {
             self.storing = None;
             return self.step(Event::SegmentNotStored { ticket }, context);
         }
+
         context.sent.extend(
             storing
                 .upload
@@ -274,6 +284,7 @@ impl MasterShell {
         let mut actions = Vec::new();
         self.core
             .step(event, context.now, context.wall, &mut actions);
+
         for action in actions {
             match action {
                 Action::Send { to, frame } => context.send(to, frame),
@@ -300,18 +311,7 @@ impl MasterShell {
                 } => self.store_segment(ticket, bytes, &nodes, context),
                 Action::Compact { index } => self.write(Write::Compact { index }, context),
                 Action::ToMaster { to, frame, payload } => {
-                    let host = self
-                        .identity
-                        .nodes
-                        .iter()
-                        .position(|node| *node == to)
-                        .expect("members are simulated machines");
-                    let frames = if payload.is_empty() {
-                        vec![frame]
-                    } else {
-                        vec![frame, payload]
-                    };
-                    context.sent.push((network::server(Host(host)), frames));
+                    self.send_to_master(to, frame, payload, context)
                 }
                 // The checkers read the journal from the log.
                 // All simulated machines are connected.
@@ -341,6 +341,27 @@ impl MasterShell {
                 Action::Log { line, .. } => context.note(&mut self.notes, || line),
             }
         }
+    }
+
+    fn send_to_master(
+        &self,
+        to: NodeId,
+        frame: Vec<u8>,
+        payload: Vec<u8>,
+        context: &mut TurnContext<'_>,
+    ) {
+        let host = self
+            .identity
+            .nodes
+            .iter()
+            .position(|node| *node == to)
+            .expect("members are simulated machines");
+        let frames = if payload.is_empty() {
+            vec![frame]
+        } else {
+            vec![frame, payload]
+        };
+        context.sent.push((network::server(Host(host)), frames));
     }
 
     fn write(&mut self, write: Write, context: &mut TurnContext<'_>) {

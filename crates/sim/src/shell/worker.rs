@@ -291,17 +291,7 @@ impl WorkerShell {
                     context,
                 );
             }
-            Action::Connect { server } => {
-                let server =
-                    network::host_at(&server.endpoint).expect("all endpoints are simulated");
-                self.load_balancers.push(server);
-                self.delay_by(
-                    Duration::from_micros(1),
-                    Delayed::Connecting { server },
-                    context,
-                );
-                self.delay(100, 3_000, Delayed::Connected { server }, context);
-            }
+            Action::Connect { server } => self.connect(&server, context),
             Action::Disconnect { .. } | Action::Answered { .. } => {}
             Action::Remember { contacts } => context.generation = Some(contacts.generation),
             Action::UseStorage { nodes } => self.use_storage(&nodes, context),
@@ -339,6 +329,7 @@ impl WorkerShell {
                         devices: gpus,
                     },
                 );
+
                 self.try_start(
                     run,
                     SimStart {
@@ -364,54 +355,21 @@ impl WorkerShell {
             Action::Terminate { run, .. } => {
                 // Some programs ignore the signal.
                 if !context.random.happens(100) {
-                    self.delay(
-                        100,
-                        5_000,
-                        Delayed::Exited {
-                            run,
-                            end: RunEnd::Signal(15),
-                        },
-                        context,
-                    );
+                    let end = RunEnd::Signal(15);
+                    self.delay(100, 5_000, Delayed::Exited { run, end }, context);
                 }
             }
             Action::Kill { run, slot: _ } => {
-                self.delay(
-                    50,
-                    1_000,
-                    Delayed::Exited {
-                        run,
-                        end: RunEnd::Signal(9),
-                    },
-                    context,
-                );
+                let end = RunEnd::Signal(9);
+                self.delay(50, 1_000, Delayed::Exited { run, end }, context);
             }
-            Action::Collect { run, take, slot: _ } => {
-                self.unstarted.remove(&run);
-                self.uses.remove(&run);
-                let is_kept = match take {
-                    Take::Everything | Take::Remains | Take::Streams | Take::Heads => {
-                        self.kept.contains_key(&run)
-                    }
-                    Take::Nothing => {
-                        self.kept.remove(&run);
-                        false
-                    }
-                };
-                self.delay(20, 500, Delayed::Collected { run, is_kept }, context);
-            }
+            Action::Collect { run, take, slot: _ } => self.collect(run, take, context),
             Action::Save {
                 run,
                 save,
                 slot: _,
                 has_files: _,
-            } => {
-                let job = self.programs[&run].job;
-                let written = format!("job {job} so far: {:?}\n", context.now);
-                self.kept.insert(save, written.into_bytes());
-                self.upload_queue.push_back((job, save));
-                self.continue_transfers(context);
-            }
+            } => self.save(run, save, context),
             Action::Upload { job, run } => {
                 self.upload_queue.push_back((job, run));
                 self.continue_transfers(context);
@@ -432,6 +390,40 @@ impl WorkerShell {
                 context.send(to, answer.frame(self.identity.node, b""))
             }
         }
+    }
+
+    fn connect(&mut self, server: &ServerAddress, context: &mut TurnContext<'_>) {
+        let server = network::host_at(&server.endpoint).expect("all endpoints are simulated");
+        self.load_balancers.push(server);
+        self.delay_by(
+            Duration::from_micros(1),
+            Delayed::Connecting { server },
+            context,
+        );
+        self.delay(100, 3_000, Delayed::Connected { server }, context);
+    }
+
+    fn collect(&mut self, run: u64, take: Take, context: &mut TurnContext<'_>) {
+        self.unstarted.remove(&run);
+        self.uses.remove(&run);
+        let is_kept = match take {
+            Take::Everything | Take::Remains | Take::Streams | Take::Heads => {
+                self.kept.contains_key(&run)
+            }
+            Take::Nothing => {
+                self.kept.remove(&run);
+                false
+            }
+        };
+        self.delay(20, 500, Delayed::Collected { run, is_kept }, context);
+    }
+
+    fn save(&mut self, run: u64, save: u64, context: &mut TurnContext<'_>) {
+        let job = self.programs[&run].job;
+        let written = format!("job {job} so far: {:?}\n", context.now);
+        self.kept.insert(save, written.into_bytes());
+        self.upload_queue.push_back((job, save));
+        self.continue_transfers(context);
     }
 
     fn delay(&mut self, min_us: u64, max_us: u64, delayed: Delayed, context: &mut TurnContext<'_>) {

@@ -6,8 +6,8 @@ use master::core::state::State;
 use wire::{BootNonce, Duration, NodeId, Role};
 
 use super::World;
-use crate::client::Client;
 use crate::client::ledger_client::LedgerClient;
+use crate::client::{Client, ClientLoad};
 use crate::context::{self, MachineDisk, SimSettings};
 use crate::network::{self, Host};
 use crate::role::Process;
@@ -113,6 +113,7 @@ impl World {
         if files.is_empty() {
             return;
         }
+
         let file = *self.random.pick(&files);
         if let Some(Process::Storage(shell)) = &mut self.machines[host.0].process {
             shell.disk.damage(file);
@@ -159,11 +160,13 @@ impl World {
         let Some(process) = machine.process.take() else {
             return;
         };
+
         machine.is_paused = false;
         machine.waiting.clear();
         machine.deadline = None;
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
         machine.disk = process.crash(&mut context);
+
         // A server may or may not notice that a caller is gone.
         let peer = network::caller(host, machine.boots.into());
         for server in self
@@ -192,6 +195,7 @@ impl World {
         if !std::mem::take(&mut machine.is_paused) {
             return;
         }
+
         // Waiting messages are processed before the clock is read, as in a real shell.
         self.draining = Some(host);
         for due in std::mem::take(&mut machine.waiting) {
@@ -204,43 +208,10 @@ impl World {
     }
 
     pub(super) fn start(&mut self, host: Host) {
-        let number_base = self.random.draw() >> 1;
-        let random = self.random.draw() as u32;
-        let roles = self.machines.iter().map(|machine| machine.role).collect();
-        let nodes = self.machines.iter().map(|machine| machine.node).collect();
-        let (masters, load_balancers, storages) =
-            (self.masters(), self.load_balancers(), self.storages());
-        // After a restore, clients are told where the masters are. Nodes keep their settings.
-        let is_known = |master: &Host| {
-            self.machines[host.0].role != Role::Client || !self.machines[master.0].is_former
-        };
-        let masters: Vec<Host> = masters.into_iter().filter(is_known).collect();
-        let (is_master, named) = (masters.contains(&host), self.settings.masters_named);
+        let identity = self.next_boot(host);
+        let storages = self.storages();
+
         let machine = &mut self.machines[host.0];
-        machine.boots += 1;
-        machine.boot = BootNonce::new(machine.boots - machine.boots_forgotten, random);
-        let identity = SimSettings {
-            host,
-            node: machine.node,
-            boot: machine.boot,
-            name: machine.name.clone(),
-            number_base,
-            masters: masters
-                .iter()
-                .copied()
-                .take(if is_master { usize::MAX } else { named })
-                .collect(),
-            nodes,
-            load_balancers: load_balancers.clone(),
-            hardware: machine.hardware.clone(),
-            event_bytes_max: self.settings.event_bytes_max,
-            copies: self.settings.copies,
-            is_random: self.settings.workload.is_some(),
-            roles,
-            key: context::key(host),
-            installed: context::build(machine.installed),
-            generation: machine.generation,
-        };
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
         let process = match std::mem::replace(&mut machine.disk, MachineDisk::None) {
             MachineDisk::Master(disk) => {
@@ -255,31 +226,56 @@ impl World {
             MachineDisk::None if machine.role == Role::Worker => {
                 Process::Worker(Box::new(WorkerShell::start(&identity, &context)))
             }
-            MachineDisk::None => {
-                let base = 1 + ((number_base >> 20) << 20);
-                let founders: Vec<NodeId> = identity
-                    .masters
-                    .iter()
-                    .map(|host| identity.nodes[host.0])
-                    .collect();
-                let ledger_client =
-                    LedgerClient::new(host, State::founded(&founders).cluster(), &identity.roles);
-                Process::Client(Box::new(Client::new(
-                    machine.node,
-                    base,
-                    ledger_client,
-                    host,
-                    &identity.masters,
-                    &storages,
-                    self.settings.workload,
-                )))
-            }
+            MachineDisk::None => Process::Client(Box::new(new_client(
+                &identity,
+                &storages,
+                self.settings.workload,
+            ))),
         };
+
         machine.process = Some(process);
         self.checker.on_start(&self.machines, host);
         self.turn(host, "start", |_, _| {});
-        if masters.contains(&host) || load_balancers.contains(&host) {
+        if matches!(self.machine(host).role, Role::Master | Role::LoadBalancer) {
             self.reconnect_callers(host);
+        }
+    }
+
+    /// Counts a new boot of a machine, and returns the settings of its process.
+    fn next_boot(&mut self, host: Host) -> SimSettings {
+        let number_base = self.random.draw() >> 1;
+        let random = self.random.draw() as u32;
+        let machine = &mut self.machines[host.0];
+        machine.boots += 1;
+        machine.boot = BootNonce::new(machine.boots - machine.boots_forgotten, random);
+
+        let machine = self.machine(host);
+        let mut masters = self.masters();
+        // After a restore, clients are told where the masters are. Nodes keep their settings.
+        if machine.role == Role::Client {
+            masters.retain(|master| !self.machine(*master).is_former);
+        }
+        if machine.role != Role::Master {
+            masters.truncate(self.settings.masters_named);
+        }
+
+        SimSettings {
+            host,
+            node: machine.node,
+            boot: machine.boot,
+            name: machine.name.clone(),
+            number_base,
+            masters,
+            nodes: self.machines.iter().map(|machine| machine.node).collect(),
+            load_balancers: self.load_balancers(),
+            hardware: machine.hardware.clone(),
+            event_bytes_max: self.settings.event_bytes_max,
+            copies: self.settings.copies,
+            is_random: self.settings.workload.is_some(),
+            roles: self.machines.iter().map(|machine| machine.role).collect(),
+            key: context::key(host),
+            installed: context::build(machine.installed),
+            generation: machine.generation,
         }
     }
 
@@ -300,4 +296,25 @@ impl World {
             }
         }
     }
+}
+
+fn new_client(identity: &SimSettings, storages: &[Host], workload: Option<ClientLoad>) -> Client {
+    let founders: Vec<NodeId> = identity
+        .masters
+        .iter()
+        .map(|host| identity.nodes[host.0])
+        .collect();
+    let cluster = State::founded(&founders).cluster();
+    let ledger_client = LedgerClient::new(identity.host, cluster, &identity.roles);
+
+    let number_base = 1 + ((identity.number_base >> 20) << 20);
+    Client::new(
+        identity.node,
+        number_base,
+        ledger_client,
+        identity.host,
+        &identity.masters,
+        storages,
+        workload,
+    )
 }
