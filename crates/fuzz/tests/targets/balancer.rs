@@ -46,15 +46,20 @@ fn likely_sender(frame: &[u8]) -> PeerId {
 
 #[test]
 fn a_load_balancer_survives_any_message() {
-    let (samples, opening) = (sample::frames(), &*sample::balancer_opening().leak());
+    let samples = sample::frames();
+    let opening = &*sample::balancer_opening().leak();
     let has_reserved = AtomicBool::new(false);
+
     for_each_plan!(|plan: &mut Plan<'_>| {
         plan.open_with(opening);
         let mut load_balancer = a_load_balancer();
-        let (mut now, mut actions) = (Instant(0), Vec::new());
+        let mut now = Instant(0);
+        let mut actions = Vec::new();
         load_balancer.step(Event::Tick, now, &mut actions);
+
         // Values that the next answer should contain: a request number, and the log index of the last watch.
-        let (mut requests, mut after) = (vec![1], 0);
+        let mut requests = vec![1];
+        let mut after = 0;
         while !plan.is_over() {
             let mut frame = plan.frame(&samples);
             let from = if plan.one_in(16) {
@@ -70,31 +75,26 @@ fn a_load_balancer_survives_any_message() {
                     set_field(&mut frame, "index", after + 1);
                 }
             }
-            match plan.byte() % 16 {
-                0 => load_balancer.step(
-                    Event::PeerGone {
-                        peer: *plan.pick(&PEERS),
-                    },
-                    now,
-                    &mut actions,
-                ),
+
+            let event = match plan.byte() % 16 {
+                0 => Event::PeerGone {
+                    peer: *plan.pick(&PEERS),
+                },
                 1..6 => {
                     now.0 += plan.number().min(6_000_000);
-                    load_balancer.step(Event::Tick, now, &mut actions);
+                    Event::Tick
                 }
-                _ => load_balancer.step(
-                    Event::Received {
-                        from,
-                        frame: &frame,
-                    },
-                    now,
-                    &mut actions,
-                ),
-            }
+                _ => Event::Received {
+                    from,
+                    frame: &frame,
+                },
+            };
+            load_balancer.step(event, now, &mut actions);
             if plan.one_in(3) {
                 load_balancer.step(Event::Tick, now, &mut actions);
             }
             load_balancer.check_invariants();
+
             for action in std::mem::take(&mut actions) {
                 let frame = match action {
                     Action::Send { frame, .. } => frame,
@@ -114,6 +114,7 @@ fn a_load_balancer_survives_any_message() {
                         continue;
                     }
                 };
+
                 assert_valid(&frame);
                 if let Ok(Message::WorkerRequest(request, _)) = Message::decode(&frame) {
                     has_reserved.fetch_or(request.job_uuid == sample::RESERVED, Ordering::Relaxed);
@@ -126,6 +127,7 @@ fn a_load_balancer_survives_any_message() {
             }
         }
     });
+
     assert!(
         has_reserved.into_inner(),
         "the opening did not lead to a busy state"

@@ -174,36 +174,30 @@ fn messages_are_decoded_or_refused() {
 
 /// Valid records of every type.
 fn bodies() -> Vec<Vec<u8>> {
-    let mut bodies = Vec::new();
-    let mut put = |write: &dyn Fn(&mut Writer)| {
-        let mut to = Writer::new();
-        write(&mut to);
-        bodies.push(to.bytes);
-    };
-    put(&|to| _ = to.raw(&sample::node(sample::WORKER, wire::Role::Worker).to_record()));
-    put(&|to| sample::stored_file(b"bytes").encode(to));
-    put(&|to| {
-        _ = to.raw(
-            &StatusRecord {
-                term: 3,
-                ..StatusRecord::default()
-            }
-            .to_record(),
-        )
-    });
-    put(&|to| {
-        _ = to.raw(
-            &NodeInputs {
-                node: sample::WORKER,
-                counts: Default::default(),
-            }
-            .to_record(),
-        )
-    });
+    let mut file = Writer::new();
+    sample::stored_file(b"bytes").encode(&mut file);
+    let mut bodies = vec![
+        sample::node(sample::WORKER, wire::Role::Worker).to_record(),
+        file.bytes,
+        StatusRecord {
+            term: 3,
+            ..StatusRecord::default()
+        }
+        .to_record(),
+        NodeInputs {
+            node: sample::WORKER,
+            counts: Default::default(),
+        }
+        .to_record(),
+    ];
+
     let submits = [(); 2].map(|()| sample::submit(1, sample::JOBS[0], &sample::spec()));
     for event in sample::events(&submits) {
-        put(&|to| event.encode(to));
+        let mut body = Writer::new();
+        event.encode(&mut body);
+        bodies.push(body.bytes);
     }
+
     let counts = record::ChunkCounts {
         waiting: 3,
         finished: 9,
@@ -230,7 +224,8 @@ fn bodies() -> Vec<Vec<u8>> {
         graph: Some(5),
         ..JobRecord::new(sample::JOBS[0], 1, counts)
     };
-    put(&|to| _ = to.raw(&job.to_record()));
+    bodies.push(job.to_record());
+
     let hash = Hash([4; 32]);
     let entry = OutputEntry {
         name: b"a/b".to_vec(),
@@ -250,6 +245,7 @@ fn bodies() -> Vec<Vec<u8>> {
         }
         .encode(),
     );
+
     bodies.push(log::encode_entry(
         WallTime(7),
         sample::requests().iter().map(|frame| &frame[..]),

@@ -71,6 +71,7 @@ fn perform(
         stdout_length: 7,
         ..Bundle::default()
     };
+
     let parcel;
     let event = match *order {
         Action::Stage { job } if plan.one_in(5) => Event::StageFailed {
@@ -131,17 +132,54 @@ fn perform(
         }
         _ => return,
     };
+
     worker.step(event, now, actions);
+}
+
+/// Reports a change of the disk, or the disturbance of a run.
+fn disturb(worker: &mut Worker, plan: &mut Plan<'_>, now: Instant, actions: &mut Vec<Action>) {
+    match plan.byte() % 3 {
+        0 => worker.step(
+            Event::DiskLow {
+                is_low: plan.one_in(2),
+            },
+            now,
+            actions,
+        ),
+        1 => {
+            let usage = DiskUsage {
+                free_bytes: plan.number(),
+                free_bytes_min: plan.number(),
+                outbox_bytes: plan.number(),
+                run_bytes: [(u64::from(plan.byte() % 8), plan.number())].into(),
+            };
+            worker.step(Event::DiskMeasured { usage: &usage }, now, actions);
+        }
+        _ => worker.step(
+            Event::Disturbed {
+                run: u64::from(plan.byte() % 8),
+                by: Disturbance::Temporary,
+            },
+            now,
+            actions,
+        ),
+    }
 }
 
 #[test]
 fn a_worker_survives_any_message() {
-    let (samples, opening) = (sample::frames(), &*sample::worker_opening().leak());
+    let samples = sample::frames();
+    let opening = &*sample::worker_opening().leak();
+
     for_each_plan!(|plan: &mut Plan<'_>| {
         plan.open_with(opening);
         let mut worker = a_worker(sample::WORKER);
-        let (mut now, mut actions, mut ordered) = (Instant(0), Vec::new(), Vec::new());
-        let (mut requests, mut batches) = (vec![1], vec![1]);
+        let mut now = Instant(0);
+        let mut actions = Vec::new();
+        let mut ordered = Vec::new();
+        let mut requests = vec![1];
+        let mut batches = vec![1];
+
         while !plan.is_over() {
             match plan.byte() % 16 {
                 0..3 => {
@@ -158,32 +196,7 @@ fn a_worker_survives_any_message() {
                     let order = ordered.remove(plan.below(ordered.len()));
                     perform(&mut worker, &order, plan, now, &mut actions);
                 }
-                8 => match plan.byte() % 3 {
-                    0 => worker.step(
-                        Event::DiskLow {
-                            is_low: plan.one_in(2),
-                        },
-                        now,
-                        &mut actions,
-                    ),
-                    1 => {
-                        let usage = DiskUsage {
-                            free_bytes: plan.number(),
-                            free_bytes_min: plan.number(),
-                            outbox_bytes: plan.number(),
-                            run_bytes: [(u64::from(plan.byte() % 8), plan.number())].into(),
-                        };
-                        worker.step(Event::DiskMeasured { usage: &usage }, now, &mut actions);
-                    }
-                    _ => worker.step(
-                        Event::Disturbed {
-                            run: u64::from(plan.byte() % 8),
-                            by: Disturbance::Temporary,
-                        },
-                        now,
-                        &mut actions,
-                    ),
-                },
+                8 => disturb(&mut worker, plan, now, &mut actions),
                 _ => {
                     let mut frame = plan.frame(&samples);
                     if frame.first() != Some(&(wire::Kind::NodeWelcome as u8)) && !plan.one_in(4) {
@@ -206,6 +219,7 @@ fn a_worker_survives_any_message() {
                 }
             }
             worker.check_invariants();
+
             for action in actions.drain(..) {
                 match action {
                     Action::Send { frame, .. } => {

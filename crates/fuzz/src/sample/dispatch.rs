@@ -1,0 +1,224 @@
+//! Messages of workers and load balancers.
+
+use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
+use wire::explanation::Explanation;
+use wire::job::JobBody;
+use wire::record::{RunLoad, records_bytes};
+use wire::running::encode_running;
+use wire::*;
+
+use super::subject::{
+    BALANCER, BOOT, CHUNKS, EPOCH, JOBS, OTHER_WORKER, WORKER, input_files, items, plain_spec, spec,
+};
+use crate::messages::balancer_heartbeat;
+
+/// A body that starts with the credit of a worker on which `holding` short chunks run, and the length of the credit.
+pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u32) {
+    let total = Resources {
+        cpus_milli: 2_000,
+        memory: 4 << 30,
+        gpus_milli: 1_000,
+        ..Resources::default()
+    };
+    let held = Resources {
+        cpus_milli: u64::from(holding) * 1_000,
+        ..Resources::default()
+    };
+    let mut room = WorkerRoom::unused(&total, 8);
+    room.free.subtract(&held, 1);
+
+    let job = JobCredit {
+        job: JOBS[0],
+        holding,
+        held,
+        ends_at: vec![Instant(2_000_000)],
+        prefetched: 1,
+        queued_at: Some(Instant(5)),
+        chunk_time_us: Some(20_000),
+        failures: 3,
+        has_succeeded: false,
+    };
+    let credit = Credit {
+        room,
+        chunks: 5,
+        jobs: Vec::from_iter((holding > 0).then_some(job)),
+        ..Credit::default()
+    };
+
+    CreditReport {
+        number,
+        clock: Instant(1_000),
+        record: &credit.to_record(),
+    }
+    .before(rest)
+}
+
+pub(super) fn worker_statuses() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    let status = WorkerStatus {
+        boot: BOOT,
+        epoch: EPOCH,
+        seen_sequence: 1,
+        ..WorkerStatus::DEFAULT
+    };
+
+    for worker in [WORKER, OTHER_WORKER] {
+        frames.push(status.frame(worker, b""));
+        frames.push(status.seed_frame(worker, b""));
+
+        let items = &items(JOBS[0])[..2];
+        let load = Some(RunLoad {
+            cpus_milli: 900,
+            memory: 1 << 20,
+        });
+        let running = encode_running(
+            items,
+            [7, 900, 5].map(|age| (Duration::from_micros(age), load)),
+        );
+        frames.push(
+            WorkerStatus {
+                num_items: 2,
+                ..status
+            }
+            .frame(worker, &running),
+        );
+        for (number, holding) in [(2, 2), (5, 1), (6, 0)] {
+            let (body, credit_length) = with_credit(number, holding, &running);
+            frames.push(
+                WorkerStatus {
+                    num_items: 2,
+                    credit_length,
+                    ..status
+                }
+                .frame(worker, &body),
+            );
+        }
+
+        for state in [
+            StatusState::Accepted,
+            StatusState::Fetching,
+            StatusState::Running,
+            StatusState::Killed,
+        ] {
+            let status = WorkerStatus {
+                job_uuid: JOBS[0],
+                state: state as u8,
+                count: 3,
+                ..status
+            };
+            frames.push(status.frame(worker, b""));
+        }
+    }
+    frames
+}
+
+/// Messages from workers to load balancers, except statuses.
+pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    for worker in [WORKER, OTHER_WORKER] {
+        for job in JOBS {
+            let items = items(job);
+            let (body, credit_length) = with_credit(3, 2, records_bytes(&items));
+            let inventory = Inventory {
+                boot: BOOT,
+                epoch: EPOCH,
+                seen_sequence: 1,
+                credit_length,
+                num_items: items.len() as u32,
+                ..Inventory::DEFAULT
+            };
+            frames.push(inventory.frame(worker, &body));
+            let answer = RetractAnswer {
+                job_uuid: job,
+                count: CHUNKS,
+                boot: BOOT,
+                epoch: EPOCH,
+                sequence: 1,
+                seen_sequence: 1,
+                credit_length,
+                ..RetractAnswer::DEFAULT
+            };
+            frames.push(answer.frame(worker, &body));
+        }
+        frames.push(
+            Killed {
+                request: 1,
+                boot: BOOT,
+                ..Killed::DEFAULT
+            }
+            .frame(worker, b""),
+        );
+    }
+    frames
+}
+
+/// Messages from load balancers to workers and masters.
+pub(super) fn balancer_messages() -> Vec<Vec<u8>> {
+    let mut frames = vec![
+        InventoryRequest {
+            epoch: EPOCH,
+            boot: BOOT,
+            ..InventoryRequest::DEFAULT
+        }
+        .frame(BALANCER, b""),
+    ];
+    for (job, spec) in JOBS.into_iter().zip([plain_spec(), spec()]) {
+        let inputs = input_files(&spec);
+        let request = WorkerRequest {
+            job_uuid: job,
+            num_input_files: inputs.len() as u64,
+            count: 4,
+            chunk_count: CHUNKS,
+            epoch: EPOCH,
+            sequence: 1,
+            worker_boot: BOOT,
+            job_number: 1,
+            ..WorkerRequest::DEFAULT
+        };
+
+        let body = JobBody::encode(b"", &inputs, &spec);
+        frames.extend([
+            request.frame(BALANCER, &body),
+            request.seed_frame(BALANCER, &body),
+        ]);
+        for (first, sequence) in [(4, 2), (8, 3), (12, 4)] {
+            let behind = first % 8;
+            let known = WorkerRequest {
+                num_input_files: 0,
+                first,
+                sequence,
+                behind,
+                is_known: true,
+                ..request
+            };
+            frames.push(known.frame(BALANCER, b""));
+        }
+
+        let retract = Retract {
+            job_uuid: job,
+            count: 4,
+            epoch: EPOCH,
+            sequence: 2,
+            worker_boot: BOOT,
+            ..Retract::DEFAULT
+        };
+        frames.push(retract.frame(BALANCER, b""));
+        let kill = Kill {
+            request: 1,
+            job_uuid: job,
+            count: 4,
+            epoch: EPOCH,
+            index: 9,
+            ..Kill::DEFAULT
+        };
+        frames.push(kill.frame(BALANCER, b""));
+        frames.push(balancer_heartbeat(BOOT, EPOCH, &[WORKER]));
+    }
+
+    let explained = JobExplained {
+        request: 1,
+        ..JobExplained::DEFAULT
+    };
+    frames.push(explained.frame(BALANCER, &Explanation::default().to_record()));
+    frames
+}

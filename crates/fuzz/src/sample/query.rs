@@ -1,0 +1,165 @@
+//! Queries, watches, and requests about running chunks.
+
+use wire::query::*;
+use wire::*;
+
+use super::subject::{BALANCER, CLIENT, JOBS, KEYS, WORKER, stored_file};
+
+/// One query of each kind.
+pub fn questions() -> Vec<AnyQuestion> {
+    let job = JOBS[0];
+    let file = stored_file(b"input").file;
+    let page = Paging::new(1, 3);
+
+    vec![
+        ListJobs {
+            with_ended: true,
+            page,
+            ..ListJobs::default()
+        }
+        .into(),
+        GetJob { job }.into(),
+        FindJob {
+            word: "last".into(),
+            is_for_change: true,
+        }
+        .into(),
+        ListChunks { job, page }.into(),
+        ListSegments {
+            job,
+            wants_all: true,
+            page,
+        }
+        .into(),
+        ListStates { job, page }.into(),
+        ListRemains {
+            job,
+            first_chunk: 1,
+            page,
+        }
+        .into(),
+        ListJobInputs { job, page }.into(),
+        GetDefinition { job }.into(),
+        ListRunning {
+            worker: WORKER,
+            page,
+        }
+        .into(),
+        ListFiles {
+            is_newest_first: true,
+            page,
+        }
+        .into(),
+        GetFile { file }.into(),
+        ListFileUsers { file, page }.into(),
+        CheckReadable {
+            key: KEYS[2],
+            files: vec![file],
+        }
+        .into(),
+        CheckShown {
+            job,
+            files: vec![file],
+        }
+        .into(),
+        CheckStored { files: vec![file] }.into(),
+        ListNodes { page }.into(),
+        ListInputCounts { page }.into(),
+        GetStatus.into(),
+        ListAccounts { page }.into(),
+        GetOwnAccount.into(),
+        FindTokenOwner { key: KEYS[2] }.into(),
+        ListEvents { page }.into(),
+        GetReceiptKey.into(),
+        ViewLedger {
+            path: "accounts".into(),
+        }
+        .into(),
+        ReadJournal { position: 1 }.into(),
+    ]
+}
+
+/// Queries and watches.
+pub(super) fn queries() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    for (request, question) in (1..).zip(questions()) {
+        frames.push(
+            Query {
+                request,
+                ..Query::DEFAULT
+            }
+            .frame(CLIENT, &question.to_record()),
+        );
+    }
+
+    frames.push(
+        ReadOutput {
+            job_uuid: JOBS[0],
+            attempt: 1,
+            stream: 1,
+            ..ReadOutput::DEFAULT
+        }
+        .frame(CLIENT, b""),
+    );
+    frames.push(
+        RequeueChunk {
+            job_uuid: JOBS[0],
+            attempt: 1,
+            ..RequeueChunk::DEFAULT
+        }
+        .frame(CLIENT, b""),
+    );
+    frames.push(session(CLIENT));
+    frames.push(
+        ExplainJob {
+            job_uuid: JOBS[0],
+            ..ExplainJob::DEFAULT
+        }
+        .frame(CLIENT, b""),
+    );
+
+    for is_fresh in [false, true] {
+        let watch = Watch {
+            request: 7,
+            is_fresh,
+            ..Watch::DEFAULT
+        };
+        frames.push(watch.frame(BALANCER, b""));
+        frames.push(
+            Watch {
+                job_uuid: JOBS[0],
+                ..watch
+            }
+            .frame(CLIENT, b""),
+        );
+    }
+    frames
+}
+
+pub(super) fn session(sender: NodeId) -> Vec<u8> {
+    let step = SessionStep {
+        start: Some(SessionCommand {
+            terminal: b"dumb".to_vec(),
+            words: vec![b"sh".to_vec()],
+        }),
+        terminal: Some(TerminalSize {
+            rows: 24,
+            columns: 80,
+        }),
+        input: b"ls\n".to_vec(),
+        input_offset: 0,
+        is_input_complete: false,
+        stream: OutputStream::Output,
+        offset: 0,
+        length: 100,
+        is_last: false,
+    };
+    let fixed = SessionRequest {
+        request: 1,
+        job_uuid: JOBS[0],
+        attempt: 1,
+        session: 1,
+        ..SessionRequest::DEFAULT
+    };
+    fixed.frame(sender, &step.to_record())
+}
