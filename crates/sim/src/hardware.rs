@@ -45,7 +45,8 @@ impl Hardware {
     pub fn random(count: usize, random: &mut Random) -> Vec<Self> {
         let mut all = vec![Self::of(4, 4 * GIB, 2, true)];
         while all.len() < count {
-            let (cpus, memory) = (*random.pick(&[1, 2, 2, 4]), *random.pick(&[GIB, 4 * GIB]));
+            let cpus = *random.pick(&[1, 2, 2, 4]);
+            let memory = *random.pick(&[GIB, 4 * GIB]);
             let mut machine = Self::of(
                 cpus,
                 memory,

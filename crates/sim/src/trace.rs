@@ -136,7 +136,8 @@ fn chunks(body: &[u8], count: u32) -> String {
         .unwrap_or_default()
         .iter();
     let text = |item: &ChunkItem| {
-        let (attempt, state) = ({ item.attempt }, item.state);
+        let attempt = item.attempt;
+        let state = item.state;
         format!(
             " ({:?}, {:?}, attempt {attempt}, state {state})",
             item.job(),

@@ -28,8 +28,10 @@ pub fn on_sent(machines: &[Machine], from: Host, to: Host, message: &Message<'_>
 }
 
 fn check_step(from: &Machine, to: &Machine, step: &RaftMessage) {
-    let (name, disk) = (&from.name, from.master_disk().expect("a master has a disk"));
-    let (term, index) = (step.term, step.index);
+    let name = &from.name;
+    let disk = from.master_disk().expect("a master has a disk");
+    let term = step.term;
+    let index = step.index;
     if step.step == APPEND_RESPONSE {
         let is_durable = index <= disk.snapshot_index || disk.entry(index).is_some();
         assert!(
@@ -60,7 +62,8 @@ fn check_agreed(machines: &[Machine], from: Host, index: u64) {
                 .entry(index)
                 .is_some_and(|entry| term.is_none_or(|term| term == entry.term))
     });
-    let (have, all) = (have.count(), disks.len());
+    let have = have.count();
+    let all = disks.len();
     let name = &machines[from.0].name;
     assert!(
         have * 2 > all,

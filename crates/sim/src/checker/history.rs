@@ -100,7 +100,8 @@ impl History {
             self.state = State::founded(&founders);
             self.state.set_copies(self.copies);
         }
-        let (recovered, known) = (shell.core.state().index, self.state.index);
+        let recovered = shell.core.state().index;
+        let known = self.state.index;
         assert!(
             recovered <= known,
             "a master starts at index {recovered}, but only {known} entries were ever applied"
@@ -189,7 +190,8 @@ impl History {
             return effects;
         }
 
-        let (index, term) = (shell.core.state().index, shell.core.term());
+        let index = shell.core.state().index;
+        let term = shell.core.term();
         for next in self.checked_to.get(&host).copied().unwrap_or(0) + 1..=index {
             // Skip entries that this master's snapshot covers: they have been checked already, and its log may still
             // hold outdated entries at these indices.
@@ -394,7 +396,8 @@ impl History {
         );
 
         for ChunkRecord { chunk, node, .. } in records() {
-            let (chunk, node) = (*chunk, *node);
+            let chunk = *chunk;
+            let node = *node;
             let is_it = |run: &&crate::process::RunEntry| {
                 Some(run.worker) == node && matches!(run.ended, Some((_, Ending::Succeeded)))
             };

@@ -38,6 +38,7 @@ pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
         };
         *most += took(run);
     }
+
     for (job, (least, most)) in bounds
         .iter()
         .filter_map(|(job, bounds)| Some((state.jobs.get(job)?, *bounds)))
@@ -54,6 +55,7 @@ pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
             job.number
         );
     }
+
     let Some(ledger) = &state.ledger else { return };
     let mut metered = 0;
     for run in (1..).map_while(|id| ledger.run(id).ok()) {
@@ -64,6 +66,7 @@ pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
         assert_eq!(end.finished + end.failed, run.times, "{end:?} of job {job}");
         metered += state.jobs[&job].used.cpus_held_us;
     }
+
     let mut ledger = ledger.clone();
     // Results that came after the end of their job are recorded by the next full minute.
     (0..60).for_each(|_| drop(ledger.tick(0)));

@@ -41,6 +41,7 @@ impl RecordChecker {
             let Some(job) = state.jobs.get(id) else {
                 continue;
             };
+
             let mut found: Vec<ChunkRecord> = Vec::new();
             for (range, file) in job.segments.iter() {
                 let bytes = read(state, file, machines);
@@ -60,6 +61,7 @@ impl RecordChecker {
                 );
             }
             found.sort_by_key(|record| record.chunk);
+
             for (found, known) in found.iter().zip(known.values()) {
                 assert_eq!(
                     found, known,

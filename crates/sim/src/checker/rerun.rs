@@ -70,6 +70,7 @@ impl Reruns {
         if epoch != view.epoch.map(|(epoch, _)| epoch) {
             view.epoch = epoch.map(|epoch| (epoch, now));
         }
+
         let Some((epoch, since)) = view.epoch else {
             return;
         };
@@ -77,6 +78,7 @@ impl Reruns {
             return;
         }
         self.grace_ended_in = epoch;
+
         for machine in machines {
             if view.has_inventory(machine, epoch) {
                 continue;
@@ -109,7 +111,8 @@ impl Reruns {
         let Message::Inventory(inventory, _) = message else {
             return;
         };
-        let (machine, view) = (&machines[from.0], self.views.entry(to).or_default());
+        let machine = &machines[from.0];
+        let view = self.views.entry(to).or_default();
         if view
             .epoch
             .is_some_and(|(epoch, _)| epoch == inventory.epoch)
@@ -136,7 +139,8 @@ impl Reruns {
         request: &WorkerRequest,
         now: Instant,
     ) {
-        let (epoch, sequence) = (request.epoch, request.sequence);
+        let epoch = request.epoch;
+        let sequence = request.sequence;
         let number = self
             .numbers
             .entry((epoch, to, request.worker_boot))
@@ -145,6 +149,7 @@ impl Reruns {
             return;
         }
         *number = sequence;
+
         let view = self.views.entry(from).or_default();
         let Some((_, since)) = view.epoch.filter(|(reign, _)| *reign == epoch) else {
             return;
@@ -152,10 +157,9 @@ impl Reruns {
         if now.since(since) < GRACE {
             return;
         }
-        let (job, range) = (
-            request.job_uuid,
-            ChunkRange::new(request.first, request.count),
-        );
+
+        let job = request.job_uuid;
+        let range = ChunkRange::new(request.first, request.count);
         for machine in machines.iter().filter(|machine| machine.host != to) {
             let Some(Process::Worker(shell)) = machine.process.as_ref() else {
                 continue;
@@ -187,10 +191,9 @@ impl Reruns {
         if request.epoch < shell.core.epoch() || request.worker_boot != machine.boot {
             return;
         }
-        let (job, range) = (
-            request.job_uuid,
-            ChunkRange::new(request.first, request.count),
-        );
+
+        let job = request.job_uuid;
+        let range = ChunkRange::new(request.first, request.count);
         let taken = range
             .chunks()
             .map(|chunk| (job, chunk))
@@ -211,12 +214,14 @@ impl Reruns {
         journal: &RunJournal,
         history: &History,
     ) {
-        let (job, chunk) = (run.job, run.chunk);
+        let job = run.job;
+        let chunk = run.chunk;
         // A worker that has not learnt of a restore yet goes on with the work of the lost time.
         let is_current = |machine: &Machine| machine.generation == history.state.generation();
         if !is_current(&machines[run.host.0]) {
             return;
         }
+
         let is_twin = |other: &&RunEntry| {
             (other.host, other.boot) == (run.host, run.boot)
                 && other.ended.is_none()
@@ -227,6 +232,7 @@ impl Reruns {
             twin.is_none(),
             "chunk {chunk} of job {job} runs twice at the same time on one worker: {twin:?}"
         );
+
         // A worker may still start a chunk of a job that was canceled and forgotten.
         let is_blocked = history
             .state
@@ -237,6 +243,7 @@ impl Reruns {
             !is_blocked,
             "chunk {chunk} of job {job} starts before the job that it follows"
         );
+
         let is_excused = self.may_rerun.contains(&(job, chunk));
         let mut why = None;
         if history.ended_state(job, chunk) == Some(ChunkState::Finished) {
@@ -262,6 +269,7 @@ impl Reruns {
                 }
             }
         }
+
         let Some(why) = why else { return };
         assert!(
             is_excused,

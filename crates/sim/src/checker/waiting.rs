@@ -58,7 +58,9 @@ impl Waits {
             return;
         }
         self.sample_at = now + SAMPLE_INTERVAL;
-        let (mut workers, mut primary) = (Vec::new(), None);
+
+        let mut workers = Vec::new();
+        let mut primary = None;
         for machine in machines {
             match &machine.process {
                 Some(Process::Worker(shell)) => workers.push((machine, &**shell)),
@@ -75,6 +77,7 @@ impl Waits {
             workers,
             now,
         };
+
         for account in sample
             .workers
             .iter()
@@ -85,6 +88,7 @@ impl Waits {
                 "{account} exceeds a limit, or a pool is exceeded"
             );
         }
+
         let before = std::mem::take(&mut self.since);
         for start in state
             .jobs_live
@@ -112,6 +116,7 @@ impl Sample<'_> {
         if control.is_held || control.begin_at.is_some() {
             return Vec::new();
         }
+
         let is_held = |chunk: &u32| {
             self.workers
                 .iter()
@@ -128,6 +133,7 @@ impl Sample<'_> {
         let Some(&chunk) = waiting.first().filter(|_| !is_capped) else {
             return Vec::new();
         };
+
         let workers = self
             .workers
             .iter()
@@ -144,11 +150,9 @@ impl Sample<'_> {
     }
 
     fn has_room(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
-        let (shape, kind, credit) = (
-            job.shape(),
-            machine.hardware.kind(),
-            shell.core.credit(self.now),
-        );
+        let shape = job.shape();
+        let kind = machine.hardware.kind();
+        let credit = shell.core.credit(self.now);
         let time_limit = job.control.time_limit_ms.map(Duration::from_millis);
         let demand = JobDemand {
             shape: &shape,
@@ -158,6 +162,7 @@ impl Sample<'_> {
         };
         let time_left = credit.ends_at.map(|end| end.since(self.now));
         let need = shape.need_on(&kind, job.owner);
+
         self.state
             .nodes
             .get(&machine.node)
@@ -179,7 +184,8 @@ impl Sample<'_> {
 
     /// True if the limits of the account and the pools of the cluster allow `more` beside what runs.
     fn allows(&self, account: AccountId, more: &Resources) -> bool {
-        let (mut own, mut all) = (more.clone(), more.clone());
+        let mut own = more.clone();
+        let mut all = more.clone();
         for run in self
             .workers
             .iter()
@@ -188,6 +194,7 @@ impl Sample<'_> {
             own.add(&run.resources, (run.account == account).into());
             all.add(&run.resources, 1);
         }
+
         let quotas = &self.state.quotas;
         let is_within = |kind, amount| {
             quotas

@@ -54,6 +54,7 @@ impl Guests {
     /// Returns the next request and its sender's key. The key is all zeros if the sender is an operator.
     pub fn frame(&mut self, operator: NodeId, request: u64) -> (Vec<u8>, ClientKey) {
         self.is_waiting = true;
+
         let digits: String = self
             .number
             .to_string()
@@ -62,7 +63,9 @@ impl Guests {
             .collect();
         let account = format!("guest.{}{digits}", char::from(b'a' + self.host.0 as u8));
         let account = account.parse().expect("it is a valid name");
-        let (own, nobody) = (self.key(GuestStep::Join), ClientKey::default());
+
+        let own = self.key(GuestStep::Join);
+        let nobody = ClientKey::default();
         let node = |step| NodeId(*self.key(step).0.first_chunk().expect("a key is longer"));
         let invite = |role| {
             AccessChange::Invite(NewInvitation::new(
@@ -72,6 +75,7 @@ impl Guests {
                 3_600,
             ))
         };
+
         let (change, key, sender) = match self.step {
             GuestStep::Invite => (invite(Role::Client), nobody, operator),
             GuestStep::Join | GuestStep::JoinAgain => {
@@ -94,6 +98,7 @@ impl Guests {
                 operator,
             ),
         };
+
         (
             ChangeAccess {
                 request,

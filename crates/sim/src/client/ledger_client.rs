@@ -149,6 +149,7 @@ impl LedgerClient {
     /// Returns the next command: a setup command if any is left, and otherwise one that runs the task or issues a coin.
     pub fn frame(&mut self, sender: NodeId, request: u64, random: &mut Random) -> Vec<u8> {
         self.is_waiting = true;
+
         let me = account("client", self.host);
         let (kind, arguments) = match self.setup.pop_front() {
             Some(step) => {
@@ -179,6 +180,7 @@ impl LedgerClient {
                 (Kind::IssueToken, one)
             }
         };
+
         self.nonce += 1;
         let account = name(&me);
         let body = action::encode(kind, arguments.as_object().expect("it is an object"))
@@ -191,6 +193,7 @@ impl LedgerClient {
             &body,
             &secret(self.host),
         );
+
         LedgerCommand {
             request,
             ..LedgerCommand::DEFAULT

@@ -51,6 +51,7 @@ impl JobPlan {
             _ => (31, 201),
         };
         let chunk_count = random.between(low, high) as u32;
+
         let is_long = size < long_per_cent;
         let (duration_min_us, duration_max_us) = if is_long {
             (200_000, 1_500_000)
@@ -64,6 +65,7 @@ impl JobPlan {
             output_per_mille: *random.pick(&[0, 0, 200, 1_000]),
             ..Behaviour::default()
         };
+
         let mut plan = Self::new(chunk_count, behaviour);
         plan.spec.retry.count = *random.pick(&[0, 1, 3]);
         plan.spec.retry.wait_ms = *random.pick(&[0, 50]);

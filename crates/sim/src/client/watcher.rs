@@ -63,6 +63,7 @@ impl Watcher {
             self.job
         );
         self.after = batch.index;
+
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
             match LogEvent::decode(&mut from).expect("masters send valid events") {

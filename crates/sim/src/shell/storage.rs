@@ -68,7 +68,8 @@ impl StorageShell {
                 ..StorageLimits::default()
             },
         };
-        let (core, transfers) = (Storage::new(config, context.now), identity.number_base);
+        let core = Storage::new(config, context.now);
+        let transfers = identity.number_base;
         Self {
             core,
             disk,
@@ -153,6 +154,7 @@ impl StorageShell {
                     context.now,
                 ));
             }
+
             let Some(upload) = &mut copying.upload else {
                 completed.push((copying.ticket, false));
                 continue;
@@ -177,6 +179,7 @@ impl StorageShell {
                 );
             }
         }
+
         for (ticket, is_unavailable) in completed {
             let position = self
                 .copying
@@ -196,6 +199,7 @@ impl StorageShell {
     fn step(&mut self, event: Event<'_>, content: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);
+
         for action in actions {
             match action {
                 Action::Send { to, frame } => context.send(to, frame),
@@ -209,7 +213,8 @@ impl StorageShell {
                     order: DiskOrder::Copy { to, files, .. },
                 } => {
                     let to = network::host_at(&to.endpoint).expect("all endpoints are simulated");
-                    let (waiting, copied) = (files.into(), Vec::new());
+                    let waiting = files.into();
+                    let copied = Vec::new();
                     self.copying.push(Copying {
                         ticket,
                         to,

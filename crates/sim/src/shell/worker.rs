@@ -109,7 +109,8 @@ impl WorkerShell {
         let hardware = &identity.hardware;
         let ends_at = hardware.ends_at.filter(|end| context.now < *end);
         let wall_time = |at: Instant| WallTime(context.wall.0 + (at.0 - context.now.0));
-        let settings = CoreConfig {
+
+        let mut settings = CoreConfig {
             generation: identity.generation,
             name: identity.name.clone(),
             public_key: identity.key,
@@ -133,14 +134,10 @@ impl WorkerShell {
             ends_at,
             ..CoreConfig::new(identity.node, identity.boot, hardware.cpus)
         };
-        let settings = if identity.is_random {
-            CoreConfig {
-                save_interval: SAVE_INTERVAL,
-                ..settings
-            }
-        } else {
-            settings
-        };
+        if identity.is_random {
+            settings.save_interval = SAVE_INTERVAL;
+        }
+
         Self {
             core: Worker::new(settings, context.now),
             identity: identity.clone(),
@@ -472,6 +469,7 @@ impl WorkerShell {
             chunk < details.chunk_count,
             "job {job} has no chunk {chunk}"
         );
+
         let behaviour = match Behaviour::parse(&details.spec.command.arguments)
             .expect("the job's body is intact")
         {
@@ -481,6 +479,7 @@ impl WorkerShell {
             },
             behaviour => behaviour,
         };
+
         context.note(&mut self.notes, || {
             format!(
                 "starts {}[{chunk}], attempt {attempt}",
@@ -498,6 +497,7 @@ impl WorkerShell {
             started_at: context.now,
             ended: None,
         });
+
         if context.random.happens(behaviour.output_per_mille) {
             let line = format!("job {job} chunk {chunk} attempt {attempt}\n");
             self.kept.insert(
@@ -508,6 +508,7 @@ impl WorkerShell {
         }
         let fails = context.random.happens(behaviour.fail_per_mille)
             || u64::from(attempt) <= behaviour.fail_attempt_max;
+
         let program = SimProgram {
             number,
             job,
@@ -601,6 +602,7 @@ impl WorkerShell {
         if self.storages.is_empty() {
             return;
         }
+
         let now = context.now;
         self.begin_upload(now);
         let number = self.next_transfer();
@@ -614,6 +616,7 @@ impl WorkerShell {
                     .map(|frames| (storage, frames)),
             );
         }
+
         let storages = self
             .identity
             .roles
@@ -637,11 +640,14 @@ impl WorkerShell {
                     file_length,
                 ));
             }
+
             if let Some(download) = &mut staging.download {
                 match download.messages(&self.storages, now) {
-                    Ok(messages) => messages
-                        .into_iter()
-                        .for_each(|(storage, frame)| context.send(storage, frame)),
+                    Ok(messages) => {
+                        for (storage, frame) in messages {
+                            context.send(storage, frame);
+                        }
+                    }
                     // This may fail only while the worker's list of storage nodes is incomplete.
                     Err(error) => assert!(
                         self.storages.len() < storages,
@@ -660,7 +666,8 @@ impl WorkerShell {
         let Some((job, _)) = self.upload_queue.front().copied() else {
             return;
         };
-        let (mut bytes, mut bundles) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut bundles = Vec::new();
         while let Some((_, run)) = self
             .upload_queue
             .front()
@@ -673,7 +680,8 @@ impl WorkerShell {
             let Some(output) = self.kept.get(&run) else {
                 continue;
             };
-            let (offset, stdout_length) = (bytes.len() as u64, output.len() as u64);
+            let offset = bytes.len() as u64;
+            let stdout_length = output.len() as u64;
             let bundle = Bundle {
                 offset,
                 stdout_length,

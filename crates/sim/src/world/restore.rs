@@ -47,6 +47,7 @@ impl World {
             self.machines[master.0].is_former = true;
             self.machines[master.0].is_corrupted = true;
         }
+
         let (mut state, header) = decode_snapshot(&backup.snapshot).expect("the backup is valid");
         let used = UsedNumbers::of(&state, header.term);
         let operator = AdmittedKey {
@@ -56,6 +57,7 @@ impl World {
         };
         let now = WallTime(EPOCH_WALL_US + self.now.0);
         let term = state.begin_generation(self.machines[host.0].node, operator, used, used, now);
+
         let mut disk = MasterDisk::default();
         disk.durable.snapshot = Some(encode_snapshot(
             term,
@@ -65,9 +67,11 @@ impl World {
         ));
         disk.snapshot_index = state.index;
         self.machines[host.0].disk = MachineDisk::Master(disk);
+
         self.checker.history = backup.history.clone();
         self.checker.history.on_restore(state);
         self.checker.acknowledgements = Default::default();
+
         for started in [host].into_iter().chain(clients) {
             self.start(started);
         }
