@@ -1,56 +1,64 @@
-//! Runs the seeds that once failed, and new ones.
+//! Runs whole seeds: a cluster under random load and faults.
 //!
-//! `SIM_SEEDS` sets the number of new seeds (default 50), and `SIM_FIRST_SEED` the first one, which otherwise
-//! depends on the date.
+//! The fixed seeds cover each kind of cluster that a seed can select. They stand for no particular
+//! bug, because the events of a seed change with the code.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use sim::many;
 use sim::seed::{self, CheckLevel, SeedReport};
-
-/// One seed per line, followed by a description of the bug.
-const ONCE_FAILED: &str = include_str!("../seeds.txt");
 
 /// Minimum numbers of faults and acknowledged requests per seed, averaged over many seeds.
 const FAULTS_MIN: f64 = 20.0;
 const ACKNOWLEDGED_MIN: f64 = 300.0;
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
-
-/// Runs seeds, and panics if one fails.
-fn run(seeds: impl IntoIterator<Item = u64>) -> Vec<SeedReport> {
-    let seeds: Vec<u64> = seeds.into_iter().collect();
-    let results = many::on_all_cpus(&seeds, |number| seed::run_quickly(*number));
-    let failures: Vec<String> = results
-        .iter()
-        .filter_map(|result| Some(result.as_ref().err()?.to_string()))
-        .collect();
-    assert!(failures.is_empty(), "\n{}\n", failures.join("\n"));
-    results.into_iter().flatten().collect()
-}
-
-#[test]
-fn seeds_that_once_failed_pass() {
-    let lines = ONCE_FAILED.lines().filter(|line| !line.starts_with('#'));
-    run(lines
-        .filter_map(|line| line.split_whitespace().next())
-        .map(|text| text.parse().expect("a seed")));
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "the date only selects the seeds")]
-fn new_seeds_pass() {
-    let day = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs() / 86_400);
-    let first = number("SIM_FIRST_SEED").unwrap_or(day * 1_000_000);
-    let reports = run(first..first + number("SIM_SEEDS").unwrap_or(50));
-    // The average of a few seeds varies too much.
-    if reports.len() >= 50 {
-        assert_eq!(too_little(&reports), None);
+fn assert_passes(number: u64) {
+    if let Err(failure) = seed::run_quickly(number) {
+        panic!("{failure}");
     }
+}
+
+#[test]
+fn a_seed_with_two_storage_nodes_passes() {
+    assert_passes(35);
+}
+
+#[test]
+fn a_seed_with_two_storage_nodes_and_other_faults_passes() {
+    assert_passes(2_002);
+}
+
+#[test]
+fn a_seed_with_a_spare_storage_node_passes() {
+    assert_passes(1_220);
+}
+
+#[test]
+fn a_seed_with_three_copies_passes() {
+    assert_passes(91_500_176);
+}
+
+#[test]
+fn a_seed_with_switches_of_builds_passes() {
+    assert_passes(20_808_000_090);
+}
+
+#[test]
+fn a_seed_with_switches_of_builds_and_a_spare_storage_node_passes() {
+    assert_passes(20_808_000_012);
+}
+
+fn assert_repeats(number: u64, level: CheckLevel) {
+    let first = seed::run(number, CheckLevel::Quick).expect("it passes");
+    let again = seed::run(number, level).expect("it passes");
+
+    assert_eq!(first, again, "seed {number} gave two different runs");
+    assert!(
+        first.faults >= 10 && first.acknowledged > 100 && first.runs > 1_000,
+        "{first:?}"
+    );
+}
+
+#[test]
+fn a_seed_always_gives_the_same_run() {
+    assert_repeats(3, CheckLevel::Quick);
 }
 
 /// Returns an error message if the seeds have, on average, too few faults or requests to find bugs.
@@ -58,10 +66,9 @@ fn too_little(reports: &[SeedReport]) -> Option<String> {
     let average = |of: fn(&SeedReport) -> u64| {
         reports.iter().map(of).sum::<u64>() as f64 / reports.len() as f64
     };
-    let (faults, acknowledged) = (
-        average(|report| report.faults),
-        average(|report| report.acknowledged),
-    );
+    let faults = average(|report| report.faults);
+    let acknowledged = average(|report| report.acknowledged);
+
     let is_too_little = faults < FAULTS_MIN || acknowledged < ACKNOWLEDGED_MIN;
     is_too_little.then(|| {
         format!("a seed has {faults:.1} faults and {acknowledged:.1} acknowledgements on average")
@@ -87,18 +94,68 @@ fn seeds_with_few_faults_or_requests_are_reported() {
     assert_eq!(too_little(&[report(10, 599), report(30, 0)]), few_requests);
 }
 
-#[test]
-fn a_seed_always_gives_the_same_run() {
-    let twice = |number: &u64| {
-        [CheckLevel::Quick, CheckLevel::Thorough]
-            .map(|level| seed::run(*number, level).expect("it passes"))
-    };
-    let seeds = [3, 4];
-    for (number, [first, again]) in seeds.iter().zip(many::on_all_cpus(&seeds, twice)) {
-        assert_eq!(first, again, "seed {number} gave two different runs");
-        assert!(
-            first.faults >= 10 && first.acknowledged > 100 && first.runs > 1_000,
-            "{first:?}"
-        );
+mod soak {
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use sim::many;
+
+    use super::*;
+
+    fn number(variable: &str) -> Option<u64> {
+        std::env::var(variable).ok()?.parse().ok()
+    }
+
+    /// Runs seeds, and panics if one fails.
+    fn run(seeds: impl IntoIterator<Item = u64>) -> Vec<SeedReport> {
+        let seeds: Vec<u64> = seeds.into_iter().collect();
+        let results = many::on_all_cpus(&seeds, |number| seed::run_quickly(*number));
+        let failures: Vec<String> = results
+            .iter()
+            .filter_map(|result| Some(result.as_ref().err()?.to_string()))
+            .collect();
+        assert!(failures.is_empty(), "\n{}\n", failures.join("\n"));
+        results.into_iter().flatten().collect()
+    }
+
+    /// `SIM_SEEDS` sets the number of seeds, and `SIM_FIRST_SEED` the first one.
+    #[test]
+    #[ignore = "soak"]
+    #[expect(clippy::disallowed_methods, reason = "the time only selects the seeds")]
+    fn fresh_seeds_pass() {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let first = number("SIM_FIRST_SEED").unwrap_or(now.as_secs() * 1_000);
+        let count = number("SIM_SEEDS").unwrap_or(50);
+        println!("replay: cargo run -p sim -- --seeds {count} --first {first}");
+
+        let reports = run(first..first + count);
+        // The average of a few seeds varies too much.
+        if reports.len() >= 50 {
+            assert_eq!(too_little(&reports), None);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn more_fixed_seeds_pass() {
+        run([
+            49,
+            43_918,
+            1_012,
+            731_000_252,
+            880_000_028,
+            890_000_316,
+            731_000_148,
+            890_001_414,
+            1_798_200_000_143,
+            20_816_000_038,
+        ]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn checks_after_every_event_do_not_change_a_run() {
+        many::on_all_cpus(&[3, 4], |number| {
+            assert_repeats(*number, CheckLevel::Thorough)
+        });
     }
 }
