@@ -297,7 +297,7 @@ impl Client {
         );
     }
 
-    fn query(&mut self, job: JobId, context: &mut TurnContext<'_>) {
+    pub fn query(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
         self.send_request(
             ClientRequest::Query { job },
@@ -393,7 +393,7 @@ impl Client {
     }
 
     /// Starts to upload a file. Once it is stored, the masters are asked to record it.
-    fn upload(&mut self, bytes: Vec<u8>, now: Instant) {
+    pub fn upload(&mut self, bytes: Vec<u8>, now: Instant) {
         let upload = SimUpload::new(
             self.node,
             self.next_request(),
@@ -509,6 +509,13 @@ impl Client {
         for job in due.collect::<Vec<_>>() {
             self.watch(job, context);
         }
+    }
+
+    /// Sends the next requests to this master, whether or not it leads.
+    pub fn connect_to(&mut self, master: Host, now: Instant) {
+        let peer = network::server(master);
+        let position = self.masters.iter().position(|known| *known == peer);
+        self.switch_to(position.expect("the client knows the master"), now);
     }
 
     fn switch_to(&mut self, master: usize, now: Instant) {

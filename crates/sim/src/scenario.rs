@@ -11,7 +11,8 @@ use wire::{
 };
 
 use crate::client::{Client, JobPlan, tenants};
-use crate::context::TurnContext;
+use crate::context::{DiskPace, TurnContext};
+use crate::disk::{MasterDisk, StorageDisk};
 use crate::hardware::Hardware;
 use crate::network::{Envelope, Host};
 use crate::process::RunEntry;
@@ -133,7 +134,16 @@ impl Scenario {
         self.until_ended(job);
     }
 
-    fn client<R>(
+    /// Sends a job to this master, and waits for nothing.
+    pub fn send_job(&mut self, master: Host, plan: JobPlan) -> JobId {
+        self.client("submit", |client, context| {
+            client.connect_to(master, context.now);
+            client.submit(plan, context)
+        })
+    }
+
+    /// Runs one turn of the client. `why` names it in the trace.
+    pub fn client<R>(
         &mut self,
         why: &'static str,
         action: impl FnOnce(&mut Client, &mut TurnContext<'_>) -> R,
@@ -151,6 +161,15 @@ impl Scenario {
     pub fn cut(&mut self, a: Host, b: Host) {
         self.world.change(FaultStep::CutOneWay { from: a, to: b });
         self.world.change(FaultStep::CutOneWay { from: b, to: a });
+    }
+
+    /// Cuts a master off from the other masters, but not from nodes and clients.
+    pub fn cut_from_masters(&mut self, master: Host) {
+        for other in self.world.masters() {
+            if other != master {
+                self.cut(master, other);
+            }
+        }
     }
 
     /// Cuts all connections of a machine.
@@ -178,6 +197,15 @@ impl Scenario {
 
     pub fn restart(&mut self, host: Host) {
         self.world.change(FaultStep::Restart { host });
+    }
+
+    /// Makes each further write to a machine's disk take this long.
+    pub fn slow_disk(&mut self, host: Host, takes: Duration) {
+        let pace = DiskPace {
+            min: takes,
+            max: takes,
+        };
+        self.world.change(FaultStep::DiskPace { host, pace });
     }
 
     /// Reconnects a worker to the load balancer, so that it sends an inventory.
@@ -314,6 +342,27 @@ impl Scenario {
             Some(Process::Master(shell)) => shell,
             _ => panic!("the master is down"),
         }
+    }
+
+    /// The disk of a master, running or not.
+    pub fn master_disk(&self, master: Host) -> &MasterDisk {
+        self.world
+            .machine(master)
+            .master_disk()
+            .expect("it is a master")
+    }
+
+    /// The disk of the first storage node.
+    pub fn storage_disk(&self) -> &StorageDisk {
+        match &self.world.machine(STORAGE).process {
+            Some(Process::Storage(shell)) => &shell.disk,
+            _ => panic!("the storage node is down"),
+        }
+    }
+
+    /// Number of the client's requests that were acknowledged, excluding queries.
+    pub fn acknowledged(&self) -> u64 {
+        self.world.checker.acknowledgements.count
     }
 
     pub fn worker(&self, host: Host) -> &WorkerShell {

@@ -61,6 +61,8 @@ pub struct Settings {
     pub reconnected_per_mille: u64,
     /// Bytes of past events that a master keeps for watchers; `None` = random.
     pub event_bytes_max: Option<usize>,
+    /// Number of log entries between two snapshots of a master; `None` = random.
+    pub snapshot_entries: Option<u64>,
 }
 
 impl Default for Settings {
@@ -80,6 +82,7 @@ impl Default for Settings {
             invariants_every: 1,
             reconnected_per_mille: 500,
             event_bytes_max: None,
+            snapshot_entries: None,
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Full disks and interrupted writes.
 
+use master::core::Ticket;
 use sim::client::JobPlan;
 use sim::context::DiskPace;
-use sim::disk::MasterDisk;
+use sim::disk::{MasterDisk, Write};
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
 use sim::world::MASTER;
-use wire::Duration;
+use wire::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -60,4 +61,20 @@ fn a_write_interrupted_by_a_crash_is_dropped() {
     cluster.restart(follower);
     assert!(!is_torn(&cluster));
     cluster.settle();
+}
+
+#[test]
+fn a_disk_keeps_the_newer_snapshot_if_an_older_one_is_written_later() {
+    let mut disk = MasterDisk::default();
+    for index in [9, 5] {
+        let snapshot = Write::Snapshot {
+            ticket: Ticket(index),
+            index,
+            bytes: vec![index as u8],
+        };
+        disk.write(snapshot, Instant(0), SECOND);
+        disk.perform();
+    }
+
+    assert_eq!(disk.recover().snapshot, Some(vec![9]));
 }

@@ -1,10 +1,13 @@
 //! The tests of the simulated cluster, one file for each subject.
 
+mod answers;
 mod boots;
 mod deletion;
 mod disks;
+mod durability;
 mod masters;
 mod needless_reruns;
+mod recovery;
 mod restores;
 mod results;
 mod retracts;

@@ -130,6 +130,21 @@ fn a_free_slot_does_not_mean_that_a_chunk_has_ended() {
 }
 
 #[test]
+fn a_chunk_stays_with_its_idle_worker_until_the_log_ends_it() {
+    let (mut cluster, job, holder, _) = running(SECOND / 2);
+    let batches = cluster.hold(MASTER, LOAD_BALANCER, Kind::WatchBatch);
+    cluster.until_ended(job);
+
+    // The worker's heartbeats no longer list the job.
+    cluster.run(2 * SECOND);
+    assert!(cluster.counts_as_held(holder, job, 0));
+
+    cluster.release(batches);
+    cluster.settle();
+    assert_eq!(cluster.history(job, 0), [(holder, 1)]);
+}
+
+#[test]
 fn a_silent_worker_blocks_only_its_own_chunks() {
     let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(60, Behaviour::lasting(SECOND / 4)));
@@ -209,6 +224,22 @@ fn a_new_boot_sends_no_inventory_before_it_knows_the_leaders_index() {
     cluster.release(batches);
     cluster.settle();
     assert_eq!(cluster.history(job, 0), [(holder, 1)]);
+}
+
+#[test]
+fn a_duplicate_of_the_last_request_starts_nothing() {
+    let mut cluster = Scenario::with_workers(1);
+    let w1 = cluster.world.worker(1);
+    let requests = cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest);
+    let job = cluster.submit(JobPlan::new(1, Behaviour::default()));
+    cluster.until("the chunk is requested", |it| it.was_requested(w1, job, 0));
+    let duplicate = cluster.world.held(requests)[0].clone();
+    cluster.release(requests);
+    cluster.settle();
+
+    cluster.world.network.deliver(duplicate, cluster.world.now);
+    cluster.run(SECOND);
+    assert_eq!(cluster.history(job, 0), [(w1, 1)], "the chunk ran again");
 }
 
 /// Starts a job of one chunk that takes `duration`. Returns the cluster, the job, its worker, and an idle worker.

@@ -7,10 +7,10 @@ use sim::hardware::{CLUSTER_POOL, GIB, Hardware};
 use sim::process::{Behaviour, RunEntry};
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
-use sim::world::Settings;
+use sim::world::{LOAD_BALANCER, Settings};
 use wire::explanation::Obstacle;
 use wire::quota::{LimitKind, QuotaChange};
-use wire::{AccountId, ChunkState, Duration, Instant, JobId};
+use wire::{AccountId, ChunkState, Duration, Instant, JobId, Kind};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -314,7 +314,7 @@ fn limits_and_pools_count_the_chunks_of_silent_workers() {
     let jobs = [of(ann, array(2, 1.0, 20.0)), licensed].map(|plan| cluster.submit(plan));
     cluster.run(SECOND);
     let holder = cluster.runs(jobs[0], 0)[0].host;
-    cluster.cut(holder, sim::world::LOAD_BALANCER);
+    cluster.cut(holder, LOAD_BALANCER);
     cluster.run(15 * SECOND);
     assert_eq!(jobs.map(|job| runs(&cluster, job).count()), [1, 1]);
     let obstacles = jobs.map(|job| cluster.load_balancer().core.explain(job).obstacle);
@@ -424,4 +424,56 @@ fn a_worker_that_has_left_delays_no_take_over() {
         .max()
         .expect("chunks have run");
     assert!(pause < SECOND, "no chunk started for {pause:?}");
+}
+
+#[test]
+fn a_chunk_that_would_end_too_late_stays_out_of_kept_room() {
+    let mut cluster = cluster_of(1, 8);
+    let since = cluster.world.now;
+    cluster.submit(limited(array(1, 4.0, 3.0), 4));
+    let wide = cluster.submit(array(1, 6.0, 1.0));
+
+    // Four CPUs are free, but only two will be left beside the wide chunk.
+    let long = cluster.submit(limited(array(4, 1.0, 20.0), 30));
+    cluster.run(SECOND);
+    assert_eq!(running(&cluster, long), 2);
+
+    assert_starts(&mut cluster, wide, since, 3.0);
+}
+
+#[test]
+fn delayed_prefetched_chunks_keep_their_resources() {
+    let mut cluster = Scenario::with_workers(1);
+    let w1 = cluster.world.worker(1);
+    let job = cluster.submit(array(300, 1.0, 0.01));
+    cluster.run(SECOND / 2);
+
+    // The worker's queue runs empty, so it reports free CPUs that the delayed chunks will take.
+    let requests = cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest);
+    cluster.run(SECOND / 2);
+    assert_eq!(running(&cluster, job), 0);
+    assert!(!cluster.world.held(requests).is_empty());
+
+    cluster.release(requests);
+    cluster.settle();
+}
+
+#[test]
+fn room_in_a_pool_starts_a_chunk_on_another_worker() {
+    let mut cluster = cluster_of(2, 2);
+    cluster.set_quota(QuotaChange::Pool {
+        name: CLUSTER_POOL.into(),
+        amount: Some(1),
+    });
+
+    // Nothing changes on the second worker when the first job ends.
+    let since = cluster.world.now;
+    let [_, second] = ["w1", "w2"].map(|worker| {
+        let mut plan = array(1, 1.0, 2.5);
+        plan.spec.requirements.named = [(CLUSTER_POOL.into(), 1)].into();
+        plan.spec.requirements.nodes = [worker.into()].into();
+        cluster.submit(plan)
+    });
+
+    assert_starts(&mut cluster, second, since, 2.5);
 }

@@ -1,10 +1,13 @@
-//! Files are on several storage nodes, and one of them may be down.
+//! Files are on several storage nodes, and one of them may be down. A node deletes a file only when
+//! its lease has ended and the masters agree.
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
-use sim::world::{STORAGE, Settings};
-use wire::{Duration, FileId, NodeId, PutBegin};
+use sim::schedule::FaultStep;
+use sim::shell::LEASE;
+use sim::world::{MASTER, STORAGE, Settings};
+use wire::{Duration, FileId, Kind, NodeId, PutBegin, ReconcileFiles};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -64,5 +67,77 @@ fn an_upload_is_confirmed_once_the_file_has_all_copies() {
     cluster.until_ended(job);
     let copies = copies(&cluster);
     assert!(!copies.is_empty() && copies.iter().all(|copies| copies.len() == 2));
+    cluster.settle();
+}
+
+fn one_chunk_with_output() -> JobPlan {
+    let behaviour = Behaviour {
+        output_per_mille: 1000,
+        ..Behaviour::default()
+    };
+    JobPlan::new(1, behaviour)
+}
+
+#[test]
+fn an_unused_file_stays_until_the_masters_agree_to_its_deletion() {
+    let mut cluster = Scenario::with_workers(1);
+    let requests = cluster.hold(STORAGE, MASTER, Kind::DropFiles);
+    let file = FileId::of(content::hash_bytes(b"unused"));
+    cluster.client("upload", |client, context| {
+        client.upload(b"unused".to_vec(), context.now);
+    });
+
+    cluster.run(2 * LEASE);
+    cluster.until("the node begins to delete the file", |it| {
+        !it.world.held(requests).is_empty() || !it.storage_disk().has(file)
+    });
+    cluster.run(SECOND);
+    assert!(
+        cluster.storage_disk().has(file),
+        "a file was deleted before the masters agreed"
+    );
+
+    cluster.release(requests);
+    cluster.settle();
+    assert!(!cluster.storage_disk().has(file));
+}
+
+#[test]
+fn an_output_stays_while_its_result_is_delayed() {
+    let mut cluster = Scenario::with_workers(1);
+    let results = cluster.hold_results(cluster.world.worker(1));
+    cluster.submit(one_chunk_with_output());
+    cluster.until("the output is stored", |it| {
+        !it.world.held(results).is_empty()
+    });
+
+    // The leader sends lists of files that lack the output.
+    let lists = cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len();
+    cluster.run(LEASE - SECOND);
+    assert!(cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len() > lists);
+    assert!(
+        cluster.storage_disk().discarded.is_empty(),
+        "a file was deleted during its lease"
+    );
+
+    cluster.release(results);
+    cluster.settle();
+}
+
+#[test]
+fn a_damaged_copy_is_replaced() {
+    let mut cluster = with_two_storages();
+    cluster.submit(one_chunk_with_output());
+    cluster.settle();
+    let intact: Vec<FileId> = cluster.storage_disk().list_intact().collect();
+
+    cluster
+        .world
+        .change(FaultStep::DamageFile { host: STORAGE });
+    assert!(cluster.storage_disk().list_intact().count() < intact.len());
+
+    cluster.until("the damaged copy is replaced", |it| {
+        it.storage_disk().list_intact().eq(intact.iter().copied())
+    });
     cluster.settle();
 }

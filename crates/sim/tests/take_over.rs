@@ -35,6 +35,7 @@ fn result_of_an_old_epoch_counts() {
     cluster.run(SECOND);
     take_over(&mut cluster);
     assert_eq!((cluster.epoch(), cluster.ended(job, 0)), (Some(2), None));
+    cluster.until_ended(job);
     cluster.settle();
     assert_eq!(cluster.ended(job, 0), Some(ChunkState::Finished));
     assert_eq!(cluster.history(job, 0), [(w1, 1)]);
@@ -113,7 +114,7 @@ fn a_restarted_load_balancer_needs_a_new_epoch() {
     let job = cluster.submit(JobPlan::new(4, Behaviour::default()));
     cluster.run(3 * SECOND);
     assert_eq!(cluster.load_balancer().core.index(), cluster.index());
-    assert_eq!(cluster.epoch(), None);
+    assert_eq!(cluster.epoch(), None, "it continues an old epoch");
     assert!(
         cluster.requests(w1, job).is_empty(),
         "it sent a request without an epoch"
@@ -296,4 +297,25 @@ fn request_of_an_old_epoch_is_refused() {
             .iter()
             .any(|request| request.epoch == 2)
     );
+}
+
+#[test]
+fn a_primary_assigns_nothing_before_it_has_the_key_for_seals() {
+    let mut cluster = Scenario::with_workers(1);
+    let w1 = cluster.world.worker(1);
+    cluster.crash(LOAD_BALANCER);
+    let welcome = cluster.hold(MASTER, LOAD_BALANCER, Kind::NodeWelcome);
+    cluster.restart(LOAD_BALANCER);
+    cluster.until_ready();
+
+    let job = cluster.submit(JobPlan::new(1, Behaviour::default()));
+    cluster.run(SECOND);
+    assert!(
+        cluster.requests(w1, job).is_empty(),
+        "it sealed a request without the key"
+    );
+
+    cluster.release(welcome);
+    cluster.settle();
+    assert_eq!(cluster.history(job, 0), [(w1, 1)]);
 }

@@ -126,3 +126,29 @@ fn late_request_of_a_replaced_primary_is_refused() {
     cluster.settle();
     assert_undisturbed(&cluster, job, 4);
 }
+
+#[test]
+fn a_standby_counts_the_attempts_of_a_delayed_chunk() {
+    let mut cluster = with_two_load_balancers(1);
+    let w1 = cluster.world.worker(1);
+    let primary = cluster.primary().expect("there is a primary");
+    let behaviour = Behaviour {
+        fail_attempt_max: 2,
+        ..Behaviour::lasting(SECOND)
+    };
+    let mut plan = JobPlan::new(1, behaviour);
+    plan.spec.retry.count = 2;
+    plan.spec.retry.wait_ms = 50;
+    let job = cluster.submit(plan);
+
+    // A standby ends no delays, so the first one still lasts there at the second failure.
+    cluster.until("two attempts have failed", |it| it.attempt(job, 0) == 3);
+    cluster.crash(primary);
+    cluster.until_started(job, 0, 3);
+    assert_eq!(
+        cluster.history(job, 0),
+        [(w1, 1), (w1, 2), (w1, 3)],
+        "an old attempt ran again"
+    );
+    cluster.settle();
+}

@@ -3,6 +3,7 @@
 use sim::client::JobPlan;
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
+use sim::schedule::FaultStep;
 use sim::world::MASTER;
 use wire::{Duration, JobId};
 
@@ -45,4 +46,29 @@ fn a_canceled_run_is_counted_until_it_has_stopped() {
         held(&cluster, job),
         run.ended.expect("it was stopped").0.since(run.started_at)
     );
+}
+
+/// Checks that a run is counted in full although the master's clock jumps during it.
+fn assert_counted_despite_a_jump(by_us: i64) {
+    let mut cluster = Scenario::with_workers(1);
+    let duration = Duration::from_secs(3);
+    let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(duration)));
+    cluster.until_started(job, 0, 1);
+
+    cluster.world.change(FaultStep::WallJump {
+        host: MASTER,
+        by_us,
+    });
+    cluster.settle();
+    assert_eq!(held(&cluster, job), duration, "the run was miscounted");
+}
+
+#[test]
+fn a_clock_that_is_set_back_by_an_hour_shortens_no_run() {
+    assert_counted_despite_a_jump(-3_600_000_000);
+}
+
+#[test]
+fn a_clock_that_is_set_back_by_half_a_second_shortens_no_run() {
+    assert_counted_despite_a_jump(-500_000);
 }

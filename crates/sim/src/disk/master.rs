@@ -94,6 +94,14 @@ impl MasterDisk {
         !self.torn.is_empty()
     }
 
+    /// The entry with which an interrupted write ends. It may be garbled.
+    pub fn torn_entry(&self) -> Option<&Entry> {
+        match self.torn.last()? {
+            LogRecord::Entry(entry) => Some(entry),
+            LogRecord::Clear | LogRecord::HardState(_) | LogRecord::Number(_) => None,
+        }
+    }
+
     /// True while a log write is pending.
     pub fn is_writing(&self) -> bool {
         self.pending

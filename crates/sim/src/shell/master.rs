@@ -52,7 +52,9 @@ impl MasterShell {
         context: &mut TurnContext<'_>,
     ) -> Self {
         // Small limits, so that a short run has snapshots, compacted logs and watchers that fall behind.
-        let snapshot_entries = context.random.between(20, 400);
+        let snapshot_entries = identity
+            .snapshot_entries
+            .unwrap_or(context.random.between(20, 400));
         let limits = Limits {
             event_bytes_max: identity
                 .event_bytes_max

@@ -270,6 +270,7 @@ impl World {
             load_balancers: self.load_balancers(),
             hardware: machine.hardware.clone(),
             event_bytes_max: self.settings.event_bytes_max,
+            snapshot_entries: self.settings.snapshot_entries,
             copies: self.settings.copies,
             is_random: self.settings.workload.is_some(),
             roles: self.machines.iter().map(|machine| machine.role).collect(),
