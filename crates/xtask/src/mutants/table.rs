@@ -1,351 +1,436 @@
-//! The known bugs, and the source edits that introduce them.
+//! The known bugs, the edits that introduce them, and the scenarios that find them.
 
-/// A bug, as replacements in the source code. The expression `BUG` in a replacement is true while this bug is active.
 pub(super) struct Mutant {
-    pub(super) name: &'static str,
-    /// Where the search for a failing seed starts. This was the first failing seed when the bug was added.
-    pub(super) first_seed: u64,
+    pub(super) bug: &'static str,
+    /// The test of `crates/sim/tests` that passes without the bug and fails with it.
+    pub(super) scenario: &'static str,
+    /// A part of the failure's message, so that a failure for another reason does not count.
+    pub(super) symptom: &'static str,
     pub(super) edits: &'static [Edit],
 }
 
-/// Replaces each occurrence of `code` in `file`. Keep `code` short, so that unrelated changes to the file rarely break
-/// it.
 pub(super) struct Edit {
-    pub(super) file: &'static str,
+    pub(super) folder: &'static str,
+    /// Occurs once below `folder`. Keep it short, so that unrelated changes rarely break it.
     pub(super) code: &'static str,
+    /// `CODE` stands for the replaced code, and `BUG` is true while this bug is active.
     pub(super) replacement: &'static str,
 }
 
-const fn mutant(name: &'static str, first_seed: u64, edits: &'static [Edit]) -> Mutant {
-    Mutant {
-        name,
-        first_seed,
-        edits,
-    }
-}
-
-const fn edit(file: &'static str, code: &'static str, replacement: &'static str) -> Edit {
-    Edit {
-        file,
-        code,
-        replacement,
-    }
-}
+const MASTER: &str = "master/src/core/";
+const BALANCER: &str = "loadbalancer/src/core/";
+const WORKER: &str = "worker/src/core/";
+const STORAGE: &str = "storage/src/core/";
+const DISK: &str = "crates/sim/src/disk/";
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    mutant(
-        "a follower acknowledges entries before they are on its disk",
-        1,
-        &[edit(
-            "master/src/core/raft.rs",
-            "let entries = ready.take_entries();",
-            "let mut steps = steps;
-            output.steps.extend(steps.extract_if(.., |step| BUG && step.msg_type == MessageType::MsgAppendResponse));
-            let entries = ready.take_entries();",
-        )],
-    ),
-    mutant(
-        "a master votes before its vote is on its disk",
-        1,
-        &[edit(
-            "master/src/core/raft.rs",
-            "let entries = ready.take_entries();",
-            "let mut steps = steps;
-            output.steps.extend(steps.extract_if(.., |step| BUG && step.msg_type == MessageType::MsgRequestVoteResponse));
-            let entries = ready.take_entries();",
-        )],
-    ),
-    mutant(
-        "a master persists its term without its vote",
-        1,
-        &[edit(
-            "master/src/core/raft.rs",
-            "turn.actions.push(Action::Persist(",
-            "let mut hard_state = hard_state;
-            if BUG { hard_state.vote = 0; }
-            turn.actions.push(Action::Persist(",
-        )],
-    ),
-    mutant(
-        "a leader counts its own copy of an entry before it is on its disk",
-        1,
-        &[edit(
-            "master/src/core/raft.rs",
-            "ticket,\n                steps,",
-            "ticket: ticket.filter(|_| !(BUG && self.is_leader())), steps,",
-        )],
-    ),
-    mutant(
-        "a leader acknowledges requests before they are committed",
-        1,
-        &[edit(
-            "master/src/core/leader.rs",
-            "Some(index) => self.backlog.on_proposed(index, replies),",
-            "Some(index) => {
-                for reply in replies.iter().filter(|reply| BUG && reply.reply == ReplyKind::Committed) {
-                    if reply.kind != wire::Kind::SubmitJob {
-                        self.answer(reply, &RequestOutcome::Changed { changed: 1 }, index, turn);
-                    }
+    Mutant {
+        bug: "a follower acknowledges entries before they are on its disk",
+        scenario: "durability::a_job_waits_for_the_disk_of_a_follower",
+        symptom: "which is not on its disk",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "ready.take_persisted_messages()",
+            replacement: "{
+                let mut steps = CODE;
+                let kind = MessageType::MsgAppendResponse;
+                output.steps.extend(steps.extract_if(.., |step| BUG && step.msg_type == kind));
+                steps
+            }",
+        }],
+    },
+    Mutant {
+        bug: "a master votes before its vote is on its disk",
+        scenario: "durability::a_vote_survives_a_crash_of_the_voter",
+        symptom: "its disk does not have the vote",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "ready.take_persisted_messages()",
+            replacement: "{
+                let mut steps = CODE;
+                let kind = MessageType::MsgRequestVoteResponse;
+                output.steps.extend(steps.extract_if(.., |step| BUG && step.msg_type == kind));
+                steps
+            }",
+        }],
+    },
+    Mutant {
+        bug: "a master persists its term without its vote",
+        scenario: "durability::a_vote_survives_a_crash_of_the_voter",
+        symptom: "its disk does not have the vote",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "self.node.store().hard_state.clone()",
+            replacement: "{ let mut state = CODE; if BUG { state.vote = 0; } state }",
+        }],
+    },
+    Mutant {
+        bug: "a leader counts its own copy of an entry before it is on its disk",
+        scenario: "durability::a_job_waits_for_the_leaders_disk_if_a_follower_is_down",
+        symptom: "which is not on its disk",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "ticket, steps,",
+            replacement: "ticket: ticket.filter(|_| !(BUG && self.is_leader())), steps,",
+        }],
+    },
+    Mutant {
+        bug: "a leader acknowledges requests before they are committed",
+        scenario: "durability::a_cancel_waits_for_a_majority",
+        symptom: "of 3 disks",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "self.backlog.on_proposed(index, replies)",
+            replacement: "{
+                for reply in replies.iter().filter(|it| BUG && it.kind == wire::Kind::CancelJob) {
+                    self.answer(reply, &RequestOutcome::Changed { changed: 1 }, index, turn);
                 }
-                self.backlog.on_proposed(index, replies)
+                CODE
             }",
-        )],
-    ),
-    mutant(
-        "a restarted master treats committed entries as already applied",
-        1,
-        &[edit(
-            "master/src/core/raft.rs",
-            "applied: log.compacted_index(),",
-            "applied: if BUG { log.hard_state.commit } else { log.compacted_index() },",
-        )],
-    ),
-    mutant(
-        "the last of several committed entries is not applied",
-        1,
-        &[edit(
-            "master/src/core/mod.rs",
-            "for entry in output.committed {",
-            "let mut committed = output.committed;
-            if BUG && committed.len() > 1 { committed.pop(); }
-            for entry in committed {",
-        )],
-    ),
-    mutant(
-        "a repeated submit is accepted as a new job",
-        4,
-        &[edit(
-            "master/src/core/state/submit.rs",
-            "let known = self.jobs.get(&job)?;",
-            "let known = self.jobs.get(&job).filter(|_| !BUG)?;",
-        )],
-    ),
-    mutant(
-        "a new leader answers before it has applied the entries of earlier leaders",
-        4,
-        &[edit(
-            "master/src/core/raft.rs",
-            "self.node.raft.apply_to_current_term()",
-            "(self.node.raft.apply_to_current_term() || BUG)",
-        )],
-    ),
-    mutant(
-        "a leader answers queries without confirming that it still leads",
-        39,
-        &[edit(
-            "master/src/core/receive.rs",
-            "ToMaster::Query(..) =>",
-            "ToMaster::Query(fixed, body) if BUG => self.on_query(from, by, &fixed, body, turn),
-            ToMaster::Query(..) =>",
-        )],
-    ),
-    mutant(
-        "a replaced leader answers its clients from the entries of its successor",
-        3,
-        &[edit(
-            "master/src/core/group.rs",
-            "for reply in self.backlog.take_all() {",
-            "if BUG { return; }
-            for reply in self.backlog.take_all() {",
-        )],
-    ),
-    mutant(
-        "the index of a snapshot is too low by one",
-        1,
-        &[edit(
-            "master/src/core/recovery.rs",
-            "let state = state.encode();",
-            "let wrong = BUG.then(|| State { index: state.index - 1, ..state.clone() });
-            let state = wrong.as_ref().unwrap_or(state);
-            let state = state.encode();",
-        )],
-    ),
-    mutant(
-        "a snapshot omits ended jobs",
-        1,
-        &[edit(
-            "master/src/core/recovery.rs",
-            "let state = state.encode();",
-            "let wrong = BUG.then(|| {
-                let mut wrong = state.clone();
-                wrong.jobs.retain(|_, job| job.is_live());
-                wrong.jobs_by_number.retain(|_, job| wrong.jobs.contains_key(job));
-                wrong
-            });
-            let state = wrong.as_ref().unwrap_or(state);
-            let state = state.encode();",
-        )],
-    ),
-    mutant(
-        "compaction deletes log entries that the snapshot does not contain",
-        1,
-        &[edit(
-            "master/src/core/snapshots.rs",
-            "index: raft.log().compacted_index()",
-            "index: if BUG { raft.log().last() } else { raft.log().compacted_index() }",
-        )],
-    ),
-    mutant(
-        "recovery accepts a write that a crash interrupted",
-        26,
-        &[edit(
-            "crates/sim/src/disk/master.rs",
-            "self.torn.clear();",
-            "for record in std::mem::take(&mut self.torn) {
-                if BUG { self.take(record); }
-            }",
-        )],
-    ),
-    mutant(
-        "the replicated state depends on the local clock",
-        1,
-        &[edit(
-            "master/src/core/mod.rs",
-            "let applied = self.state.apply(index, data);",
-            "let applied = self.state.apply(index, data);
-            if BUG { self.state.stamp.0 += turn.now.0 % 2; }",
-        )],
-    ),
-    mutant(
-        "results from an earlier epoch are confirmed and discarded",
-        7,
-        &[edit(
-            "master/src/core/accept.rs",
-            "false => self.check_results(results),",
-            "_ if BUG && results.epoch < self.state.epoch.number => UNCHANGED,
-                    false => self.check_results(results),",
-        )],
-    ),
-    mutant(
-        "a worker is declared lost although the leader receives its heartbeats",
-        39,
-        &[edit("master/src/core/accept/nodes.rs", "if silence < grace {", "if silence < grace && !BUG {")],
-    ),
-    mutant(
-        "a restarted load balancer continues the epoch of its earlier process",
-        4,
-        &[
-            edit(
-                "master/src/core/succession.rs",
-                "record.boot == primary_boot",
-                "(record.boot == primary_boot || BUG)",
-            ),
-            edit(
-                "loadbalancer/src/core/epoch.rs",
-                "grant.boot == self.config.boot",
-                "(grant.boot == self.config.boot || BUG)",
-            ),
+        }],
+    },
+    Mutant {
+        bug: "a restarted master treats committed entries as already applied",
+        scenario: "recovery::a_restart_replays_the_log",
+        symptom: "has a wrong state",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "applied: log.compacted_index()",
+            replacement: "applied: if BUG { log.hard_state.commit } else { log.compacted_index() }",
+        }],
+    },
+    Mutant {
+        bug: "the last of several committed entries is not applied",
+        scenario: "recovery::a_follower_applies_all_entries_that_it_missed",
+        symptom: "has a wrong state",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "for entry in output.committed",
+            replacement: "
+                let mut committed = output.committed;
+                if BUG && committed.len() > 1 { committed.pop(); }
+                for entry in committed",
+        }],
+    },
+    Mutant {
+        bug: "a repeated submit is accepted as a new job",
+        scenario: "answers::a_repeated_submit_is_the_same_job",
+        symptom: "has its own number",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "if known.is_repeated_by(frame)",
+            replacement: "if BUG { return None; } CODE",
+        }],
+    },
+    Mutant {
+        bug: "a new leader answers before it has applied the entries of earlier leaders",
+        scenario: "answers::a_new_leader_knows_the_job_that_the_old_one_acknowledged_last",
+        symptom: "was applied before",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "self.node.raft.apply_to_current_term()",
+            replacement: "(CODE || BUG)",
+        }],
+    },
+    Mutant {
+        bug: "a leader answers queries without confirming that it still leads",
+        scenario: "answers::a_replaced_leader_answers_no_query",
+        symptom: "was refused: Some(UnknownJob)",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "ToMaster::Query(..) => self.answer_when_confirmed",
+            replacement: "
+                ToMaster::Query(fixed, body) if BUG => {
+                    self.on_query(from, by, &fixed, body, turn)
+                }
+                CODE",
+        }],
+    },
+    Mutant {
+        bug: "a replaced leader answers its clients from the entries of its successor",
+        scenario: "answers::a_replaced_leader_acknowledges_no_job_whose_entry_was_overwritten",
+        symptom: "an outcome per request",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "for reply in self.backlog.take_all()",
+            replacement: "if BUG { return; } CODE",
+        }],
+    },
+    Mutant {
+        bug: "the index of a snapshot is too low by one",
+        scenario: "recovery::a_restart_from_a_snapshot_keeps_ended_jobs",
+        symptom: "has a wrong state",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "to.raw(&[VERSION]).varint(state.index)",
+            replacement: "
+                let wrong = BUG.then(|| State { index: state.index - 1, ..state.clone() });
+                let state = wrong.as_ref().unwrap_or(state);
+                CODE",
+        }],
+    },
+    Mutant {
+        bug: "a snapshot omits ended jobs",
+        scenario: "recovery::a_restart_from_a_snapshot_keeps_ended_jobs",
+        symptom: "has a wrong state",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "let state = state.encode();",
+            replacement: "
+                let mut state = state.clone();
+                if BUG {
+                    state.jobs.retain(|_, job| job.is_live());
+                    state.jobs_by_number.retain(|_, job| state.jobs.contains_key(job));
+                }
+                CODE",
+        }],
+    },
+    Mutant {
+        bug: "compaction deletes log entries that the snapshot does not contain",
+        scenario: "recovery::a_job_that_arrives_during_a_snapshot_survives_the_compaction",
+        symptom: "differs from another master's",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "index: raft.log().compacted_index()",
+            replacement: "
+                index: if BUG { raft.log().last() } else { raft.log().compacted_index() }",
+        }],
+    },
+    Mutant {
+        bug: "recovery accepts a write that a crash interrupted",
+        scenario: "recovery::an_entry_that_a_crash_garbled_is_fetched_again",
+        symptom: "differs from another master's",
+        edits: &[Edit {
+            folder: DISK,
+            code: "self.torn.clear();",
+            replacement: "if BUG { for record in self.torn.clone() { self.take(record); } } CODE",
+        }],
+    },
+    Mutant {
+        bug: "the replicated state depends on the local clock",
+        scenario: "recovery::a_replay_gives_the_same_state_at_any_time",
+        symptom: "has a wrong state",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "self.state.apply(index, data);",
+            replacement: "CODE if BUG { self.state.stamp.0 += turn.now.0 / 1_000_000; }",
+        }],
+    },
+    Mutant {
+        bug: "results from an earlier epoch are confirmed and discarded",
+        scenario: "take_over::result_of_an_old_epoch_counts",
+        symptom: "timed out waiting until the job has ended",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "self.check_results(results)",
+            replacement: "
+                if BUG && results.epoch < self.state.epoch.number { UNCHANGED }
+                else { CODE }",
+        }],
+    },
+    Mutant {
+        bug: "a worker is declared lost although the leader receives its heartbeats",
+        scenario: "needless_reruns::a_worker_that_still_reaches_the_leader_is_not_lost",
+        symptom: "declared lost within the grace period",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "silence < grace",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "a restarted load balancer continues the epoch of its earlier process",
+        scenario: "take_over::a_restarted_load_balancer_needs_a_new_epoch",
+        symptom: "it continues an old epoch",
+        edits: &[
+            Edit {
+                folder: MASTER,
+                code: "record.boot == primary_boot",
+                replacement: "(CODE || BUG)",
+            },
+            Edit {
+                folder: BALANCER,
+                code: "grant.boot == self.config.boot",
+                replacement: "(CODE || BUG)",
+            },
         ],
-    ),
-    mutant(
-        "a load balancer uses a worker's inventory before it has read the log up to the same index",
-        116,
-        &[
-            edit(
-                "loadbalancer/src/core/report.rs",
-                "self.log.index < inventory.confirmed_index",
-                "!BUG && self.log.index < inventory.confirmed_index",
-            ),
-            edit(
-                "loadbalancer/src/core/report.rs",
-                "self.log.index < answer.confirmed_index",
-                "!BUG && self.log.index < answer.confirmed_index",
-            ),
+    },
+    Mutant {
+        bug: "a load balancer uses an inventory that is ahead of its log",
+        scenario: "needless_reruns::inventory_ahead_of_the_load_balancers_log_waits",
+        symptom: "but it has finished",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "self.log.index < inventory.confirmed_index",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "a load balancer uses the answer to a retract that is ahead of its log",
+        scenario: "retracts::retract_answer_ahead_of_the_load_balancers_log_waits",
+        symptom: "but it has finished",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "self.log.index < answer.confirmed_index",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "a load balancer mistakes a worker's free slots for finished chunks",
+        scenario: "needless_reruns::a_chunk_stays_with_its_idle_worker_until_the_log_ends_it",
+        symptom: "but it has finished",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "let is_ours = Some(epoch) == self.epoch();",
+            replacement: "
+                CODE
+                let is_idle = credit.credit.as_ref().is_some_and(|it| it.jobs.is_empty());
+                let held = &mut self.workers.get_mut(&node).unwrap().held;
+                let first = held.jobs().find_map(|(job, map)| Some((job, map.iter().next()?.0)));
+                if BUG && is_idle && let Some((job, range)) = first {
+                    held.remove(job, range);
+                    self.release(job, &[range]);
+                }",
+        }],
+    },
+    Mutant {
+        bug: "a new primary assigns chunks before silent workers report what they hold",
+        scenario: "take_over::a_snapshot_does_not_end_the_grace_period",
+        symptom: "holds it",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "self.unknown.is_empty() ||",
+            replacement: "BUG || CODE",
+        }],
+    },
+    Mutant {
+        bug: "a load balancer forgets the resources of chunks that are on their way",
+        scenario: "scheduling::delayed_prefetched_chunks_keep_their_resources",
+        symptom: "is overcommitted",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "self.room.take(need, holding);",
+            replacement: "if !(BUG && behind.is_some()) { CODE }",
+        }],
+    },
+    Mutant {
+        bug: "a load balancer sends chunks into reserved room that end too late",
+        scenario: "scheduling::a_chunk_that_would_end_too_late_stays_out_of_kept_room",
+        symptom: "whose room changes",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "|(end, at)| end > at",
+            replacement: "CODE && !BUG",
+        }],
+    },
+    Mutant {
+        bug: "a load balancer does not notice that a pool of the cluster has room again",
+        scenario: "scheduling::room_in_a_pool_starts_a_chunk_on_another_worker",
+        symptom: "has room for it",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "before.named.keys().any(is_freed)",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "a worker obeys commands from earlier epochs",
+        scenario: "take_over::request_of_an_old_epoch_is_refused",
+        symptom: "executed a command of an earlier epoch",
+        edits: &[
+            Edit {
+                folder: WORKER,
+                code: "if epoch < self.assignment.epoch",
+                replacement: "CODE && !BUG",
+            },
+            Edit {
+                folder: WORKER,
+                code: "if epoch > self.assignment.epoch",
+                replacement: "CODE || (BUG && epoch != self.assignment.epoch)",
+            },
         ],
-    ),
-    mutant(
-        "a load balancer mistakes a worker's free slots for finished chunks",
-        1,
-        &[edit(
-            "loadbalancer/src/core/report.rs",
-            "let is_ours = Some(epoch) == self.epoch();",
-            "let is_ours = Some(epoch) == self.epoch();
-            let worker = self.workers.get_mut(&node).expect(\"the caller registered it\");
-            let held = worker.held.jobs().find_map(|(job, map)| Some((job, map.iter().next()?.0)));
-            if let Some((job, range)) = held.filter(|_| BUG && credit.credit.as_ref().is_some_and(|it| it.jobs.is_empty())) {
-                worker.held.remove(job, range);
-                self.release(job, &[range]);
-            }",
-        )],
-    ),
-    mutant(
-        "a new primary assigns chunks before silent workers report what they hold",
-        7,
-        &[edit(
-            "loadbalancer/src/core/indexes.rs",
-            "self.unknown.is_empty() ||",
-            "BUG || self.unknown.is_empty() ||",
-        )],
-    ),
-    mutant(
-        "a load balancer forgets the resources of chunks that are on their way",
-        1,
-        &[edit(
-            "loadbalancer/src/core/load.rs",
-            "self.room.take(need, holding);",
-            "self.room.take(need, if BUG && behind.is_some() { 0 } else { holding });",
-        )],
-    ),
-    mutant(
-        "a load balancer sends chunks into reserved room that end too late",
-        1,
-        &[edit("loadbalancer/src/core/search.rs", "|(end, at)| end > at", "|(end, at)| end > at && !BUG")],
-    ),
-    mutant(
-        "a worker obeys commands from earlier epochs",
-        12,
-        &[
-            edit(
-                "worker/src/core/assignment.rs",
-                "if epoch < self.assignment.epoch {",
-                "if epoch < self.assignment.epoch && !BUG {",
-            ),
-            edit(
-                "worker/src/core/assignment.rs",
-                "if epoch > self.assignment.epoch {",
-                "if epoch > self.assignment.epoch || (BUG && epoch != self.assignment.epoch) {",
-            ),
-        ],
-    ),
-    mutant(
-        "a worker obeys a repeated command again",
-        60,
-        &[edit(
-            "worker/src/core/assignment.rs",
-            "None | Some(0) => Sequence::Again,",
-            "Some(0) if BUG => Sequence::Next,
-            None | Some(0) => Sequence::Again,",
-        )],
-    ),
-    mutant(
-        "a storage node deletes files before the masters agree",
-        1,
-        &[edit(
-            "storage/src/core/reconcile.rs",
-            "if !to_go.is_empty() && self.reconciler.dropping.is_none() {",
-            "if BUG {
-                let files = std::mem::take(&mut to_go);
-                self.order(PendingOrder::Discard, DiskOrder::Discard { files });
-            }
-            if !to_go.is_empty() && self.reconciler.dropping.is_none() {",
-        )],
-    ),
-    mutant(
-        "a storage node asks to delete files that it has just announced",
-        1,
-        &[edit(
-            "storage/src/core/reconcile.rs",
-            "!leases.has(*file, self.now)",
-            "BUG || !leases.has(*file, self.now)",
-        )],
-    ),
-    mutant(
-        "a storage node does not report missing and damaged files",
-        3,
-        &[edit(
-            "storage/src/core/reconcile.rs",
-            "self.reconciler.dropping.is_some() ||",
-            "BUG || self.reconciler.dropping.is_some() ||",
-        )],
-    ),
+    },
+    Mutant {
+        bug: "a worker obeys a repeated command again",
+        scenario: "needless_reruns::a_duplicate_of_the_last_request_starts_nothing",
+        symptom: "but it has finished",
+        edits: &[Edit {
+            folder: WORKER,
+            code: "None | Some(0) => Sequence::Again",
+            replacement: "Some(0) if BUG => Sequence::Next, CODE",
+        }],
+    },
+    Mutant {
+        bug: "a storage node deletes files before the masters agree",
+        scenario: "storages::an_unused_file_stays_until_the_masters_agree_to_its_deletion",
+        symptom: "deleted before the masters agreed",
+        edits: &[Edit {
+            folder: STORAGE,
+            code: "self.drop_files(to_go, false);",
+            replacement: "
+                if BUG {
+                    self.order(PendingOrder::Discard, DiskOrder::Discard { files: to_go });
+                } else { CODE }",
+        }],
+    },
+    Mutant {
+        bug: "a storage node asks to delete files that it has just announced",
+        scenario: "storages::an_output_stays_while_its_result_is_delayed",
+        symptom: "deleted during its lease",
+        edits: &[Edit {
+            folder: STORAGE,
+            code: "!leases.has(*file, self.now)",
+            replacement: "(CODE || BUG)",
+        }],
+    },
+    Mutant {
+        bug: "a storage node does not report missing and damaged files",
+        scenario: "storages::a_damaged_copy_is_replaced",
+        symptom: "timed out waiting until the damaged copy is replaced",
+        edits: &[Edit {
+            folder: STORAGE,
+            code: "self.drop_files(damaged, true);",
+            replacement: "if !BUG { CODE }",
+        }],
+    },
+    Mutant {
+        bug: "a primary assigns chunks before it has the key for their seals",
+        scenario: "take_over::a_primary_assigns_nothing_before_it_has_the_key_for_seals",
+        symptom: "sealed a request without the key",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "self.primary.is_none() || !self.masters.is_registered()",
+            replacement: "CODE && !BUG",
+        }],
+    },
+    Mutant {
+        bug: "a standby load balancer ignores the new attempt of a delayed chunk",
+        scenario: "two_load_balancers::a_standby_counts_the_attempts_of_a_delayed_chunk",
+        symptom: "an old attempt ran again",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "for run in started {",
+            replacement: "CODE if BUG { break; }",
+        }],
+    },
+    Mutant {
+        bug: "runs count too little while the time of the log stands still",
+        scenario: "usage::a_clock_that_is_set_back_by_an_hour_shortens_no_run",
+        symptom: "the run was miscounted",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "stamp <= self.stalled_at",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "runs count too little if the leader's clock is slightly behind",
+        scenario: "usage::a_clock_that_is_set_back_by_half_a_second_shortens_no_run",
+        symptom: "the run was miscounted",
+        edits: &[Edit {
+            folder: MASTER,
+            code: ".saturating_add(Self::STALL_MIN_US)",
+            replacement: ".saturating_add(if BUG { 0 } else { Self::STALL_MIN_US })",
+        }],
+    },
 ];
