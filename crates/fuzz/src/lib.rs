@@ -11,7 +11,5 @@ pub mod sample;
 
 pub use plan::Plan;
 
-/// How long a target runs, unless `BOLERO_RANDOM_TEST_TIME_MS` is set.
-pub const TEST_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum length of a fuzzer input in bytes, enough for about fifty steps.
 pub const PLAN_SIZE_MAX: usize = 600;

@@ -122,7 +122,8 @@ impl<'a> Plan<'a> {
             return;
         };
         let numbers: Vec<_> = row.fields.iter().filter(|field| field.size <= 8).collect();
-        let (number, mut changed) = (*self.pick(&EXTREMES), frame.clone());
+        let number = *self.pick(&EXTREMES);
+        let mut changed = frame.clone();
         let body = row
             .fields
             .last()

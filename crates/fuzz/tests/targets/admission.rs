@@ -42,9 +42,11 @@ fn admitted_messages_are_allowed_for_their_sender() {
         sample::CLIENT,
         NodeId::NIL,
     ];
-    for_each_plan!(|plan: &mut Plan<'_>| {
+
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let frame = plan.frame(&samples);
-        let (grant, class) = (grant(plan, &nodes), *plan.pick(&CLASSES));
+        let grant = grant(plan, &nodes);
+        let class = *plan.pick(&CLASSES);
         let bound = plan.one_in(2).then(|| *plan.pick(&nodes));
         let frame_count = if plan.one_in(8) {
             plan.number() as usize
@@ -52,6 +54,7 @@ fn admitted_messages_are_allowed_for_their_sender() {
             1
         };
         let other = *plan.pick(&nodes);
+
         match admit(&frame, frame_count, grant, class, bound, |node| {
             node == other
         }) {
@@ -75,6 +78,7 @@ fn admitted_messages_are_allowed_for_their_sender() {
                         );
                     }
                 }
+
                 // A node's own key may send only as that node; other connections only as the node of their first
                 // message.
                 let owned = matches!(grant, Grant::Certificate { node: Some(_), .. });

@@ -38,8 +38,10 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         founding_frame(&sample::genesis()),
         tick_frame(&[sample::WORKER], &[wire::JobId([3; 16])]),
     ]);
+
     let running = |first, count, attempt, worker| {
-        let (range, started_at) = (ChunkRange::new(first, count), Some(WallTime(sample::WALL)));
+        let range = ChunkRange::new(first, count);
+        let started_at = Some(WallTime(sample::WALL));
         RunningRange {
             range,
             attempt,
@@ -63,6 +65,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
             );
         }
     }
+
     let from_accounts: Vec<Vec<u8>> = frames
         .iter()
         .flat_map(|frame| {
@@ -125,15 +128,17 @@ fn entry(plan: &mut Plan<'_>, samples: &[Vec<u8>]) -> Vec<u8> {
 
 #[test]
 fn any_entries_leave_equal_valid_states_on_all_masters() {
-    let (samples, first) = (requests(), a_state());
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    let samples = requests();
+    let first = a_state();
+    for_each_plan!(1_000, |plan: &mut Plan<'_>| {
         let mut state = first.clone();
         // A second master, which is sometimes restored from a snapshot.
         let mut other = first.clone();
         while !plan.is_over() {
             let entry = entry(plan, &samples);
             let index = state.index + 1;
-            let (applied, same) = (state.apply(index, &entry), other.apply(index, &entry));
+            let applied = state.apply(index, &entry);
+            let same = other.apply(index, &entry);
             assert_eq!(
                 (&applied.outcomes, &applied.events),
                 (&same.outcomes, &same.events)

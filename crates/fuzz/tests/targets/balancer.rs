@@ -50,7 +50,7 @@ fn a_load_balancer_survives_any_message() {
     let opening = &*sample::balancer_opening().leak();
     let has_reserved = AtomicBool::new(false);
 
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(4_000, |plan: &mut Plan<'_>| {
         plan.open_with(opening);
         let mut load_balancer = a_load_balancer();
         let mut now = Instant(0);

@@ -15,30 +15,36 @@ use crate::{assert_valid, for_each_plan};
 fn a_download_survives_any_message() {
     let samples = sample::frames();
     let file = sample::stored_file(b"input");
-    for_each_plan!(|plan: &mut Plan<'_>| {
+
+    for_each_plan!(15_000, |plan: &mut Plan<'_>| {
         let length = if plan.one_in(2) {
             file.length
         } else {
             plan.number().min(1 << 34)
         };
-        let mut download = match plan.one_in(2) {
-            true => Download::of_piece(sample::WORKER, 1, file.file, (plan.number(), length)),
-            false => Download::of_file(sample::WORKER, 1, file.hash, length),
+        let mut download = if plan.one_in(2) {
+            Download::of_piece(sample::WORKER, 1, file.file, (plan.number(), length))
+        } else {
+            Download::of_file(sample::WORKER, 1, file.hash, length)
         };
-        let (mut now, mut asked) = (Instant(1), Vec::new());
+        let mut now = Instant(1);
+        let mut asked = Vec::new();
         download.set_holders(&[(PeerId(1), "one".into()), (PeerId(2), "two".into())], now);
+
         while !plan.is_over() && !download.is_complete() {
             while download.next_block(now).is_some() {}
             download.tick(now);
             if download.check().is_err() {
                 return;
             }
+
             for (to, frame) in download.take_requests() {
                 assert_valid(&frame);
                 let of = |name| field(&frame, name).unwrap_or(0);
                 assert!(of("length") <= BLOCK_SIZE as u64);
                 asked.push((to, of("request"), of("offset"), of("length")));
             }
+
             now.0 += plan.number().min(3_000_000);
             let mut frame = plan.frame(&samples);
             let mut payload = 0;
@@ -47,14 +53,12 @@ fn a_download_survives_any_message() {
                 let (to, request, offset, length) = *plan.pick(&asked);
                 set_field(&mut frame, "request", request);
                 set_field(&mut frame, "offset", offset);
-                (from, payload) = (
-                    to,
-                    if plan.one_in(2) {
-                        length
-                    } else {
-                        plan.number().min(1_000)
-                    },
-                );
+                from = to;
+                payload = if plan.one_in(2) {
+                    length
+                } else {
+                    plan.number().min(1_000)
+                };
             }
             download.receive(
                 from,
@@ -69,7 +73,8 @@ fn a_download_survives_any_message() {
 fn a_put_survives_any_message() {
     let samples = sample::frames();
     let file = sample::stored_file(b"input");
-    for_each_plan!(|plan: &mut Plan<'_>| {
+
+    for_each_plan!(30_000, |plan: &mut Plan<'_>| {
         let length = if plan.one_in(2) {
             file.length
         } else {
@@ -84,6 +89,7 @@ fn a_put_survives_any_message() {
         };
         let mut put = Put::new(sample::CLIENT, 6, content);
         let mut now = Instant(1);
+
         while !plan.is_over() && put.receipts().is_none() {
             for action in memory::bounded(4 * MIB, || put.actions(now)) {
                 match action {
@@ -101,6 +107,7 @@ fn a_put_survives_any_message() {
                     }
                 }
             }
+
             now.0 += plan.number().min(3_000_000);
             let mut frame = plan.frame(&samples);
             if !plan.one_in(4) {
@@ -126,10 +133,11 @@ fn an_outline_of_another_file_is_refused() {
     let content: Vec<u8> = (0..3 * MIB + 7).map(|at| (at / 3) as u8).collect();
     let mut hasher = OutlineHasher::default();
     hasher.update(&content);
-    let (hash, length) = (hasher.hash(), content.len() as u64);
+    let hash = hasher.hash();
+    let length = content.len() as u64;
     let samples = [hasher.finish().encode()];
     assert_eq!(samples[0].len() as u64, outline_size(length));
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(30_000, |plan: &mut Plan<'_>| {
         let mut bytes = samples[0].clone();
         plan.damage(&mut bytes, &samples);
         let claimed = if plan.one_in(2) {
@@ -154,7 +162,7 @@ fn an_outline_of_another_file_is_refused() {
 fn a_receipt_is_valid_only_for_its_file() {
     let file = sample::stored_file(b"input");
     let mac = file.receipts[0].mac;
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut bytes = [&file.hash.0[..], &file.length.to_le_bytes(), &mac].concat();
         let before = bytes.clone();
         plan.damage(&mut bytes, std::slice::from_ref(&before));
@@ -167,7 +175,8 @@ fn a_receipt_is_valid_only_for_its_file() {
         let Ok(claimed) = <&[u8; 32]>::try_from(rest) else {
             return;
         };
-        let (hash, length) = (wire::Hash(*hash), u64::from_le_bytes(*length));
+        let hash = wire::Hash(*hash);
+        let length = u64::from_le_bytes(*length);
         let is_valid = verify_receipt(
             &sample::RECEIPT_KEY,
             sample::STORAGE,

@@ -88,7 +88,8 @@ impl Group {
     }
 
     fn deliver(&mut self, envelope: &Envelope) {
-        let (peer, from) = (PeerId(10 + envelope.from as u64), NODES[envelope.from]);
+        let peer = PeerId(10 + envelope.from as u64);
+        let from = NODES[envelope.from];
         let event = Event::FromMaster {
             peer,
             from,
@@ -153,7 +154,7 @@ fn a_master_survives_any_message_of_another_master() {
         samples.len() > 10,
         "the masters have exchanged few messages"
     );
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(200, |plan: &mut Plan<'_>| {
         let mut group = Group::new();
         // A master may halt after a damaged message: its state may differ from the others'.
         while !plan.is_over() && !group.is_halted {

@@ -39,11 +39,9 @@ fn bodies() -> Vec<Vec<u8>> {
 #[test]
 fn the_ledger_stays_valid_after_any_signed_command() {
     let bodies = bodies();
-    let (operator, genesis) = (
-        "operator".parse().expect("it is a valid name"),
-        sample::genesis(),
-    );
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    let operator = "operator".parse().expect("it is a valid name");
+    let genesis = sample::genesis();
+    for_each_plan!(400, |plan: &mut Plan<'_>| {
         let (mut ledger, first) = Ledger::new(&genesis, sample::WALL);
         let mut replay = Replay::default();
         replay
@@ -89,7 +87,7 @@ fn damaged_ledger_data_is_decoded_or_refused() {
     ];
     let mut samples = vec![record, reply, sample::genesis().encode(), ledger.encode()];
     samples.extend(paths.map(|path| path.as_bytes().to_vec()));
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
         let _ = (

@@ -1,13 +1,14 @@
 //! Fuzz targets: no input may crash a decoder or a core.
 //!
-//! `cargo nextest run -p fuzz` runs each target for two seconds, `BOLERO_RANDOM_TEST_TIME_MS=300000` for five
-//! minutes. A failure prints a `BOLERO_RANDOM_SEED` that reproduces it.
+//! By default, each target runs the same inputs every time. With `BOLERO_RANDOM_TEST_TIME_MS=300000`
+//! it runs fresh ones for five minutes, and a failure prints the `BOLERO_RANDOM_SEED` that replays it.
 
 mod admission;
 mod apply;
 mod balancer;
 mod files;
 mod group;
+mod input;
 mod ledger;
 mod master;
 mod releases;
@@ -19,16 +20,21 @@ mod worker;
 #[global_allocator]
 static ALLOCATOR: fuzz::memory::RecordingAllocator = fuzz::memory::RecordingAllocator;
 
-/// Runs `$test` with many plans.
+/// Runs `$test` with `$count` fixed plans, or with bolero's. Choose a count that takes about two
+/// seconds. This is a macro because bolero names a target after the function that calls it.
 macro_rules! for_each_plan {
-    ($test:expr) => {
-        bolero::check!()
-            .with_test_time(fuzz::TEST_TIME)
-            .with_max_len(fuzz::PLAN_SIZE_MAX)
-            .for_each(|bytes: &[u8]| {
-                $test(&mut fuzz::Plan::new(bytes));
-            })
-    };
+    ($count:expr, $test:expr) => {{
+        let test = $test;
+        if crate::input::is_from_bolero() {
+            // Without a generator, bolero's inputs have at most 64 bytes.
+            let inputs = bolero::produce_with::<Vec<u8>>().len(0..=fuzz::PLAN_SIZE_MAX);
+            bolero::check!()
+                .with_generator(inputs)
+                .for_each(|bytes: &Vec<u8>| test(&mut fuzz::Plan::new(bytes)));
+        } else {
+            crate::input::for_each_fixed($count, test);
+        }
+    }};
 }
 pub(crate) use for_each_plan;
 

@@ -115,12 +115,15 @@ impl SingleMaster {
 
 #[test]
 fn a_master_survives_any_message() {
-    let (samples, opening) = (sample::frames(), sample::master_opening());
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    let samples = sample::frames();
+    let opening = sample::master_opening();
+
+    for_each_plan!(600, |plan: &mut Plan<'_>| {
         let mut master = SingleMaster::new();
         if !plan.one_in(4) {
             master.open_with(&opening);
         }
+
         while !plan.is_over() {
             match plan.byte() % 16 {
                 0 | 1 => {
@@ -159,6 +162,7 @@ fn a_master_survives_any_message() {
                 }
             }
         }
+
         // The master must still work.
         while master.write_one() {
             master.step(Event::Tick);

@@ -58,7 +58,7 @@ fn a_state_with_two_jobs_of_one_number_is_refused() {
 fn a_damaged_state_is_refused_or_usable() {
     let samples = requests();
     let encoded: Vec<Vec<u8>> = states().iter().map(State::encode).collect();
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(5_000, |plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&encoded).clone();
         plan.damage(&mut bytes, &encoded);
         let size_max = 4 * wire::limit::MIB + 64 * bytes.len();
@@ -83,7 +83,7 @@ fn a_damaged_snapshot_is_refused_or_usable() {
         );
     }
     let samples = requests();
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(15_000, |plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&encoded).clone();
         plan.damage(&mut bytes, &encoded);
         let size_max = 4 * wire::limit::MIB + 255 * bytes.len();

@@ -67,6 +67,7 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
     if may_fail && plan.one_in(6) {
         return Err(refused(ErrorCode::DiskFull));
     }
+
     Ok(match order {
         DiskOrder::Read { ask } if matches!(ask.range, AskRange::Unknown { .. }) => {
             return Err(refused(ErrorCode::InvalidRequest));
@@ -153,12 +154,16 @@ fn refused(code: ErrorCode) -> DiskError {
 
 #[test]
 fn a_storage_node_survives_any_message() {
-    let (samples, opening) = (sample::frames(), &*sample::storage_opening().leak());
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    let samples = sample::frames();
+    let opening = &*sample::storage_opening().leak();
+
+    for_each_plan!(20_000, |plan: &mut Plan<'_>| {
         plan.open_with(opening);
         let mut storage = a_storage_node();
-        let (mut now, mut actions) = (Instant(0), Vec::new());
+        let mut now = Instant(0);
+        let mut actions = Vec::new();
         let mut ordered: Vec<(DiskTicket, DiskOrder)> = Vec::new();
+
         while !plan.is_over() {
             match plan.byte() % 8 {
                 0 => {
@@ -195,6 +200,7 @@ fn a_storage_node_survives_any_message() {
                 }
             }
             storage.check_invariants();
+
             let mut connecting = Vec::new();
             for action in actions.drain(..) {
                 match action {

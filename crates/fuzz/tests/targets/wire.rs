@@ -108,15 +108,18 @@ fn read_job(body: &[u8], program_length: u64, num_input_files: u64, chunk_count:
 fn read_body(message: &Message<'_>) {
     match *message {
         Message::SubmitJob(ref fixed, body) => {
-            let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
+            let program_length = fixed.program_length;
+            let num_input_files = fixed.num_input_files;
             read_job(body, program_length, num_input_files, fixed.chunk_count);
         }
         Message::WorkerRequest(ref fixed, body) => {
-            let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
+            let program_length = fixed.program_length;
+            let num_input_files = fixed.num_input_files;
             read_job(body, program_length, num_input_files, fixed.chunk_count);
         }
         Message::WorkerStatus(ref fixed, body) => {
-            let (num_files, num_runs) = (fixed.num_files, fixed.num_runs);
+            let num_files = fixed.num_files;
+            let num_runs = fixed.num_runs;
             if let Ok((files, runs)) = run::decode_results(body, num_files, num_runs) {
                 let whole = run::encode_results(&files, &runs);
                 assert_eq!(
@@ -159,7 +162,7 @@ fn every_kind_of_message_has_a_sample() {
 #[test]
 fn messages_are_decoded_or_refused() {
     let samples = sample::frames();
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut frame = plan.pick(&samples).clone();
         plan.damage(&mut frame, &samples);
         memory::bounded(room_for(&frame), || {
@@ -267,7 +270,7 @@ fn bodies() -> Vec<Vec<u8>> {
 #[test]
 fn records_are_decoded_or_refused() {
     let samples = bodies();
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(50_000, |plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
         // A compressed chunk set has up to 65,536 parts, and each may expand to 8 KiB.
@@ -298,7 +301,7 @@ fn a_tree() -> Vec<u8> {
 fn trees_are_decoded_or_refused() {
     let samples = [a_tree()];
     assert!(Tree::decode(&samples[0][..]).is_ok());
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut bytes = samples[0].clone();
         plan.damage(&mut bytes, &samples);
         memory::bounded(room_for(&bytes), || {
@@ -306,7 +309,8 @@ fn trees_are_decoded_or_refused() {
                 return;
             };
             // Each entry can be reached from the root once, by its name.
-            let (mut left, mut seen) = (vec![0], 0);
+            let mut left = vec![0];
+            let mut seen = 0;
             while let Some(at) = left.pop() {
                 seen += 1;
                 let entry = &tree.entries()[at];
@@ -351,7 +355,7 @@ fn texts_are_parsed_or_refused() {
     ]
     .map(|text| text.as_bytes().to_vec())
     .into();
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
         let text = String::from_utf8_lossy(&bytes);

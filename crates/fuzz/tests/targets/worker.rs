@@ -171,7 +171,7 @@ fn a_worker_survives_any_message() {
     let samples = sample::frames();
     let opening = &*sample::worker_opening().leak();
 
-    for_each_plan!(|plan: &mut Plan<'_>| {
+    for_each_plan!(5_000, |plan: &mut Plan<'_>| {
         plan.open_with(opening);
         let mut worker = a_worker(sample::WORKER);
         let mut now = Instant(0);
