@@ -3,11 +3,11 @@
 #
 #     ZG_URL=http://127.0.0.1:7700 ZG_TOKEN=... actors/sample_submit.sh [REPOSITORY]
 #
-# Create a token with `zg token new write`.
+# Create a token with `zg token add write`.
 set -eu
 
 : "${ZG_URL:?must be the address of a gateway, such as http://127.0.0.1:7700}"
-: "${ZG_TOKEN:?must be an access token: create one with zg token new write}"
+: "${ZG_TOKEN:?must be an access token: create one with zg token add write}"
 repository=${1:-hello-world}
 
 # Sends a request to the gateway. The token is passed on standard input, because other users can see arguments.

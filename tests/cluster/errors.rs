@@ -73,7 +73,7 @@ fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
             .open("/dev/full")
             .expect("there is one")
     };
-    let outcome = zg(&["--json", "version"])
+    let outcome = zg(&["completions", "bash"])
         .stdout(full())
         .output()
         .expect("it starts");
@@ -122,7 +122,7 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
     refused(
         3,
         &["submit", "--input", UNKNOWN, "--", "true"],
-        &[UNKNOWN, "zg file ls"],
+        &[UNKNOWN, "zg file list"],
     );
     refused(
         2,

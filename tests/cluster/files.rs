@@ -68,7 +68,7 @@ fn a_stored_file_is_restored_unchanged(dev: &Dev) {
         .expect_success();
     assert_eq!(piece.stdout, &content[1_048_570..1_048_590]);
     dev.zg(&["file", "cat", &format!("{file}@20000000+9")])
-        .expect_error(2, &["20000000+9", "zg file stat"]);
+        .expect_error(2, &["20000000+9", "zg file info"]);
 }
 
 fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it(dev: &Dev) {

@@ -757,8 +757,8 @@ fn the_parameters_of_a_task_run_are_private(dev: &Dev) {
         zg(dev, "ann", &start).code == Some(0)
     });
     for query in [
-        &["--json", "result", "info", "1"][..],
-        &["--json", "result", "list"],
+        &["--json", "task", "result", "info", "1"][..],
+        &["--json", "task", "result", "list"],
     ] {
         assert!(
             zg(dev, "ann", query)

@@ -51,4 +51,5 @@ mod trees;
 mod upgrades;
 mod usage;
 mod users;
+mod verbs;
 mod verdicts;

@@ -137,10 +137,10 @@ pub fn every_option_of_a_job_is_a_field_of_its_request(dev: &Dev) {
     let others = "agreement each_line each_file each_row software no_input env_all resume dry_run store_only file wait follow get \
                   put merge force label keep_order ignore_failures cluster json quiet color help";
     let document = Http::of(dev).get("/openapi.json").json();
-    let help = dev.zg(&["submit", "-h"]).text();
+    let help = dev.zg(&["submit", "--help"]).text();
     let options = help
         .lines()
-        .filter(|line| line.trim_start().starts_with('-'))
+        .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
         .filter_map(|line| line.split_once("--"));
     let options: Vec<String> = options
         .filter_map(|(_, rest)| Some(rest.split([' ', '[']).next()?.replace('-', "_")))

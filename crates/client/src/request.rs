@@ -36,7 +36,7 @@ pub use graph::{GraphJob, GraphRequest};
 pub use input::{FutureResults, StoredSource};
 pub use lookup::{DATADIR_PATH, ParentJob, Referents};
 pub use project::ProjectRequest;
-pub use table::{TableSource, TableSources, split_column};
+pub use table::{TABLE, TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority,
     Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable,
@@ -46,7 +46,8 @@ pub use value::{
 use crate::{ClientError, JobDraft};
 
 // The headings of `--help`.
-const COMMON: &str = "Common options";
+/// The heading of the options in daily use, which `zg run -h` shows.
+pub const COMMON: &str = "Common options";
 const COMMAND: &str = "Command and environment";
 const FAILURES: &str = "Failures";
 const START: &str = "When to start";
@@ -104,7 +105,7 @@ pub struct JobRequest {
     /// with a column, such as 'reads/{sample}.fq', gives each chunk only its own file.
     ///
     /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its objects are imported
-    /// once, and again only when they have changed; see doc/urls.md.
+    /// once, and again only when they have changed.
     ///
     /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
     /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
@@ -121,13 +122,13 @@ pub struct JobRequest {
     #[arg(long, value_name = "GLOB", help_heading = COMMON)]
     #[serde(deserialize_with = "value::list")]
     pub output: Vec<OutputPattern>,
-    /// CPUs that each chunk needs, e.g. 2 or 0.5 [default: 1]
+    /// CPUs per chunk, e.g. 2 or 0.5 [default: 1]
     #[arg(short, long, value_name = "N", help_heading = COMMON)]
     pub cpus: Option<Cpus>,
-    /// Memory that each chunk needs, e.g. 4GiB
+    /// Memory per chunk, e.g. 4GiB
     #[arg(long, value_name = "SIZE", help_heading = COMMON)]
     pub mem: Option<MemoryLimit>,
-    /// GPUs that each chunk needs, e.g. 2, or 0.25 for a part of one
+    /// GPUs per chunk, e.g. 2 or 0.25
     ///
     /// $CUDA_VISIBLE_DEVICES names them, and the chunk sees no others. Chunks that share a GPU belong to one account,
     /// and nothing limits their use of it.
@@ -136,10 +137,10 @@ pub struct JobRequest {
     /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
     #[arg(short, long, value_name = "TIME", help_heading = COMMON)]
     pub time_limit: Option<Interval>,
-    /// Name of the job, by which other commands can select it
+    /// Name by which other commands select the job
     #[arg(short = 'J', long, help_heading = COMMON)]
     pub name: Option<Text>,
-    /// Run at most N chunks at the same time; 0 = no limit
+    /// Run at most N chunks at once; 0 = no limit
     #[arg(short, long, value_name = "N", help_heading = COMMON)]
     pub jobs: Option<Count>,
 
@@ -150,7 +151,7 @@ pub struct JobRequest {
     /// Command line for sh, instead of COMMAND, e.g. 'gzip < {file} > {file.name}.gz'
     ///
     /// The values of columns are quoted, so that a file name is never code. Do not put quotes around them.
-    #[arg(long, value_name = "SCRIPT", help_heading = COMMAND)]
+    #[arg(long, value_name = "SCRIPT", help_heading = COMMON)]
     pub shell: Option<Text>,
     /// Send a venv, a conda environment or another prefix, and put its bin first in PATH; can be repeated
     ///
@@ -174,7 +175,7 @@ pub struct JobRequest {
     ///
     /// 'PREFIX*' copies all variables that begin with PREFIX. Those that find software, such as PATH, and the locale and
     /// the time zone are copied by default.
-    #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMAND)]
+    #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMON)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
     pub env: Vec<Variable>,
@@ -192,7 +193,7 @@ pub struct JobRequest {
     ///
     /// They come from your last three jobs with --cache and the same name or command, or from JOB. With
     /// --cache=refresh, all chunks run again. The worker's own programs and the network are not compared. With a
-    /// table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran; see doc/cache.md.
+    /// table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = COMMAND)]
     pub cache: Option<CacheChoice>,
@@ -230,8 +231,8 @@ pub struct JobRequest {
     #[arg(long, help_heading = COMMAND)]
     pub noop: bool,
 
-    /// Number of times to retry a failed chunk [default: 0]
-    #[arg(long, value_name = "N", help_heading = FAILURES)]
+    /// Retries of a failed chunk [default: 0]
+    #[arg(long, value_name = "N", help_heading = COMMON)]
     pub retries: Option<Count>,
     /// Delay before the first retry; doubles with each retry [default: 1s]
     #[arg(long, value_name = "TIME", help_heading = FAILURES)]
@@ -272,7 +273,7 @@ pub struct JobRequest {
     /// in any state, and fail:JOB until it has failed. With each:JOB, each chunk waits until the chunk of JOB with the
     /// same number has finished; both jobs need the same --array. singleton waits until your earlier jobs with the same
     /// --name have ended. ok:36.2 waits only for chunk 2 of job 36. If a condition can no longer be met, the chunks that wait for it are aborted.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = START)]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = COMMON)]
     #[serde(deserialize_with = "value::comma_list")]
     pub after: Vec<After>,
     /// Submit the job in a held state; start it with `zg job release`

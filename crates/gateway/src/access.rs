@@ -118,7 +118,7 @@ impl AccessControl {
             None => {
                 let required = || {
                     Problem::new(ErrorCode::Unauthorized, "token required")
-                        .hint("Create one with: zg token new")
+                        .hint("Create one with: zg token add")
                 };
                 cookie(headers)
                     .filter(|_| is_read)
@@ -130,7 +130,7 @@ impl AccessControl {
         if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
             return Err(
                 Problem::new(ErrorCode::Unauthorized, "the token has expired")
-                    .hint("Create another with: zg token new"),
+                    .hint("Create another with: zg token add"),
             );
         }
         if caller.scope < scope {
@@ -224,7 +224,7 @@ fn unknown() -> Problem {
         ErrorCode::Unauthorized,
         "this token is unknown, has expired or was revoked",
     )
-    .hint("Create another with: zg token new")
+    .hint("Create another with: zg token add")
 }
 
 /// The token in the `Authorization` header.

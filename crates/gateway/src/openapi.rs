@@ -38,7 +38,7 @@ pub fn document(server: &str) -> Value {
         "tags": route::groups().map(|group| json!({ "name": group.tag, "description": group.about })),
         "paths": paths,
         "components": {
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "From zg token new" } },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "From zg token add" } },
             "schemas": schemas.finish(),
         },
     })

@@ -8,6 +8,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Command;
+use client::report::Failure;
+use terminal::output::print_failure;
 use wire::Role;
 
 /// A role that this program contains.
@@ -52,8 +54,29 @@ pub fn main() -> Option<ExitCode> {
     if let Some(named) = name.and_then(find) {
         return Some((named.main)(words.collect()));
     }
+
     let named = find(words.next()?.to_str()?)?;
-    Some((named.main)(words.collect()))
+    let arguments: Vec<OsString> = words.collect();
+    if let Some(verb) = arguments.first().and_then(|word| verb_of_nodes(word)) {
+        let failure = Failure::usage(format!(
+            "`zg {0}` runs a {0}, and has no command '{verb}'",
+            named.role
+        ));
+        return Some(print_failure(
+            &failure.hint(format!("Use: zg node {verb}")),
+            false,
+        ));
+    }
+    Some((named.main)(arguments))
+}
+
+/// Recognizes a verb of `zg node` in the place of a role's settings file.
+fn verb_of_nodes(word: &OsStr) -> Option<&str> {
+    const VERBS: [&str; 8] = [
+        "list", "ls", "info", "drain", "undrain", "restart", "remove", "rm",
+    ];
+    word.to_str()
+        .filter(|word| VERBS.contains(word) && !Path::new(word).exists())
 }
 
 fn find(word: &str) -> Option<&'static BuiltInRole> {

@@ -45,7 +45,7 @@ class _Owner:
 class Client:
     """A connection to a cluster.
 
-    `url` is the address of its gateway, and `token` comes from `zg token new`. The defaults are
+    `url` is the address of its gateway, and `token` comes from `zg token add`. The defaults are
     $ZG_URL and $ZG_TOKEN, and then those of the cluster that `zg` uses. Threads can share a client.
     """
 

@@ -9,7 +9,8 @@ use wire::job::{FILE_COLUMN, FactorRows, JobTable, LINE_COLUMN, TableFactor, rep
 use super::Text;
 use crate::ClientError;
 
-const TABLE: &str = "Parameters: one chunk for each row of a table";
+/// The heading of the options that make a table.
+pub const TABLE: &str = "Parameters: one chunk for each row of a table";
 
 /// One factor of a table.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]

@@ -9,7 +9,7 @@ const { a, code, div, h1, h2, nav, p, pre, span, strong } = html;
 
 /** `[path, label, columns, command that creates an entry]`; a column is the name of a field. */
 const LISTS = [
-  ['accounts', 'Accounts', ['account', 'roles', 'host', 'description', 'created'], 'zg ledger account new NAME'],
+  ['accounts', 'Accounts', ['account', 'roles', 'host', 'description', 'created'], 'zg ledger account add NAME'],
   [
     'protocols',
     'Protocols',
@@ -44,7 +44,7 @@ const LISTS = [
     'reservations',
     'Reservations',
     ['id', 'customer_tid', 'next_action', 'epoch', 'results'],
-    'zg ledger reservation create ORDER.json',
+    'zg ledger reservation add ORDER.json',
   ],
 ];
 const TIMES = ['created', 'epoch'];

@@ -77,7 +77,7 @@ function commandLine({ command, ...rest }) {
 
 export async function open(main, { query, signal }) {
   main.append(h1('Run a job'));
-  if (!mayWrite()) return main.append(placeholder('This token only allows reading. To create another:', 'zg token new'));
+  if (!mayWrite()) return main.append(placeholder('This token only allows reading. To create another:', 'zg token add'));
   const attributes = { name: 'command', id: 'field-command', rows: 2, placeholder: 'echo hi', spellcheck: 'false' };
   const command = textarea({ ...attributes, required: true, 'data-first': true });
   const [parsed, equivalent] = [output({ class: 'words', for: 'field-command' }), code()];

@@ -27,9 +27,22 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "gateway",
         &["client", "image", "ledger", "content", "node", "wire"],
     ),
+    ("terminal", &["client", "node", "wire"]),
+    ("submit", &["client", "content", "node", "wire"]),
+    ("slurm", &["client", "node", "submit", "terminal", "wire"]),
+    (
+        "launch",
+        &[
+            "client", "content", "ledger", "master", "node", "terminal", "wire",
+        ],
+    ),
     (
         "zg",
         &[
+            "launch",
+            "slurm",
+            "submit",
+            "terminal",
             "master",
             "loadbalancer",
             "storage",

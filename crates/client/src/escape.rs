@@ -1,0 +1,55 @@
+//! Makes text safe to show on a terminal, or to paste into a shell.
+
+use std::ffi::OsStr;
+
+/// Quotes a word for a shell, if necessary.
+pub fn quoted(word: impl AsRef<OsStr>) -> String {
+    let text = word.as_ref().to_string_lossy();
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Replaces control characters in untrusted text, such as a file name: they could move the cursor or reverse the text.
+pub fn printable(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let moves = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    text.chars()
+        .map(|c| if moves(c) { '\u{fffd}' } else { c })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_have_quotes_if_a_shell_needs_them() {
+        let words = ["a/b-1.txt", "häuser", "", "a b", "*.fa", "it's $X"].map(quoted);
+        assert_eq!(
+            words,
+            [
+                "a/b-1.txt",
+                "häuser",
+                "''",
+                "'a b'",
+                "'*.fa'",
+                r"'it'\''s $X'"
+            ]
+        );
+    }
+
+    #[test]
+    fn control_characters_are_replaced() {
+        assert_eq!(
+            printable(b"a\x1b[2Jb\n\xff"),
+            "a\u{fffd}[2Jb\u{fffd}\u{fffd}"
+        );
+        assert_eq!(printable("a\u{202e}b".as_bytes()), "a\u{fffd}b");
+    }
+}

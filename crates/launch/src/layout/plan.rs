@@ -1,0 +1,282 @@
+//! The processes of a cluster: names, machines, identities and endpoints.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+use client::report::Failure;
+use node::directory::ProcessDir;
+use node::settings::file::{binds_on_all_interfaces, default_port, free_port};
+use node::{Announcer, Certificate};
+use serde::Deserialize;
+use wire::{ErrorCode, NodeId, Role};
+
+use crate::supervisor::Supervised;
+
+pub const LOOPBACK: &str = "127.0.0.1";
+/// The socket of a storage node for bulk transfers, in its data directory.
+pub const BULK_SOCKET: &str = "bulk.ipc";
+
+/// The name and machine of a process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Place {
+    pub name: String,
+    /// The name of its directory in the cluster directory.
+    pub folder: String,
+    pub role: Role,
+    pub location: PlaceKind,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlaceKind {
+    /// This machine, on any free port of its loopback address.
+    Loopback,
+    /// This machine, on all its addresses. `address` is the setting, and `port` is preferred if it is free.
+    Here {
+        address: Option<String>,
+        port: Option<u16>,
+    },
+    At {
+        host: String,
+        port: u16,
+    },
+}
+
+impl Place {
+    pub fn new(name: &str, role: Role, location: PlaceKind) -> Self {
+        Self {
+            name: name.to_owned(),
+            folder: name.to_owned(),
+            role,
+            location,
+        }
+    }
+
+    /// Parses `NAME=HOST[:PORT]`.
+    pub fn parse(role: Role, text: &str) -> Result<Self, String> {
+        let example = "expected NAME=HOST or NAME=HOST:PORT, e.g. m1=10.0.0.1:7001";
+        let (name, address) = text.split_once('=').ok_or(format!("'{text}': {example}"))?;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        if name.is_empty()
+            || name.starts_with('.')
+            || ["keys", "accounts", "lock"].contains(&name)
+            || !name.chars().all(is_allowed)
+        {
+            return Err(format!(
+                "invalid node name '{name}': use letters, digits, '.', '_' and '-'; {example}"
+            ));
+        }
+        let default_port = default_port(role);
+        let (host, port) = match address.rsplit_once(':') {
+            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (
+                host,
+                port.parse()
+                    .map_err(|_| format!("invalid port '{port}': {example}"))?,
+            ),
+            _ => (address, default_port),
+        };
+        let host = node::parse_host(host)
+            .map_err(|_| format!("other machines cannot connect to host '{host}': {example}"))?;
+        if role == Role::Gateway && host != "127.0.0.1" {
+            return Err(format!(
+                "a gateway needs TLS to listen on '{host}': use 127.0.0.1, and change its settings"
+            ));
+        }
+        // The second socket uses the next port.
+        if port == 0 || port == u16::MAX {
+            return Err(format!("port {port} cannot be used: {example}"));
+        }
+        Ok(Self::new(name, role, PlaceKind::At { host, port }))
+    }
+}
+
+/// A process with its identity, endpoints and files.
+#[derive(Clone, Debug)]
+pub struct NodePlan {
+    pub name: String,
+    pub role: Role,
+    pub node: NodeId,
+    pub certificate: Certificate,
+    /// The address that its control socket binds.
+    pub bind: String,
+    /// The same for the second socket, which masters use for Raft and storage nodes for bulk transfers.
+    pub second_bind: String,
+    /// The setting `address`.
+    pub address: Option<String>,
+    /// The host at which the other processes of the cluster directory reach it.
+    host: String,
+    pub dir: ProcessDir,
+}
+
+impl NodePlan {
+    /// Plans a process of the cluster in `cluster`. Its directory and certificate are created if there are none.
+    pub fn new(cluster: &Path, place: Place, ports: &mut FreePorts) -> Result<Self, Failure> {
+        let Place {
+            name,
+            folder,
+            role,
+            location,
+        } = place;
+        let dir = ProcessDir(cluster.join(folder));
+        let ((bind, second_bind), address, host) = match location {
+            PlaceKind::Loopback => (ports.binds(&dir, role)?, None, LOOPBACK.to_owned()),
+            PlaceKind::Here { .. } if role == Role::Gateway => (
+                binds_at(LOOPBACK, free_port(role)),
+                None,
+                LOOPBACK.to_owned(),
+            ),
+            PlaceKind::Here { address, port } => {
+                let is_free = |port: &u16| {
+                    *port < u16::MAX
+                        && [*port, port + 1]
+                            .iter()
+                            .all(|it| TcpListener::bind(("0.0.0.0", *it)).is_ok())
+                };
+                let port = port.filter(is_free).unwrap_or_else(|| free_port(role));
+                (
+                    binds_on_all_interfaces(port, address.as_deref()),
+                    address,
+                    LOOPBACK.to_owned(),
+                )
+            }
+            PlaceKind::At { host, port } => (binds_at(&host, port), Some(host.clone()), host),
+        };
+        let certificate = dir.certificate(role, &name)?;
+        let node = certificate
+            .node()
+            .expect("the certificate of a process names its node");
+        Ok(Self {
+            name,
+            role,
+            node,
+            certificate,
+            bind,
+            second_bind,
+            address,
+            host,
+            dir,
+        })
+    }
+
+    /// The endpoint at which the other processes of the cluster directory reach one of its sockets.
+    pub fn endpoint(&self, bind: &str) -> String {
+        Announcer::new(Some(&self.host), []).endpoint(None, bind)
+    }
+
+    /// The process as `zg dev` runs it, with a log beside its directory.
+    pub fn supervised(&self) -> Supervised {
+        let log = Some(self.dir.0.with_added_extension("log"));
+        Supervised {
+            name: self.name.clone(),
+            role: self.role,
+            dir: self.dir.clone(),
+            log,
+        }
+    }
+}
+
+/// The addresses to bind for two sockets at a host. ZeroMQ cannot bind host names.
+fn binds_at(host: &str, port: u16) -> (String, String) {
+    let bind = |ip, port| format!("tcp://{}", SocketAddr::new(ip, port));
+    host.parse().map_or_else(
+        |_| binds_on_all_interfaces(port, None),
+        |ip| (bind(ip, port), bind(ip, port + 1)),
+    )
+}
+
+/// Picks free ports of this machine. Each stays bound until all are picked, so that none is picked twice.
+#[derive(Default)]
+pub struct FreePorts {
+    held: Vec<TcpListener>,
+}
+
+/// The endpoints in an existing settings file.
+#[derive(Deserialize)]
+pub struct BoundEndpoints {
+    /// For a gateway, the address has no `tcp://` prefix.
+    #[serde(alias = "listen")]
+    pub bind: String,
+    raft_bind: Option<String>,
+}
+
+impl BoundEndpoints {
+    pub fn of(dir: &ProcessDir) -> Result<Self, Failure> {
+        node::settings::load(dir.settings())
+            .map_err(|error| Failure::new(ErrorCode::ClusterInvalid, error.to_string()))
+    }
+}
+
+impl FreePorts {
+    /// The endpoints of a process on this machine. Those in an existing settings file are kept, because other processes
+    /// may refer to them.
+    fn binds(&mut self, dir: &ProcessDir, role: Role) -> Result<(String, String), Failure> {
+        let bound = match dir.is_complete() {
+            true => BoundEndpoints::of(dir)?,
+            false => BoundEndpoints {
+                bind: self.pick()?,
+                raft_bind: None,
+            },
+        };
+        let second = match role {
+            Role::Master => bound.raft_bind.map_or_else(|| self.pick(), Ok)?,
+            Role::Storage => format!("ipc://{}/{BULK_SOCKET}", dir.0.display()),
+            Role::LoadBalancer | Role::Worker | Role::Gateway | Role::Client => String::new(),
+        };
+        Ok((bound.bind, second))
+    }
+
+    pub fn pick(&mut self) -> Result<String, Failure> {
+        let failed = |error: io::Error| {
+            Failure::new(
+                ErrorCode::System,
+                format!("no free port on 127.0.0.1: {error}"),
+            )
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        self.held.push(listener);
+        Ok(format!("tcp://{address}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_a_name_and_an_address() {
+        let endpoints = |text| Place::parse(Role::Master, text).map(|place| place.location);
+        let at = |host: &str, port| {
+            Ok(PlaceKind::At {
+                host: host.into(),
+                port,
+            })
+        };
+        assert_eq!(endpoints("m1=10.0.0.1"), at("10.0.0.1", 7001));
+        assert_eq!(endpoints("m-1=host.example:99"), at("host.example", 99));
+        assert_eq!(endpoints("m1=[::1]:99"), at("::1", 99));
+        assert_eq!(
+            binds_at("::1", 99),
+            ("tcp://[::1]:99".into(), "tcp://[::1]:100".into())
+        );
+        assert_eq!(binds_at("host.example", 99).0, "tcp://0.0.0.0:99");
+        for (text, value) in [
+            ("m1", "'m1'"),
+            ("=h", "''"),
+            ("a/b=h", "'a/b'"),
+            ("..=h", "'..'"),
+            ("m1=", "''"),
+            ("m1=h:x", "'x'"),
+            ("m1=h:0", "port 0"),
+            ("m1=h:65535", "port 65535"),
+            ("m1=tcp://h", "'//h'"),
+            ("m1=0.0.0.0", "'0.0.0.0'"),
+        ] {
+            let refused = endpoints(text).expect_err(text);
+            assert!(
+                refused.contains(value) && refused.contains("m1=10.0.0.1:7001"),
+                "{text}: {refused}"
+            );
+        }
+    }
+}

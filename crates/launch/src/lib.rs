@@ -1,0 +1,10 @@
+//! Starts the processes of a cluster and keeps them running: the layout of their directories, a
+//! supervisor, systemd units, and allocations in other systems.
+
+pub mod allocator;
+pub mod layout;
+pub mod ready;
+pub mod server;
+pub mod supervisor;
+pub mod unit;
+pub mod upgrade;

@@ -1,0 +1,376 @@
+//! Starts, restarts and stops the processes of `zg dev` or of a server.
+//!
+//! A process that exits is reported and restarted, unless it was removed from the cluster. If the supervisor itself is
+//! killed, the kernel kills its processes.
+
+mod signals;
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use client::report::Failure;
+use master::shell::programs::KeptProgram;
+use node::Clock;
+use node::directory::ProcessDir;
+use node::program::EXIT_CODE_REMOVED;
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
+};
+use tracing::Level;
+use wire::{ErrorCode, Instant, Role};
+
+pub use signals::Signals;
+
+/// Pause before a process is restarted. It doubles with each restart, and is reset once the process has run for
+/// `STABLE_AFTER`.
+const RESTART_PAUSE: Duration = Duration::from_millis(200);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// A process counts as broken if it exits this many times before the cluster is ready.
+const FAILED_STARTS_MAX: u32 = 3;
+/// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their remains.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_ORDER: [&[Role]; 4] = [
+    &[Role::Gateway, Role::Worker],
+    &[Role::LoadBalancer],
+    &[Role::Storage],
+    &[Role::Master],
+];
+/// Number of log lines shown when a process exits.
+const LAST_LINES: usize = 5;
+
+/// A process to run.
+#[derive(Clone, Debug)]
+pub struct Supervised {
+    pub name: String,
+    pub role: Role,
+    pub dir: ProcessDir,
+    /// `None` = it writes to the standard error of the supervisor.
+    pub log: Option<PathBuf>,
+}
+
+/// All processes of a supervisor.
+pub struct Processes {
+    clock: Clock,
+    /// The command that supervises them, for messages.
+    command: &'static str,
+    processes: Vec<NodeProcess>,
+    /// The program of all roles except masters, which choose theirs; `None` = this one.
+    program: Option<KeptProgram>,
+}
+
+struct NodeProcess {
+    plan: Supervised,
+    state: ProcessState,
+    /// Length of the log file when the process was started.
+    log_start: u64,
+    /// Pause before the next restart.
+    pause: Duration,
+    failed_starts: u32,
+}
+
+enum ProcessState {
+    Running { child: Child, since: Instant },
+    Ended { start_at: Instant },
+    Removed,
+}
+
+impl Processes {
+    pub fn new(command: &'static str, plans: impl IntoIterator<Item = Supervised>) -> Processes {
+        let process = |plan| NodeProcess {
+            plan,
+            state: ProcessState::Ended {
+                start_at: Instant(0),
+            },
+            log_start: 0,
+            pause: RESTART_PAUSE,
+            failed_starts: 0,
+        };
+        Processes {
+            clock: Clock::new(),
+            command,
+            processes: plans.into_iter().map(process).collect(),
+            program: None,
+        }
+    }
+
+    pub fn start_all(&mut self) -> Result<(), Failure> {
+        let now = self.clock.now();
+        self.processes
+            .iter_mut()
+            .try_for_each(|process| process.start(self.program.as_ref(), now))
+    }
+
+    /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
+    /// exiting.
+    pub fn restart_ended(&mut self, is_starting: bool) -> Result<(), Failure> {
+        let now = self.clock.now();
+        for process in &mut self.processes {
+            let ended = match &mut process.state {
+                ProcessState::Running { child, since } => {
+                    let status = child
+                        .try_wait()
+                        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
+                    status.map(|status| (status, now.since(*since)))
+                }
+                ProcessState::Ended { start_at } if *start_at <= now => {
+                    process.start(self.program.as_ref(), now)?;
+                    None
+                }
+                ProcessState::Ended { .. } | ProcessState::Removed => None,
+            };
+            if let Some((status, lived)) = ended {
+                let report = process.on_ended(status, lived, now, is_starting)?;
+                node::log::print(Level::WARN, &format!("{}: {report}", self.command));
+            }
+        }
+        Ok(())
+    }
+
+    /// Time until the next restart.
+    pub fn next_start(&self) -> Option<Duration> {
+        let now = self.clock.now();
+        let waits = self
+            .processes
+            .iter()
+            .filter_map(|process| match process.state {
+                ProcessState::Ended { start_at } => Some(start_at.since(now)),
+                ProcessState::Running { .. } | ProcessState::Removed => None,
+            });
+        waits.min()
+    }
+
+    /// True if the process with this name was removed from the cluster.
+    pub fn is_removed(&self, name: &str) -> bool {
+        self.processes.iter().any(|process| {
+            process.plan.name == name && matches!(process.state, ProcessState::Removed)
+        })
+    }
+
+    /// The last line of each log.
+    pub fn last_lines(&self) -> String {
+        let lines = self.processes.iter().map(|process| {
+            let line = process
+                .last_lines(1)
+                .pop()
+                .unwrap_or_else(|| "(empty)".into());
+            format!("\n  {}: {line}", process.plan.name)
+        });
+        format!("Last lines of the logs:{}", lines.collect::<String>())
+    }
+
+    /// Stops all processes. Workers are first, so that they can still return their chunks; storage nodes and masters
+    /// are last.
+    pub fn stop(&mut self, signals: &Signals) {
+        self.stop_waves(&STOP_ORDER, signals);
+    }
+
+    /// Runs all roles except masters from another program. Those that run are stopped, and `restart_ended` starts them.
+    pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
+        self.program = program;
+        self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
+        for process in self
+            .processes
+            .iter_mut()
+            .filter(|process| process.plan.role != Role::Master)
+        {
+            if !matches!(process.state, ProcessState::Removed) {
+                process.state = ProcessState::Ended {
+                    start_at: Instant(0),
+                };
+            }
+        }
+    }
+
+    fn stop_waves(&mut self, waves: &[&[Role]], signals: &Signals) {
+        for wave in waves {
+            let mut children: Vec<&mut Child> = Vec::new();
+            for process in self
+                .processes
+                .iter_mut()
+                .filter(|process| wave.contains(&process.plan.role))
+            {
+                if let ProcessState::Running { child, .. } = &mut process.state {
+                    children.push(child);
+                }
+            }
+            stop_children(children, &self.clock, signals);
+        }
+    }
+}
+
+impl NodeProcess {
+    fn start(&mut self, kept: Option<&KeptProgram>, now: Instant) -> Result<(), Failure> {
+        let failed = |what: &str, error: io::Error| {
+            Failure::new(
+                ErrorCode::System,
+                format!("cannot start {}: {what}: {error}", self.plan.name),
+            )
+        };
+        let kept = kept.filter(|_| self.plan.role != Role::Master);
+        let mut command = kept.map_or_else(
+            || Command::new(node::program::RUNNING),
+            |kept| kept.command(self.plan.role),
+        );
+        command.arg0(format!("zg-{}", self.plan.role));
+        command
+            .arg(self.plan.dir.settings())
+            .current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
+        // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the processes in the right
+        // order.
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .process_group(0);
+        if let Some(path) = &self.plan.log {
+            let log = File::options().create(true).append(true).open(path);
+            let log = log.map_err(|error| failed(&path.display().to_string(), error))?;
+            self.log_start = log
+                .metadata()
+                .map_err(|error| failed("its log", error))?
+                .len();
+            command
+                .stdout(log.try_clone().map_err(|error| failed("its log", error))?)
+                .stderr(log);
+        }
+        // The variable may name the masters of another cluster.
+        command.env_remove(node::settings::MASTERS_VARIABLE);
+        let parent = getpid();
+        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and allocates nothing.
+        unsafe { command.pre_exec(move || follow_parent(parent)) };
+        let child = command.spawn().map_err(|error| failed("zg", error))?;
+        self.state = ProcessState::Running { child, since: now };
+        Ok(())
+    }
+
+    fn last_lines(&self, count: usize) -> Vec<String> {
+        self.plan
+            .log
+            .as_ref()
+            .map_or(Vec::new(), |log| last_lines(log, self.log_start, count))
+    }
+
+    /// Schedules the restart, and returns a report.
+    fn on_ended(
+        &mut self,
+        status: ExitStatus,
+        lived: Duration,
+        now: Instant,
+        is_starting: bool,
+    ) -> Result<String, Failure> {
+        let how = match (status.code(), status.signal()) {
+            (Some(code), _) => format!("exit code {code}"),
+            (None, Some(signal)) => format!("signal {signal}"),
+            (None, None) => status.to_string(),
+        };
+        let name = &self.plan.name;
+        let mut report = format!("{name} exited ({how})");
+        if let Some(log) = &self.plan.log {
+            let lines: String = self
+                .last_lines(LAST_LINES)
+                .iter()
+                .map(|line| format!("\n  {line}"))
+                .collect();
+            report += &format!(". Last lines of {}:{lines}", log.display());
+        }
+        if status.code() == Some(EXIT_CODE_REMOVED.into()) {
+            self.state = ProcessState::Removed;
+            return Ok(format!(
+                "{report}\n{name} was removed from the cluster, so it is not restarted"
+            ));
+        }
+        self.failed_starts += 1;
+        if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
+            return Err(Failure::new(
+                ErrorCode::RoleFailed,
+                format!("{name} failed to start: {report}"),
+            ));
+        }
+        if lived >= STABLE_AFTER {
+            self.pause = RESTART_PAUSE;
+        }
+        report += &format!("\nrestarting {name} in {} ms", self.pause.as_millis());
+        self.state = ProcessState::Ended {
+            start_at: now + self.pause,
+        };
+        self.pause = (self.pause * 2).min(RESTART_PAUSE_MAX);
+        Ok(report)
+    }
+}
+
+/// Runs in the child between fork and exec. Makes the kernel kill the child when the parent dies, and restores the
+/// default handling of signals.
+fn follow_parent(parent: Pid) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The parent may have died before the call.
+    if getppid() != Some(parent) {
+        return Err(io::Error::from_raw_os_error(libc::ESRCH));
+    }
+    Signals::restore()
+}
+
+/// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have ended.
+fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals) {
+    for child in &children {
+        // The child has not been waited for, so its process ID cannot have been reused.
+        let _ = kill_process(Pid::from_child(child), Signal::TERM);
+    }
+    let kill_at = clock.now() + STOP_TIMEOUT;
+    let mut is_urgent = false;
+    loop {
+        children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        let rest = kill_at.since(clock.now());
+        if children.is_empty() || rest.is_zero() || is_urgent {
+            break;
+        }
+        is_urgent = signals.wait(Some(rest));
+    }
+    for child in children {
+        node::log::print(
+            Level::WARN,
+            &format!("process {} did not stop; killing it", child.id()),
+        );
+        // Both fail only if the process has ended in the meantime.
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
+/// The last `count` lines of a file after byte `start`.
+pub fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
+    const TAIL_SIZE: u64 = 8 * 1024;
+    let read = || -> io::Result<Vec<u8>> {
+        let mut file = File::open(path)?;
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_SIZE).max(start)))?;
+        let mut tail = Vec::new();
+        file.take(TAIL_SIZE).read_to_end(&mut tail)?;
+        Ok(tail)
+    };
+    let tail = read().unwrap_or_default();
+    let text = String::from_utf8_lossy(&tail);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(count)..]
+        .iter()
+        .map(|line| (*line).to_owned())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_lines_of_a_log_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        std::fs::write(&path, format!("{}\na\nb\nc\n", "x".repeat(20_000))).unwrap();
+        assert_eq!(last_lines(&path, 0, 2), ["b", "c"]);
+        assert_eq!(last_lines(&path, 20_005, 2), ["c"]);
+        assert_eq!(last_lines(&dir.path().join("none"), 0, 2), [""; 0]);
+    }
+}

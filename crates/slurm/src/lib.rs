@@ -1,0 +1,157 @@
+//! Slurm's commands, provided as symlinks to `zg`, so that existing scripts and tools for Slurm run unmodified.
+//!
+//! A real Slurm says what is right: see `tests/slurm`. An option that changes a result works or is refused by name, and
+//! `doc/slurm.md` lists the differences that remain.
+
+mod allocation;
+mod format;
+mod id;
+mod info;
+mod options;
+mod pattern;
+mod place;
+mod queue;
+mod request;
+mod row;
+mod sbatch;
+mod srun;
+mod steer;
+mod step;
+mod task;
+mod time;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::CommandFactory;
+use client::report::Failure;
+use terminal::context::CommandResult;
+use terminal::output::{Output, print, print_failure};
+
+const CLUSTER: &str = "ziggurat";
+/// The partition and the QOS of a job that names none.
+const PARTITION: &str = "main";
+const QOS: &str = "normal";
+
+/// Submits a job, prints its output and returns its exit code, as `zg run` does.
+pub type RunJob = fn(&terminal::context::Context, client::JobRequest) -> CommandResult;
+
+/// What Slurm's commands get from `zg`.
+struct Context {
+    zg: terminal::context::Context,
+    run_job: RunJob,
+}
+
+impl Context {
+    fn connect(&self) -> Result<client::Connection, Failure> {
+        self.zg.connect()
+    }
+}
+
+type Command = fn(&Context, Vec<OsString>) -> CommandResult;
+type HelpText = fn() -> String;
+
+/// The name of each command, what it does, and its help text.
+const COMMANDS: [(&str, Command, HelpText); 9] = [
+    ("sbatch", sbatch::execute, || {
+        options::help("sbatch [OPTIONS] [SCRIPT [ARGUMENTS]]")
+    }),
+    ("srun", srun::execute, || {
+        options::help("srun [OPTIONS] COMMAND [ARGUMENTS]")
+    }),
+    ("salloc", salloc, || {
+        format!("{NO_SALLOC}. {INSTEAD_OF_SALLOC}")
+    }),
+    ("squeue", queue::squeue, help::<queue::SqueueCommand>),
+    ("sacct", queue::sacct, help::<queue::SacctCommand>),
+    ("scancel", steer::scancel, help::<steer::ScancelCommand>),
+    ("scontrol", steer::scontrol, || {
+        format!(
+            "Usage: scontrol [--oneliner] COMMAND\n\nCommands: {}",
+            steer::CONTROLS
+        )
+    }),
+    ("sinfo", info::sinfo, help::<info::SinfoCommand>),
+    ("sacctmgr", steer::sacctmgr, || steer::SACCTMGR_USAGE.into()),
+];
+
+const NO_SALLOC: &str = "salloc is not supported";
+const INSTEAD_OF_SALLOC: &str = "For a shell on a node, submit a job (sbatch --wrap 'sleep 1h') and enter it: zg job shell last";
+
+fn salloc(_: &Context, _: Vec<OsString>) -> CommandResult {
+    Err(Failure::usage(NO_SALLOC).hint(INSTEAD_OF_SALLOC))
+}
+
+fn help<T: CommandFactory>() -> String {
+    T::command().render_help().to_string()
+}
+
+/// The names of the commands.
+pub fn command_names() -> impl Iterator<Item = &'static str> {
+    COMMANDS.into_iter().map(|(name, ..)| name)
+}
+
+/// Runs a Slurm command if this process was started under its name.
+pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
+    let mut words = std::env::args_os();
+    let program = PathBuf::from(words.next()?);
+    let name = program.file_name()?.to_str()?;
+    let (_, command, help) = COMMANDS.into_iter().find(|(known, ..)| *known == name)?;
+    let words: Vec<OsString> = words.collect();
+    if words
+        .first()
+        .is_some_and(|word| word == "--version" || word == "-V")
+    {
+        // Tools parse the version number.
+        print(&format!(
+            "slurm 24.05.0 (Ziggurat {})",
+            env!("CARGO_PKG_VERSION")
+        ));
+        return Some(std::process::ExitCode::SUCCESS);
+    }
+    // For the others, `-h` leaves out the header.
+    let has_short_help = !["squeue", "sinfo"].contains(&name);
+    if words
+        .first()
+        .is_some_and(|word| word == "--help" || word == "--usage" || word == "-h" && has_short_help)
+    {
+        print(&format!(
+            "{}\n\nThis is Ziggurat's {name}. The manual lists its differences from Slurm.",
+            help().trim_end()
+        ));
+        return Some(std::process::ExitCode::SUCCESS);
+    }
+    let zg = terminal::context::Context {
+        cluster: None,
+        output: Output::new(false, true, true),
+    };
+    Some(match command(&Context { zg, run_job }, words) {
+        Ok(code) => code.into(),
+        Err(failure) => print_failure(&failure.at(name), false),
+    })
+}
+
+/// The path of the link by which this process was started.
+fn own_path() -> Option<PathBuf> {
+    let name = PathBuf::from(std::env::args_os().next()?);
+    let found = if name.components().count() > 1 {
+        name
+    } else {
+        task::on_path(name.as_os_str())?
+    };
+    std::path::absolute(found).ok()
+}
+
+/// The user that runs this process.
+fn user_name() -> String {
+    let name = ["USER", "LOGNAME"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
+    name.unwrap_or_else(|| {
+        if rustix::process::getuid().is_root() {
+            "root".into()
+        } else {
+            "user".into()
+        }
+    })
+}

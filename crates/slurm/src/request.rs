@@ -1,0 +1,668 @@
+//! Turns the options of `sbatch` and `srun` into the request for a job.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+use client::JobRequest;
+use client::quantity::parse_size;
+use client::report::Failure;
+use client::request::{
+    AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Signal, Tag,
+    Text, Umask, Variable,
+};
+use submit::local::umask;
+use submit::project::is_own_variable;
+use wire::job::EarlySignal;
+use wire::resources::WHOLE;
+use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
+
+use crate::id::{self, ELEMENT_ID, SlurmId};
+use crate::options::{check_nodes, count, is_given, text};
+use crate::time::{next_moment, time_limit};
+use crate::{CLUSTER, PARTITION, QOS, own_path, pattern, place, user_name};
+
+/// The options that are kept as tags of the same names.
+const TAGS: [&str; 4] = ["account", "comment", "partition", "qos"];
+/// Where Slurm searches for programs if `PATH` is not exported.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Maximum length of an array that has to be sorted.
+const UNORDERED_MAX: u64 = 1_000_000;
+
+/// The default destination of standard output and error.
+pub enum DefaultStreams {
+    /// They are written to a file in the working directory.
+    File,
+    /// They are kept as results.
+    Kept,
+}
+
+/// Converts the options to a request. `name` is the default job name.
+pub fn request(
+    matches: &ArgMatches,
+    name: &str,
+    streams: &DefaultStreams,
+) -> Result<JobRequest, Failure> {
+    check_nodes(matches)?;
+    let here = current_directory()?;
+    let directory =
+        text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
+    let name = text(matches, "job-name").unwrap_or(name).to_owned();
+    let usage = |option: &str, error: String| Failure::usage(format!("--{option}: {error}"));
+    let array = text(matches, "array").map(array).transpose()?;
+    let places = place::request(matches, tasks(matches)?.unwrap_or(1))?;
+    let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
+    let (cpus, mem) = resources(matches, gpus)?;
+    let step = match streams {
+        DefaultStreams::File => "batch",
+        DefaultStreams::Kept => "0",
+    };
+    let pattern = |value: &str| output_pattern(value, &directory, array.is_some(), &name, step);
+    let default = if array.is_some() {
+        "slurm-%A_%a.out"
+    } else {
+        "slurm-%j.out"
+    };
+    let stdout = match (text(matches, "output"), streams) {
+        (Some(value), _) => Some(pattern(value)?),
+        (None, DefaultStreams::File) => Some(pattern(default)?),
+        (None, DefaultStreams::Kept) => None,
+    };
+    let stderr = text(matches, "error")
+        .map(pattern)
+        .transpose()?
+        .or(stdout.clone());
+    let stdin = text(matches, "input")
+        .filter(|path| !["none", "all", "0"].contains(path))
+        .map(pattern)
+        .transpose()?;
+    let nice = text(matches, "nice")
+        .map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
+    let nice = nice
+        .transpose()
+        .map_err(|error| usage("nice", error.to_string()))?;
+    let export = text(matches, "export").unwrap_or("ALL");
+    if is_given(matches, "get-user-env") && !exports_all(export) {
+        return Err(usage(
+            "get-user-env",
+            "no login shell is run: use --export=ALL, or begin with #!/bin/bash -l".into(),
+        ));
+    }
+    let begin = text(matches, "begin")
+        .map(next_moment)
+        .transpose()
+        .map_err(|failure| failure.at("--begin"))?;
+    let tag = |key: &str| {
+        Some(Tag {
+            key: key.into(),
+            value: text(matches, key)?.into(),
+        })
+    };
+    let mut request = JobRequest {
+        time_limit: text(matches, "time")
+            .map(time_limit)
+            .transpose()?
+            .flatten()
+            .map(Interval),
+        signal: text(matches, "signal").map(signal).transpose()?,
+        after: text(matches, "dependency")
+            .map(dependencies)
+            .transpose()?
+            .unwrap_or_default(),
+        begin: begin.map(Begin::At),
+        priority: nice.map(|nice| JobPriority(nice.saturating_neg())),
+        crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
+        hold: matches.get_flag("hold"),
+        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
+        cwd: Some(escaped(&directory).into()),
+        env: inherited(export).into_iter().map(Variable::from).collect(),
+        host_tmp: true,
+        name: Some(name.clone().into()),
+        mem: mem
+            .map(MemoryLimit::new)
+            .transpose()
+            .map_err(|why| usage("mem", why))?,
+        truncate: stderr.is_some() && !appends(text(matches, "open-mode")),
+        host_stdin: stdin.map(Text::from),
+        stdout: stdout.map(Text::from),
+        stderr: stderr.map(Text::from),
+        umask: Some(Umask(umask())),
+        tag: TAGS.into_iter().filter_map(tag).collect(),
+        array: array.map(Array),
+        ..places
+    };
+    set_variables(&mut request, matches, name, &here)?;
+    Ok(request)
+}
+
+/// True if this value of `--open-mode` keeps what a file has.
+pub fn appends(open_mode: Option<&str>) -> bool {
+    open_mode.is_some_and(|mode| mode.starts_with('a'))
+}
+
+/// The CPUs of the job, and its memory in bytes.
+fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
+    let (tasks, per_task) = (
+        tasks(matches)?.unwrap_or(1),
+        count(matches, "cpus-per-task")?,
+    );
+    let per_gpu = count(matches, "cpus-per-gpu")?;
+    if per_gpu.is_some() && per_task.is_some() {
+        return Err(Failure::usage(
+            "--cpus-per-gpu and --cpus-per-task exclude each other",
+        ));
+    }
+    let for_tasks = per_task
+        .unwrap_or(1)
+        .saturating_mul(if matches.get_flag("overcommit") {
+            1
+        } else {
+            tasks
+        });
+    let for_gpus = per_gpu.unwrap_or(0).saturating_mul(gpus as u32);
+    let cpus = for_tasks
+        .max(for_gpus)
+        .max(count(matches, "mincpus")?.unwrap_or(1));
+    let mut amounts = Vec::new();
+    for (option, times) in [
+        ("mem", 1),
+        ("mem-per-cpu", cpus.into()),
+        ("mem-per-gpu", gpus),
+    ] {
+        amounts.extend(memory(matches, option)?.map(|memory| memory.saturating_mul(times)));
+    }
+    if amounts.len() > 1 {
+        return Err(Failure::usage(
+            "--mem, --mem-per-cpu and --mem-per-gpu exclude each other",
+        ));
+    }
+    if let Some(option) = ["cpus-per-gpu", "mem-per-gpu"]
+        .into_iter()
+        .find(|it| gpus == 0 && is_given(matches, it))
+    {
+        return Err(Failure::usage(format!("--{option} needs GPUs")).hint("Add --gpus 1"));
+    }
+    Ok((cpus, amounts.pop().filter(|memory| *memory > 0)))
+}
+
+/// Adds the variables that Slurm sets for a job.
+fn set_variables(
+    request: &mut JobRequest,
+    matches: &ArgMatches,
+    name: String,
+    here: &Path,
+) -> Result<(), Failure> {
+    let given = |option: &str| text(matches, option).map(str::to_owned);
+    let fixed = |value: &str| Some(value.to_owned());
+    let mebibytes = |option: &str| {
+        Ok::<_, Failure>(memory(matches, option)?.map(|bytes| (bytes >> 20).to_string()))
+    };
+    let tasks = tasks(matches)?.map(|tasks| tasks.to_string());
+    let partition = text(matches, "partition").and_then(|list| list.split(',').next());
+    let array = request.array.as_ref().map(|array| &array.0);
+    let of_array = |value: fn(&ArraySpec) -> Option<u64>| {
+        array.and_then(value).map(|number| number.to_string())
+    };
+    let variables = [
+        ("JOB_NAME", Some(name)),
+        ("SUBMIT_DIR", Some(here.to_string_lossy().into_owned())),
+        (
+            "SUBMIT_HOST",
+            Some(
+                rustix::system::uname()
+                    .nodename()
+                    .to_string_lossy()
+                    .into_owned(),
+            ),
+        ),
+        ("JOB_USER", Some(user_name())),
+        (
+            "JOB_UID",
+            Some(rustix::process::getuid().as_raw().to_string()),
+        ),
+        (
+            "JOB_GID",
+            Some(rustix::process::getgid().as_raw().to_string()),
+        ),
+        ("CLUSTER_NAME", fixed(CLUSTER)),
+        ("JOB_PARTITION", fixed(partition.unwrap_or(PARTITION))),
+        (
+            "JOB_ACCOUNT",
+            given("account").or_else(|| Some(user_name())),
+        ),
+        ("JOB_QOS", given("qos").or(fixed(QOS))),
+        ("NTASKS", tasks.clone()),
+        ("NPROCS", tasks.clone()),
+        ("TASKS_PER_NODE", tasks.or(fixed("1"))),
+        ("NTASKS_PER_NODE", given("ntasks-per-node")),
+        ("CPUS_PER_TASK", given("cpus-per-task")),
+        ("CPUS_PER_GPU", given("cpus-per-gpu")),
+        (
+            "OVERCOMMIT",
+            matches.get_flag("overcommit").then(|| "1".into()),
+        ),
+        ("OPEN_MODE", given("open-mode").map(|mode| mode[..1].into())),
+        ("MEM_PER_NODE", mebibytes("mem")?),
+        ("MEM_PER_CPU", mebibytes("mem-per-cpu")?),
+        ("MEM_PER_GPU", mebibytes("mem-per-gpu")?),
+        ("GPUS", given("gpus")),
+        ("GPUS_PER_NODE", given("gpus-per-node")),
+        ("GPUS_PER_TASK", given("gpus-per-task")),
+        ("GPUS_ON_NODE", request.gpus.map(|gpus| gpus.to_string())),
+        ("NNODES", fixed("1")),
+        ("JOB_NUM_NODES", fixed("1")),
+        ("NODEID", fixed("0")),
+        ("PROCID", fixed("0")),
+        ("LOCALID", fixed("0")),
+        ("GTIDS", fixed("0")),
+        ("ARRAY_TASK_COUNT", of_array(|array| Some(array.count()))),
+        (
+            "ARRAY_TASK_MIN",
+            of_array(|array| array.parts.iter().map(|part| part.0).min()),
+        ),
+        (
+            "ARRAY_TASK_MAX",
+            of_array(|array| {
+                array
+                    .parts
+                    .iter()
+                    .map(|(first, last, step)| last - (last - first) % step)
+                    .max()
+            }),
+        ),
+        (
+            "ARRAY_TASK_STEP",
+            of_array(|array| array.parts.first().map(|part| part.2)),
+        ),
+    ];
+    let id = if array.is_some() {
+        ELEMENT_ID
+    } else {
+        "%{JOB}"
+    };
+    let mut of_chunk = vec![
+        ("SLURM_JOB_ID", id),
+        ("SLURM_JOBID", id),
+        ("SLURM_JOB_NODELIST", "%{NODE}"),
+        ("SLURM_NODELIST", "%{NODE}"),
+        ("SLURMD_NODENAME", "%{NODE}"),
+        ("HOSTNAME", "%{NODE}"),
+        ("SLURM_CPUS_ON_NODE", "%{CPUS}"),
+        ("SLURM_JOB_CPUS_PER_NODE", "%{CPUS}"),
+        ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
+    ];
+    if array.is_some() {
+        of_chunk.extend([
+            ("SLURM_ARRAY_JOB_ID", "%{JOB}"),
+            ("SLURM_ARRAY_TASK_ID", "%{CHUNK}"),
+        ]);
+    }
+    for (name, value) in variables {
+        request
+            .env
+            .extend(value.map(|value| format!("SLURM_{name}={value}").into()));
+    }
+    request.chunk_env.extend(
+        of_chunk
+            .into_iter()
+            .map(|(name, value)| format!("{name}={value}").into()),
+    );
+    Ok(())
+}
+
+/// Parses `1-9:2%4` or `[0-4]`. As in Slurm, the elements run in the order of their numbers, and may be named twice.
+fn array(value: &str) -> Result<ArraySpec, Failure> {
+    let wrong = |why: String| Failure::usage(format!("--array: {why}"));
+    let parse = |list: &str| ArraySpec::parse(list).map_err(|error| wrong(error.to_string()));
+    let value = value.replace(['[', ']'], "");
+    let (list, limit) = value.split_at(value.find('%').unwrap_or(value.len()));
+    let mut array = parse(&format!("0{limit}"))?;
+    array.parts.clear();
+    for part in list.split(',') {
+        array.parts.extend(parse(part)?.parts);
+    }
+    if array.parts.windows(2).any(|pair| pair[1].0 <= pair[0].1) {
+        if array.count() > UNORDERED_MAX {
+            return Err(wrong(format!(
+                "'{value}' has more than {UNORDERED_MAX} elements, so they must be in order"
+            )));
+        }
+        let numbers = array
+            .parts
+            .iter()
+            .flat_map(|&(first, last, step)| (first..=last).step_by(step as usize));
+        array.parts = id::runs(numbers.collect::<BTreeSet<u64>>());
+    }
+    if array.count() == 1 {
+        // This distinguishes an array of one element from a job without an array.
+        array.running_max.get_or_insert(1);
+    }
+    Ok(array)
+}
+
+/// The project that `--account` names. Sites use this option for many things, so any other name charges none.
+pub fn project(
+    connection: &mut client::Connection,
+    matches: &ArgMatches,
+) -> Result<Option<AccountName>, Failure> {
+    let Some(name) = text(matches, "account").and_then(|name| name.to_lowercase().parse().ok())
+    else {
+        return Ok(None);
+    };
+    Ok(connection
+        .project(name)?
+        .map(|project| AccountName(project.name)))
+}
+
+/// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
+/// /tmp.
+fn current_directory() -> Result<PathBuf, Failure> {
+    let here = std::env::current_dir().map_err(|error| {
+        Failure::new(
+            ErrorCode::LocalFile,
+            format!("cannot find the current directory: {error}"),
+        )
+    })?;
+    let shown = std::env::var_os("PWD")
+        .map(PathBuf::from)
+        .filter(|shown| shown.is_absolute());
+    let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    Ok(shown
+        .filter(|shown| id(shown).is_some() && id(shown) == id(&here))
+        .unwrap_or(here))
+}
+
+/// The number of processes that `srun` starts, if the options give one.
+pub fn tasks(matches: &ArgMatches) -> Result<Option<u32>, Failure> {
+    Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?))
+}
+
+/// Parses a memory option, and returns bytes.
+pub fn memory(matches: &ArgMatches, option: &str) -> Result<Option<u64>, Failure> {
+    text(matches, option)
+        .map(size)
+        .transpose()
+        .map_err(|failure| failure.at(&format!("--{option}")))
+}
+
+/// Parses an amount of memory, and returns bytes. A number without a unit is in MiB.
+pub fn size(value: &str) -> Result<u64, Failure> {
+    let is_plain = value.bytes().all(|byte| byte.is_ascii_digit());
+    let size = parse_size(&if is_plain {
+        format!("{value}M")
+    } else {
+        value.trim_end_matches(['B', 'b']).to_owned()
+    });
+    size.map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Parses `USR1@60` or `B:USR1@60`. With `B:` the script gets the signal, otherwise its steps. `R:`, which concerns Slurm's
+/// reservations, is ignored.
+fn signal(value: &str) -> Result<Signal, Failure> {
+    let (letters, signal) = value.split_once(':').unwrap_or(("", value));
+    let signal = signal
+        .parse::<Signal>()
+        .ok()
+        .filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
+    let wrong = || {
+        Failure::usage(format!(
+            "--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"
+        ))
+    };
+    let target = if letters.contains(['B', 'b']) {
+        SignalTarget::Program
+    } else {
+        SignalTarget::Steps
+    };
+    Ok(Signal(EarlySignal {
+        target,
+        ..signal.ok_or_else(wrong)?.0
+    }))
+}
+
+/// Parses `afterok:12:13,afterany:14` or `singleton`.
+fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
+    let wrong = |why: String| Failure::usage(format!("--dependency: {why}"));
+    if value.contains('?') {
+        return Err(wrong(
+            "alternatives with '?' are not supported: use ',' to require all conditions".into(),
+        ));
+    }
+    let mut after = Vec::new();
+    for part in value.split(',').filter(|part| !part.is_empty()) {
+        let (kind, jobs) = match part.split_once(':') {
+            Some(halves) => halves,
+            None if part.starts_with(|character: char| character.is_ascii_digit()) => {
+                ("afterany", part)
+            }
+            None => (part, ""),
+        };
+        let kind = match kind {
+            "singleton" => {
+                after.push(After::Singleton);
+                continue;
+            }
+            "afterok" => DependencyKind::Ok,
+            "afterany" => DependencyKind::Any,
+            "afternotok" => DependencyKind::Fail,
+            "aftercorr" => DependencyKind::Each,
+            _ => {
+                return Err(wrong(format!(
+                    "'{kind}' is not afterok, afterany, afternotok, aftercorr or singleton"
+                )));
+            }
+        };
+        for job in jobs.split(':') {
+            let id: SlurmId = job
+                .parse()
+                .map_err(|error: client::ParseError| wrong(error.to_string()))?;
+            let chunk = match id.elements {
+                None => None,
+                Some(elements) if elements.count() == 1 => Some(elements.number(0)),
+                Some(_) => {
+                    return Err(wrong(format!(
+                        "{job} is several elements: name each, as in afterok:12_1:12_2"
+                    )));
+                }
+            };
+            after.push(After::Job {
+                kind,
+                job: id.job.to_string(),
+                chunk,
+            });
+        }
+    }
+    Ok(after)
+}
+
+/// Escapes the percent signs in a path.
+fn escaped(path: &Path) -> PathBuf {
+    PathBuf::from(OsString::from_vec(
+        wire::job::replace(path.as_os_str().as_encoded_bytes(), b"%", b"%%").into_owned(),
+    ))
+}
+
+/// Translates a pattern such as `slurm-%A_%a.out`. A relative path is in the working directory.
+fn output_pattern(
+    value: &str,
+    directory: &Path,
+    is_array: bool,
+    name: &str,
+    step: &str,
+) -> Result<PathBuf, Failure> {
+    let path = pattern::expand(value, |letter, width| {
+        let number = |name: &str| {
+            if width == 0 {
+                format!("%{{{name}}}")
+            } else {
+                format!("%{{{name}:{width}}}")
+            }
+        };
+        Some(match letter {
+            '%' => "%%".to_owned(),
+            'j' | 'J' if is_array => ELEMENT_ID.into(),
+            'A' | 'j' | 'J' => number("JOB"),
+            'a' if is_array => number("CHUNK"),
+            'a' => pattern::NO_ELEMENT.into(),
+            'N' => "%{NODE}".into(),
+            'n' | 't' => format!("{:0width$}", 0),
+            's' => step.into(),
+            'u' => user_name(),
+            'x' => name.replace('%', "%%"),
+            _ => return None,
+        })
+    })?;
+    Ok(escaped(directory).join(path))
+}
+
+/// The items of `--export`. A comma between quotes belongs to its value, and so do the quotes.
+fn export_items(export: &str) -> impl Iterator<Item = &str> {
+    let mut quote = None;
+    let items = export.split(move |character| {
+        if quote == Some(character) {
+            quote = None;
+        } else if quote.is_none() && ['"', '\''].contains(&character) {
+            quote = Some(character);
+        }
+        character == ',' && quote.is_none()
+    });
+    items.filter(|item| !item.is_empty())
+}
+
+pub fn exports_all(export: &str) -> bool {
+    export_items(export).any(|item| item.eq_ignore_ascii_case("ALL"))
+}
+
+/// Returns the variables that `--export` selects, as `NAME=VALUE`. A later one replaces an earlier one.
+pub fn inherited(export: &str) -> Vec<OsString> {
+    let mut variables: Vec<OsString> = Vec::new();
+    if exports_all(export) {
+        // As in Slurm, a job that is submitted by a job keeps the `SLURM_` variables that it does not set itself.
+        let is_kept = |name: &str| match name {
+            "TMPDIR" => !is_temporary_directory_of_chunk(),
+            _ => name != "SLURM_RESTART_COUNT" && !is_own_variable(name),
+        };
+        let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
+        variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
+    } else if let Some(links) = own_path().as_deref().and_then(Path::parent) {
+        // Otherwise the script would not find `srun`, or that of another Slurm.
+        variables.push(
+            [
+                "PATH=".as_ref(),
+                links.as_os_str(),
+                ":".as_ref(),
+                PATH.as_ref(),
+            ]
+            .join(OsStr::new("")),
+        );
+    }
+    variables
+        .extend(named_exports(export).map(|(name, value)| [name.into(), value].join("=".as_ref())));
+    variables
+}
+
+/// True if `TMPDIR` is deleted with the chunk that this process runs in.
+fn is_temporary_directory_of_chunk() -> bool {
+    let path = |name| std::env::var_os(name).map(PathBuf::from);
+    path("ZG_SCRATCH_DIR")
+        .is_some_and(|scratch| path("TMPDIR") == Some(scratch.with_file_name("tmp")))
+}
+
+/// The variables that `--export` names. One that is not set is not exported.
+pub fn named_exports(export: &str) -> impl Iterator<Item = (&str, OsString)> {
+    export_items(export).filter_map(|item| match item.split_once('=') {
+        Some((name, value)) => Some((name, value.into())),
+        None => Some((item, std::env::var_os(item)?)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::options::parse;
+    use super::*;
+
+    fn flags_of(line: &str) -> Result<JobRequest, String> {
+        let matches = parse(
+            "sbatch",
+            line.split_whitespace().map(OsString::from).collect(),
+        );
+        matches
+            .and_then(|matches| request(&matches, "run.sh", &DefaultStreams::File))
+            .map_err(|error| error.message)
+    }
+
+    #[test]
+    fn resources_are_those_of_all_tasks_together() {
+        let flags = flags_of("-n 4 -c 2 --mem-per-cpu 500 -t 90").unwrap();
+        assert_eq!(
+            (flags.cpus, flags.time_limit),
+            (Some(Cpus(8_000)), Some(Interval(5_400_000)))
+        );
+        assert_eq!(flags.mem.map(MemoryLimit::bytes), Some(4_000 << 20));
+        assert_eq!(
+            flags_of("--mem=4G").unwrap().mem.map(MemoryLimit::bytes),
+            Some(4 << 30)
+        );
+        assert_eq!(flags_of("--mem=0").unwrap().mem, None);
+    }
+
+    #[test]
+    fn output_patterns_become_placeholders() {
+        let path = |value: &str, is_array| {
+            let path = output_pattern(value, Path::new("/a%b"), is_array, "x", "batch");
+            path.map(|path| path.to_string_lossy().into_owned())
+                .map_err(|error| error.message)
+        };
+        assert_eq!(
+            path("slurm-%A_%a.out", true),
+            Ok("/a%%b/slurm-%{JOB}_%{CHUNK}.out".into())
+        );
+        assert_eq!(
+            path("/logs/%x-%4a_%j_%t%%", true),
+            Ok("/logs/x-%{CHUNK:4}_%{JOB}%{CHUNK:10}_0%%".into())
+        );
+        assert_eq!(path("%j.log", false), Ok("/a%%b/%{JOB}.log".into()));
+        assert!(path("%y", false).is_err());
+    }
+
+    #[test]
+    fn jobs_can_depend_on_others() {
+        let after = |text: &str| {
+            let after = dependencies(text).map_err(|error| error.message)?;
+            Ok::<_, String>(after.iter().map(After::to_string).collect::<Vec<_>>())
+        };
+        assert_eq!(
+            after("afterok:12:13,afterany:14_2").unwrap(),
+            ["ok:12", "ok:13", "any:14.2"]
+        );
+        assert_eq!(after("singleton").unwrap(), ["singleton"]);
+        for text in [
+            "afterok:1?afterok:2",
+            "after:3",
+            "afterok:1_[2-3]",
+            "afterok",
+        ] {
+            assert!(after(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn arrays_and_single_jobs_have_different_ids() {
+        let id = |line: &str| {
+            flags_of(line).unwrap().chunk_env[0]
+                .value
+                .clone()
+                .unwrap()
+                .to_string()
+        };
+        assert_eq!(id("run.sh"), "%{JOB}");
+        assert_eq!(id("--array 0 run.sh"), "%{JOB}%{CHUNK:10}");
+        assert_eq!(
+            flags_of("--array 0").unwrap().array.unwrap().0.running_max,
+            Some(1)
+        );
+    }
+}

@@ -1,0 +1,119 @@
+//! `srun`: inside a job, runs a step; outside, submits a job of one step and prints its output.
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+use clap::ArgMatches;
+use client::report::Failure;
+use client::request::Signal;
+use terminal::context::CommandResult;
+use wire::SignalTarget;
+
+use crate::options::{is_given, note_hints, parse, text};
+use crate::request::{DefaultStreams, project, request, tasks};
+use crate::{Context, own_path, step, task};
+
+/// Options that only `sbatch` has.
+const OF_SBATCH: [&str; 4] = ["array", "parsable", "test-only", "wrap"];
+/// Options that the step of a submitted job needs. It gets the others from the job's variables.
+const OF_STEP: [&str; 6] = [
+    "error",
+    "input",
+    "kill-on-bad-exit",
+    "mpi",
+    "open-mode",
+    "output",
+];
+
+pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
+    let matches = parse("srun", words)?;
+    let command: Vec<OsString> = matches
+        .get_many("command")
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect();
+    if command.is_empty() {
+        return Err(Failure::usage("no command given").hint("E.g. srun -n 4 hostname"));
+    }
+    if let Some(option) = OF_SBATCH
+        .into_iter()
+        .find(|option| is_given(&matches, option))
+    {
+        return Err(Failure::usage(format!("--{option} is an option of sbatch")));
+    }
+    // A login on a node of a real Slurm has only the first.
+    if ["SLURM_JOB_ID", "ZG_JOB_ID"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_some())
+    {
+        return step::run(&matches, &command);
+    }
+    submit_step(context, &matches, command)
+}
+
+fn submit_step(
+    context: &Context,
+    matches: &ArgMatches,
+    mut command: Vec<OsString>,
+) -> CommandResult {
+    note_hints("srun", matches);
+    let name = Path::new(&command[0])
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
+    let mut request = request(matches, &name, &DefaultStreams::Kept)?;
+    // One plain task needs no `srun` on the worker.
+    if tasks(matches)?.unwrap_or(1) == 1 && !matches.get_flag("label") && !step::is_mpi(matches) {
+        command[0] = task::program(
+            &command[0],
+            Path::new(text(matches, "chdir").unwrap_or(".")),
+        );
+        request
+            .env
+            .extend(step::variables(0, 1).map(|(name, value)| format!("{name}={value}").into()));
+        request
+            .chunk_env
+            .push("SLURM_STEP_NODELIST=%{NODE}".to_owned().into());
+        request.signal = request.signal.map(|Signal(signal)| {
+            Signal(wire::job::EarlySignal {
+                target: SignalTarget::All,
+                ..signal
+            })
+        });
+    } else {
+        let mut inner = vec![
+            own_path()
+                .ok_or_else(|| Failure::usage("cannot find srun on PATH"))?
+                .into_os_string(),
+        ];
+        for option in OF_STEP {
+            inner.extend(text(matches, option).map(|value| format!("--{option}={value}").into()));
+        }
+        inner.extend(matches.get_flag("label").then(|| "--label".into()));
+        inner.append(&mut command);
+        command = inner;
+        request.stdout = None;
+        request.stderr = None;
+        request.host_stdin = None;
+        request.truncate = false;
+    }
+    request.command = command.into_iter().map(Into::into).collect();
+    if text(matches, "input").is_none_or(|input| ["all", "0"].contains(&input)) && has_input() {
+        request.stdin = Some("-".into());
+    }
+    if text(matches, "account").is_some() {
+        request.project = project(&mut context.connect()?, matches)?;
+    }
+    (context.run_job)(&context.zg, request)
+}
+
+/// True if standard input is a pipe or a file.
+fn has_input() -> bool {
+    let kind = std::fs::metadata("/dev/stdin").map(|found| found.file_type());
+    !std::io::stdin().is_terminal()
+        && kind.is_ok_and(|kind| kind.is_file() || kind.is_fifo() || kind.is_socket())
+}

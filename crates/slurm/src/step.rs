@@ -1,0 +1,371 @@
+//! A step: what `srun` does inside a job. It waits for its share of the job, and starts a command once for each task.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use clap::ArgMatches;
+use client::report::Failure;
+use terminal::context::CommandResult;
+use wire::ErrorCode;
+use wire::resources::WHOLE;
+
+use crate::allocation::{JobAllocation, StepHold};
+use crate::options::{check_nodes, count, is_given, text};
+use crate::request::{appends, exports_all, memory, named_exports, tasks};
+use crate::task::{self, StepTask, Supervision, TaskInput};
+use crate::time::time_limit;
+use crate::{pattern, place, user_name};
+
+/// Options that only a job can honor.
+const OF_JOB: [&str; 4] = ["begin", "dependency", "hold", "signal"];
+
+/// Runs as each rank of `mpirun`, which must not see that it is in a job: it would start its daemons with `srun`.
+const RANK: &str = r#"rank=${OMPI_COMM_WORLD_RANK:-${PMIX_RANK:-$PMI_RANK}}
+export SLURM_JOB_ID=$0 SLURM_JOBID=$0 SLURM_NODELIST=$SLURMD_NODENAME SLURM_PROCID=$rank SLURM_LOCALID=$rank
+exec "$@""#;
+/// The job has reserved the CPUs, so Open MPI must neither count nor choose them.
+const MPI_VARIABLES: [(&str, &str); 4] = [
+    ("OMPI_MCA_rmaps_base_oversubscribe", "1"),
+    ("OMPI_MCA_hwloc_base_binding_policy", "none"),
+    ("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"),
+    ("PRTE_MCA_hwloc_default_binding_policy", "none"),
+];
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn number(name: &str) -> Option<u32> {
+    variable(name)?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
+        .filter(|number| *number > 0)
+}
+
+pub fn is_mpi(matches: &ArgMatches) -> bool {
+    text(matches, "mpi")
+        .map(str::to_owned)
+        .or_else(|| variable("SLURM_MPI_TYPE"))
+        .is_some_and(|kind| kind != "none")
+}
+
+/// The variables that all tasks of a step get.
+pub fn variables(step: u64, tasks: u32) -> impl Iterator<Item = (&'static str, String)> {
+    let of_step = ["SLURM_STEP_ID", "SLURM_STEPID"].map(|name| (name, step.to_string()));
+    let counts = [
+        "SLURM_NTASKS",
+        "SLURM_NPROCS",
+        "SLURM_TASKS_PER_NODE",
+        "SLURM_STEP_NUM_TASKS",
+        "SLURM_STEP_TASKS_PER_NODE",
+    ];
+    let counts = counts.map(|name| (name, tasks.to_string()));
+    of_step
+        .into_iter()
+        .chain(counts)
+        .chain([("SLURM_STEP_NUM_NODES", "1".into())])
+}
+
+/// What a step asks of its job.
+struct StepNeed {
+    tasks: u32,
+    cpus: u32,
+    gpus: u32,
+    gpus_per_task: Option<u32>,
+}
+
+impl StepNeed {
+    fn of(matches: &ArgMatches, job: &JobAllocation) -> Result<Self, Failure> {
+        // In Slurm, the job's number of tasks wins over the step's `--ntasks-per-node`.
+        let tasks = count(matches, "ntasks")?
+            .or(number("SLURM_NTASKS"))
+            .or(tasks(matches)?)
+            .unwrap_or(1);
+        let own_cpus = count(matches, "cpus-per-task")?.or(number("SRUN_CPUS_PER_TASK"));
+        let is_overcommitted =
+            matches.get_flag("overcommit") || variable("SLURM_OVERCOMMIT").is_some();
+        let least = own_cpus.unwrap_or(1).saturating_mul(tasks);
+        let too_much = |what: &str, need: String, has: String| {
+            Failure::usage(format!(
+                "the step needs {need} {what}, but its job has {has}"
+            ))
+            .exit(1)
+        };
+        if least > job.cpus && !is_overcommitted {
+            return Err(too_much("CPUs", least.to_string(), job.cpus.to_string())
+                .hint("Lower --ntasks, or add --overcommit"));
+        }
+        let job_memory = variable("ZG_MEM")
+            .and_then(|bytes| bytes.parse::<u64>().ok())
+            .filter(|bytes| *bytes > 0);
+        if let Some((need, has)) = memory(matches, "mem")?
+            .zip(job_memory)
+            .filter(|(need, has)| need > has)
+        {
+            return Err(too_much(
+                "MiB",
+                (need >> 20).to_string(),
+                (has >> 20).to_string(),
+            ));
+        }
+        let is_exact =
+            own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
+        let exact = own_cpus
+            .or(number("SLURM_CPUS_PER_TASK"))
+            .unwrap_or(1)
+            .saturating_mul(tasks)
+            .min(job.cpus);
+        let own_gpus = place::request(matches, tasks)?
+            .gpus
+            .map(|gpus| (gpus.0 / WHOLE) as u32);
+        let gpus_per_task = match own_gpus {
+            Some(gpus) => is_given(matches, "gpus-per-task").then_some(gpus / tasks),
+            None => number("SLURM_GPUS_PER_TASK"),
+        };
+        let gpus = own_gpus
+            .or(gpus_per_task.map(|each| each.saturating_mul(tasks)))
+            .unwrap_or(0);
+        if gpus as usize > job.gpus.len() {
+            return Err(too_much(
+                "GPUs",
+                gpus.to_string(),
+                job.gpus.len().to_string(),
+            ));
+        }
+        Ok(Self {
+            tasks,
+            cpus: if is_exact { exact } else { job.cpus },
+            gpus,
+            gpus_per_task,
+        })
+    }
+}
+
+pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
+    check_nodes(matches)?;
+    if let Some(option) = OF_JOB.into_iter().find(|option| is_given(matches, option)) {
+        return Err(
+            Failure::usage(format!("--{option} is not supported inside a job"))
+                .hint("Give it to sbatch"),
+        );
+    }
+    let job = JobAllocation::of_this_job();
+    let need = StepNeed::of(matches, &job)?;
+    let is_mpi = is_mpi(matches);
+    let has_label = matches.get_flag("label") || number("SLURM_LABELIO").is_some();
+    let has_own_files = ["output", "error"]
+        .iter()
+        .any(|it| text(matches, it).is_some_and(|name| name.contains("%t")));
+    if is_mpi && (has_label || has_own_files || need.gpus_per_task.is_some() && need.tasks > 1) {
+        return Err(Failure::usage(
+            "--mpi cannot be combined with --label, --gpus-per-task, or %t in a file name",
+        ));
+    }
+    let time_limit = text(matches, "time")
+        .map(time_limit)
+        .transpose()?
+        .flatten()
+        .map(Duration::from_millis);
+    let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
+    let held = if overlaps {
+        job.hold(0, 0)
+    } else {
+        job.hold(need.cpus, need.gpus)
+    };
+    let mut hold = held.map_err(|error| {
+        Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}"))
+    })?;
+    if overlaps {
+        hold.gpus = job.gpus[..need.gpus as usize].to_vec();
+    }
+    let mut step = StepLaunch {
+        matches,
+        need,
+        hold,
+        files: BTreeMap::new(),
+    };
+    let mut tasks = Vec::new();
+    for rank in 0..if is_mpi { 1 } else { step.need.tasks } {
+        let width = (step.need.tasks - 1).to_string().len();
+        let stdout = step.file("output", rank)?;
+        let stderr = match step.file("error", rank)? {
+            None => step.file("output", rank)?,
+            file => file,
+        };
+        tasks.push(StepTask {
+            command: step.command(command, rank, is_mpi),
+            input: step.input(rank)?,
+            stdout: stdout.map_or_else(|| own_stream(std::io::stdout()), Ok)?,
+            stderr: stderr.map_or_else(|| own_stream(std::io::stderr()), Ok)?,
+            label: has_label.then(|| format!("{rank:width$}: ")),
+        });
+    }
+    let ends_together = text(matches, "kill-on-bad-exit")
+        .map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |value| {
+            value != "0"
+        });
+    let node = variable("SLURMD_NODENAME").unwrap_or_default();
+    task::run(
+        tasks,
+        &Supervision {
+            node,
+            time_limit,
+            ends_together,
+        },
+    )
+}
+
+fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
+    let copy = stream.as_fd().try_clone_to_owned();
+    copy.map(File::from)
+        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))
+}
+
+struct StepLaunch<'a> {
+    matches: &'a ArgMatches,
+    need: StepNeed,
+    hold: StepHold,
+    /// Tasks that name the same file share it, so that it is emptied once.
+    files: BTreeMap<PathBuf, File>,
+}
+
+impl StepLaunch<'_> {
+    fn directory(&self) -> &Path {
+        Path::new(text(self.matches, "chdir").unwrap_or("."))
+    }
+
+    fn command(&self, words: &[OsString], rank: u32, is_mpi: bool) -> Command {
+        let program = task::program(&words[0], self.directory());
+        let mut command = Command::new(if is_mpi {
+            "mpirun".as_ref()
+        } else {
+            program.as_os_str()
+        });
+        let export = text(self.matches, "export").unwrap_or("ALL");
+        if !exports_all(export) {
+            let is_kept = |name: &str| {
+                name.starts_with("SLURM")
+                    || name.starts_with("ZG_")
+                    || ["PATH", "CUDA_VISIBLE_DEVICES"].contains(&name)
+            };
+            command
+                .env_clear()
+                .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
+        }
+        command
+            .envs(named_exports(export))
+            .envs(variables(self.hold.number, self.need.tasks));
+        command
+            .env("SLURM_PROCID", rank.to_string())
+            .env("SLURM_LOCALID", rank.to_string());
+        let cpus = text(self.matches, "cpus-per-task")
+            .map(str::to_owned)
+            .or_else(|| variable("SRUN_CPUS_PER_TASK"));
+        command.envs(cpus.map(|cpus| ("SLURM_CPUS_PER_TASK", cpus)));
+        command.envs(variable("SLURMD_NODENAME").map(|node| ("SLURM_STEP_NODELIST", node)));
+        if self.need.gpus > 0 {
+            let gpus = match self.need.gpus_per_task {
+                Some(each) => &self.hold.gpus[(rank * each) as usize..][..each as usize],
+                None => &self.hold.gpus,
+            };
+            command.env("CUDA_VISIBLE_DEVICES", gpus.join(","));
+        }
+        if is_mpi {
+            let job = variable("SLURM_JOB_ID").unwrap_or_default();
+            command
+                .args([
+                    "-n",
+                    &self.need.tasks.to_string(),
+                    "/bin/sh",
+                    "-c",
+                    RANK,
+                    &job,
+                ])
+                .arg(program);
+            command
+                .envs(MPI_VARIABLES)
+                .env_remove("SLURM_JOB_ID")
+                .env_remove("SLURM_JOBID")
+                .env_remove("SLURM_NODELIST");
+        }
+        if is_given(self.matches, "chdir") {
+            command.current_dir(self.directory());
+        }
+        command.args(&words[1..]);
+        command
+    }
+
+    fn path(&self, pattern: &str, rank: u32) -> Result<PathBuf, Failure> {
+        let id = variable("SLURM_JOB_ID").unwrap_or_default();
+        let step = self.hold.number;
+        let path = pattern::expand(pattern, |letter, width| {
+            let padded = |number: &str| format!("{number:0>width$}");
+            Some(match letter {
+                '%' => "%".into(),
+                'j' => padded(&id),
+                'J' => format!("{}.{step}", padded(&id)),
+                'A' => padded(&variable("SLURM_ARRAY_JOB_ID").unwrap_or_else(|| id.clone())),
+                'a' => padded(
+                    variable("SLURM_ARRAY_TASK_ID")
+                        .as_deref()
+                        .unwrap_or(pattern::NO_ELEMENT),
+                ),
+                't' => padded(&rank.to_string()),
+                's' => padded(&step.to_string()),
+                'n' => padded("0"),
+                'N' => variable("SLURMD_NODENAME")?,
+                'u' => user_name(),
+                'x' => variable("SLURM_JOB_NAME")?,
+                _ => return None,
+            })
+        })?;
+        Ok(self.directory().join(path))
+    }
+
+    /// Opens the file of `--output` or `--error`.
+    fn file(&mut self, option: &str, rank: u32) -> Result<Option<File>, Failure> {
+        let path = match text(self.matches, option) {
+            None | Some("all") => return Ok(None),
+            Some("none") => "/dev/null".into(),
+            Some(pattern) => self.path(pattern, rank)?,
+        };
+        let unwritable = |error| Failure::unwritable(&path, &error);
+        if !self.files.contains_key(&path) {
+            let file = File::options()
+                .append(true)
+                .create(true)
+                .open(&path)
+                .map_err(unwritable)?;
+            let mode = text(self.matches, "open-mode")
+                .map(str::to_owned)
+                .or_else(|| variable("SLURM_OPEN_MODE"));
+            if !appends(mode.as_deref()) && file.metadata().is_ok_and(|found| found.is_file()) {
+                file.set_len(0).map_err(unwritable)?;
+            }
+            self.files.insert(path.clone(), file);
+        }
+        self.files[&path].try_clone().map(Some).map_err(unwritable)
+    }
+
+    fn input(&self, rank: u32) -> Result<TaskInput, Failure> {
+        let value = text(self.matches, "input").unwrap_or("all");
+        Ok(match (value, value.parse::<u32>()) {
+            ("all", _) => TaskInput::Own,
+            (_, Ok(reader)) if reader == rank => TaskInput::Own,
+            ("none", _) | (_, Ok(_)) => TaskInput::Nothing,
+            (pattern, Err(_)) => {
+                let path = self.path(pattern, rank)?;
+                TaskInput::File(
+                    File::open(&path).map_err(|error| Failure::unreadable(&path, &error))?,
+                )
+            }
+        })
+    }
+}

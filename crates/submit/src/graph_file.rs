@@ -1,0 +1,82 @@
+//! `--file`: reads a graph of jobs from a TOML file, or from JSON as `zg job info` prints it.
+
+use std::path::Path;
+
+use client::report::{Failure, Notes};
+use client::request::{GraphJob, GraphRequest};
+use client::{Connection, JobRequest};
+use serde_json::{Map, Value};
+
+use crate::draft::{Defaults, DraftBuilder, PreparedJobs, with_script_options};
+use crate::local;
+
+/// Reads a file, and stores the inputs of its jobs. The options of `given` apply to all jobs.
+pub fn prepare(
+    connection: &mut Connection,
+    path: &Path,
+    mut given: JobRequest,
+    notes: &dyn Notes,
+) -> Result<PreparedJobs, Failure> {
+    let file = path.display().to_string();
+    let object = read(path)?;
+    let mut request =
+        GraphRequest::from_json(object).map_err(|error| Failure::from(error).at(&file))?;
+    let mut key = given
+        .idempotency_key
+        .take()
+        .or(request.shared.idempotency_key.take());
+    let name = given.name.take();
+    // Every option may name a job of the graph, so the jobs are completed before they are ordered.
+    for job in &mut request.job {
+        *job = with_script_options(given.over(job)?, notes).map_err(|failure| failure.at(&file))?;
+    }
+    if let [job] = &mut request.job[..] {
+        job.name = name.clone().or(job.name.take());
+        key = key.or(job.idempotency_key.take());
+    }
+    let graph = connection.new_job_id(key.as_deref())?;
+    let stem = request
+        .has_list
+        .then(|| path.file_stem().unwrap_or_default().into());
+    let name = name
+        .or(request.shared.name.take())
+        .or(stem)
+        .unwrap_or_default()
+        .0;
+    let mut builder = DraftBuilder::new(connection, Defaults::Project, notes);
+    for GraphJob { place, request } in request
+        .ordered(graph)
+        .map_err(|error| Failure::from(error).at(&file))?
+    {
+        builder
+            .add(request)
+            .map_err(|failure| failure.at(&format!("{file}: {place}")))?;
+    }
+    builder.prepared.graph.graph = graph;
+    builder.prepared.graph.name = name;
+    builder.finish()
+}
+
+fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
+    let text = local::text(path)?;
+    let parsed: Result<Value, String> = match text.trim_start().starts_with('{') {
+        true => serde_json::from_str(&text).map_err(|error| error.to_string()),
+        false => node::settings::parse(&text),
+    };
+    match parsed {
+        Ok(Value::Object(values)) => Ok(values),
+        Ok(_) => Err(Failure::usage(format!(
+            "{}: the top level is not a table",
+            path.display()
+        ))),
+        Err(error) => {
+            // Drop the excerpt of the file that the parser prints below the error's position.
+            let lines: Vec<&str> = error.lines().filter(|line| !line.contains('|')).collect();
+            Err(Failure::usage(format!(
+                "{}: {}",
+                path.display(),
+                lines.join(": ")
+            )))
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Reads the files of this machine that the options of a job name.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Component, Path, PathBuf};
+
+use client::InputSource;
+use client::report::Failure;
+use wire::FileAddress;
+use wire::job::is_url;
+
+use crate::pattern;
+
+/// True if a value names the standard input of this process.
+pub fn is_stdin(path: impl AsRef<Path>) -> bool {
+    [Path::new("-"), Path::new("/dev/stdin")].contains(&path.as_ref())
+}
+
+/// Makes `path` absolute. It may contain placeholders such as `%{CHUNK}`, so percent signs in the current directory
+/// `here` are escaped by doubling.
+pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
+    let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
+    Path::new(OsStr::from_bytes(&here))
+        .join(path)
+        .into_os_string()
+        .into_vec()
+}
+
+/// Returns a relative path without its `.` components. `None` if it is absolute, contains `..`, or nothing is left.
+pub fn inner_path(path: &Path) -> Option<PathBuf> {
+    let names = path
+        .components()
+        .filter(|component| *component != Component::CurDir);
+    let inner: Option<PathBuf> = names
+        .map(|name| matches!(name, Component::Normal(_)).then_some(name))
+        .collect();
+    inner.filter(|path| !path.as_os_str().is_empty())
+}
+
+/// The text of a small file, or of standard input if `path` is `-`.
+pub fn text(path: &Path) -> Result<String, Failure> {
+    refuse_url(path, TO_READ)?;
+    let text = if is_stdin(path) {
+        io::read_to_string(io::stdin().lock())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    text.map_err(|error| Failure::unreadable(path, &error))
+}
+
+/// Parses the path of a local file or directory, or the address of a stored file.
+pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
+    if let Some(address) = word
+        .to_str()
+        .and_then(|text| text.parse::<FileAddress>().ok())
+    {
+        return Ok(InputSource::Stored(address));
+    }
+    let path = Path::new(word);
+    refuse_url(path, TO_READ)?;
+    match path.metadata() {
+        Ok(metadata) if metadata.is_file() || metadata.is_dir() => {
+            Ok(InputSource::Local(path.to_owned()))
+        }
+        Ok(_) => {
+            let message = format!(
+                "{} is neither a regular file nor a directory",
+                path.display()
+            );
+            Err(Failure::usage(message).hint(format!("See: ls -la {}", path.display())))
+        }
+        Err(error) => Err(Failure::unreadable(path, &error)),
+    }
+}
+
+/// A local file or directory of `--input`.
+pub struct LocalInput {
+    pub path: PathBuf,
+    /// Its path in the working directory.
+    pub to: PathBuf,
+    /// True if the option has not named `to`, which is then the name of the file.
+    pub is_unplaced: bool,
+}
+
+/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that names an existing file
+/// has no DST.
+pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
+    let bytes = word.as_bytes();
+    let (name, to) = match bytes
+        .iter()
+        .rposition(|byte| *byte == b':')
+        .filter(|_| !Path::new(word).exists())
+    {
+        Some(at) => (
+            OsStr::from_bytes(&bytes[..at]),
+            Some(Path::new(OsStr::from_bytes(&bytes[at + 1..]))),
+        ),
+        None => (word, None),
+    };
+    let is_unplaced = to.is_none();
+    let Some(files) = pattern::expand(name)? else {
+        source(name)?;
+        let (path, real) = (
+            PathBuf::from(name),
+            Path::new(name).canonicalize().unwrap_or_default(),
+        );
+        // `..` gets the name of that directory.
+        let to = to.map_or_else(
+            || path.file_name().or(real.file_name()).unwrap_or(word).into(),
+            Path::to_owned,
+        );
+        return Ok(vec![LocalInput {
+            path,
+            to,
+            is_unplaced,
+        }]);
+    };
+    let mut inputs = Vec::new();
+    for path in files {
+        source(path.as_os_str())?;
+        let to = to
+            .unwrap_or(Path::new(""))
+            .join(path.file_name().unwrap_or_default());
+        inputs.push(LocalInput {
+            path,
+            to: inner_path(&to).unwrap_or(to),
+            is_unplaced,
+        });
+    }
+    Ok(inputs)
+}
+
+/// The umask of this process, which can be read only by setting it.
+pub fn umask() -> u32 {
+    let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    rustix::process::umask(mask);
+    mask.bits()
+}
+
+/// Refuses a URL where only a local path works.
+pub fn refuse_url(path: impl AsRef<Path>, hint: &str) -> Result<(), Failure> {
+    let path = path.as_ref();
+    match is_url(path.as_os_str().as_encoded_bytes()) {
+        true => Err(Failure::usage(format!(
+            "{} is a URL, but a local path is needed here",
+            path.display()
+        ))
+        .hint(hint)),
+        false => Ok(()),
+    }
+}
+
+/// The hints of `refuse_url`.
+pub const TO_READ: &str = "Only --input and --each-file read URLs";
+pub const TO_WRITE: &str = "To write results to a URL, submit the job with --put URL";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_is_named_after_its_file_by_default() {
+        let dir = tempfile::tempdir().unwrap();
+        let plain = dir.path().join("a b");
+        let colon = dir.path().join("c:d");
+        std::fs::write(&plain, "").unwrap();
+        std::fs::write(&colon, "").unwrap();
+        let names_of = |word: &OsStr| -> Vec<Vec<u8>> {
+            let inputs = inputs(word).unwrap_or_else(|error| panic!("{error:?}"));
+            inputs
+                .into_iter()
+                .map(|input| input.to.into_os_string().into_vec())
+                .collect()
+        };
+        let name_of = |word: &OsStr| names_of(word).concat();
+        assert_eq!(name_of(plain.as_os_str()), b"a b");
+        assert_eq!(name_of(colon.as_os_str()), b"c:d");
+        let mut named = plain.into_os_string();
+        named.push(":x/y");
+        assert_eq!(name_of(&named), b"x/y");
+        let sub = dir.path().join("sub");
+        std::fs::create_dir(&sub).unwrap();
+        assert_eq!(name_of(sub.join("").as_os_str()), b"sub");
+        assert_eq!(name_of(sub.join("../sub/.").as_os_str()), b"sub");
+        let pattern = dir.path().join("[ac]*");
+        assert_eq!(names_of(pattern.as_os_str()), [b"a b", b"c:d"]);
+        assert_eq!(
+            names_of(OsStr::new(&format!("{}:x/", pattern.display()))),
+            [b"x/a b", b"x/c:d"]
+        );
+    }
+
+    #[test]
+    fn percent_signs_in_the_current_directory_are_not_placeholders() {
+        let absolute = |path: &str| absolute_pattern(Path::new("/at/100%"), Path::new(path));
+        assert_eq!(absolute("%{CHUNK}.log"), b"/at/100%%/%{CHUNK}.log");
+        assert_eq!(absolute("/logs/%{JOB}"), b"/logs/%{JOB}");
+    }
+
+    #[test]
+    fn an_inner_path_stays_in_its_directory() {
+        let inner = |path: &str| {
+            inner_path(Path::new(path)).map(|path| path.into_os_string().into_string().unwrap())
+        };
+        assert_eq!(inner("./a//b/./c/").as_deref(), Some("a/b/c"));
+        for path in ["", ".", "./", "/a", "..", "../a", "a/../b"] {
+            assert_eq!(inner(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_missing_input_is_named() {
+        let error = inputs(OsStr::new("/nowhere/x:y")).err().unwrap();
+        assert!(
+            format!("{error:?}").contains("no file /nowhere/x"),
+            "{error:?}"
+        );
+        assert!(
+            format!("{error:?}").contains("See: ls -la /\""),
+            "{error:?}"
+        );
+        assert!(
+            source(OsStr::new("/dev/null")).is_err(),
+            "neither a file nor a directory"
+        );
+    }
+}

@@ -1,0 +1,289 @@
+//! `--input job:JOB`: turns the existing results of a job into inputs.
+
+use std::collections::BTreeMap;
+
+use client::escape::printable;
+use client::report::{Failure, Notes};
+use client::request::FutureResults;
+use client::selected::{not_finished, result_pages};
+use client::{Connection, RemainsChoice, ResultEntry, ResultSelector, Staged, directory_of};
+use content::PathPattern;
+use wire::limit::INPUTS_MAX;
+use wire::record::JobRecord;
+use wire::{EntryKind, ErrorCode};
+
+/// Maximum number of chunks whose results the client lists itself. For a larger array, the worker lists the results
+/// when a program accesses them.
+const LISTED_MAX: u64 = 1_000;
+
+/// Maximum number of result directories placed directly in the working directory. Each is a separate input.
+const DIRECTORIES_HERE_MAX: usize = 100;
+
+/// A stored input, and the path at which the program finds it.
+pub struct PlacedInput {
+    pub staged: Staged,
+    pub path: Vec<u8>,
+    /// See `Input::modified_ns`.
+    pub modified_ns: Option<u64>,
+}
+
+impl PlacedInput {
+    pub fn new(staged: Staged, path: Vec<u8>) -> Self {
+        Self {
+            staged,
+            path,
+            modified_ns: None,
+        }
+    }
+
+    /// A result file, which keeps its time.
+    fn of_file(
+        connection: &mut Connection,
+        file: &ResultEntry,
+        path: Vec<u8>,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            staged: connection.result_as_input(file)?,
+            path,
+            modified_ns: Some(file.entry.modified_ns),
+        })
+    }
+}
+
+/// The existing results that `--input job:RESULTS[:DST]` selects.
+pub fn as_inputs(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    job: &JobRecord,
+    wanted: &FutureResults<'_>,
+) -> Result<Vec<PlacedInput>, Failure> {
+    let FutureResults {
+        word,
+        path,
+        target,
+        is_partial,
+        ..
+    } = *wanted;
+    let chunks = wanted
+        .chunk
+        .filter(|_| !is_partial)
+        .map(|chunks| format!(".{chunks}"))
+        .unwrap_or_default();
+    let selector = format!("{}{chunks}/{path}", job.number).parse();
+    let results: &ResultSelector =
+        &selector.map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
+    let is_here = matches!(target, Some("." | "./"));
+    let path = target
+        .filter(|_| !is_here)
+        .map(|target| target.trim_end_matches('/').as_bytes().to_vec());
+    let is_whole = results.pattern.is_none() && results.chunks.chunks.is_none();
+    if is_whole
+        && !is_here
+        && job.counts.total() > LISTED_MAX
+        && job.counts.finished == job.counts.total()
+        && let Some(staged) = connection.refer_to_results(job)?
+    {
+        return Ok(vec![PlacedInput::new(
+            staged,
+            path.unwrap_or_else(|| directory_of(job)),
+        )]);
+    }
+    let mut pages = result_pages(job, results, RemainsChoice::Nothing)?;
+    let mut found = Vec::new();
+    while let Some(page) = pages.next(connection)? {
+        found.extend(page);
+    }
+    let name = format!("--input job:{word}");
+    if let Some(damaged) = pages.damaged.first() {
+        return Err(Failure::new(ErrorCode::FileUnknown, format!("{name}: {damaged}")).exit(1));
+    }
+    if pages.unfinished > 0 && !is_partial {
+        let message = format!(
+            "{name}: job {} has {}",
+            job.number,
+            not_finished(job, pages.unfinished)
+        );
+        let wait = match job.counts.waiting + job.counts.running {
+            0 => String::new(),
+            _ => format!("Wait for it: zg job wait {}. ", job.number),
+        };
+        let hint = format!(
+            "{wait}To use only the finished chunks: --input job:{}.finished",
+            job.number
+        );
+        return Err(Failure::usage(message).hint(hint));
+    }
+    let pattern = results.pattern.as_ref().map(|pattern| pattern.as_str());
+    if found.is_empty() {
+        let what = if pattern.is_some() {
+            "no such result"
+        } else {
+            "no files"
+        };
+        let message = format!("{name}: job {} has {what}", job.number);
+        return Err(Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg job ls {}", job.number)));
+    }
+    let exact = pattern.filter(|_| !results.has_wildcard());
+    let last = pattern.and_then(|pattern| pattern.rsplit('/').next());
+    // The last slash may be inside braces, as in `{d/a,b}.txt`.
+    let is_plain =
+        |last: &&str| exact.is_some() || !PathPattern::has_wildcard(last) && !last.contains('}');
+    let own_name = last.filter(is_plain).map(|name| name.as_bytes().to_vec());
+    let matches: Vec<&ResultEntry> = found.iter().filter(|result| result.is_match).collect();
+    let are_files = !matches.is_empty()
+        && matches
+            .iter()
+            .all(|result| result.entry.kind == EntryKind::File);
+    let names_file = target.is_none_or(|target| !is_here && !target.ends_with('/'));
+    if is_here || target.is_none() && last.is_some() && own_name.is_none() {
+        return place_here(connection, notes, &name, &found);
+    }
+    if let Some(link) = matches
+        .iter()
+        .find(|result| result.entry.kind == EntryKind::Symlink)
+    {
+        let (link, target) = (printable(&link.path), printable(&link.entry.target));
+        let message = format!("{name}: '{link}' is a link to '{target}', which was not kept");
+        return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
+    }
+    let in_directory = |path: Vec<u8>| match (
+        target.is_some_and(|target| target.ends_with('/')),
+        &matches[..],
+        &own_name,
+    ) {
+        (true, [file], Some(name)) if file.entry.kind == EntryKind::File => {
+            [&path[..], b"/", name].concat()
+        }
+        _ => path,
+    };
+    let path = path.map(in_directory).or(own_name.clone());
+    let staged = match (&matches[..], exact) {
+        ([file], Some(_)) if are_files => {
+            return Ok(vec![PlacedInput::of_file(
+                connection,
+                file,
+                path.unwrap_or_else(|| directory_of(job)),
+            )?]);
+        }
+        _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
+        // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
+        // directory, which has no entry in the results.
+        ([], Some(_)) | ([_], Some(_)) => {
+            let top = matches
+                .first()
+                .map_or(exact.unwrap_or_default().as_bytes(), |result| {
+                    &result.path[..]
+                });
+            let prefix = [top, b"/"].concat();
+            found.retain_mut(|result| {
+                let inner = result.path.strip_prefix(&prefix[..]).map(<[u8]>::to_vec);
+                inner.map(|inner| result.path = inner).is_some()
+            });
+            connection.compose_results(&found)?
+        }
+        _ => connection.compose_results(&found)?,
+    };
+    Ok(vec![PlacedInput::new(
+        staged,
+        path.unwrap_or_else(|| directory_of(job)),
+    )])
+}
+
+/// Makes an input of each result, which the program finds in its working directory under the result's own name.
+fn place_here(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    option: &str,
+    found: &[ResultEntry],
+) -> Result<Vec<PlacedInput>, Failure> {
+    let mut groups: BTreeMap<Vec<u8>, Vec<ResultEntry>> = BTreeMap::new();
+    // A selected directory comes before its files.
+    let mut prefix: Option<&[u8]> = None;
+    for result in found {
+        let below = prefix
+            .filter(|prefix| result.path.starts_with(prefix))
+            .map_or(0, <[u8]>::len);
+        let parent = match result.is_match {
+            true => result
+                .path
+                .iter()
+                .rposition(|byte| *byte == b'/')
+                .map_or(0, |at| at + 1),
+            false => below,
+        };
+        prefix = Some(&result.path[..parent]);
+        let path = &result.path[parent..];
+        let (name, inner) = match path.iter().position(|byte| *byte == b'/') {
+            Some(at) => (&path[..at], &path[at + 1..]),
+            None => (path, &b""[..]),
+        };
+        let group = groups.entry(name.to_vec()).or_default();
+        if inner.is_empty() && !group.is_empty() {
+            let message = format!("{option}: several results are named '{}'", printable(name));
+            return Err(Failure::usage(message).hint(
+                "End the option with :FILE to join them into one file, \
+                 or with :DIR/ to keep their directories",
+            ));
+        }
+        group.push(ResultEntry {
+            path: inner.to_vec(),
+            ..result.clone()
+        });
+    }
+    let in_one = "To put them in one directory, end the option with :DIR/";
+    if groups.len() > INPUTS_MAX {
+        let message = format!(
+            "{option} would add {} inputs, but the limit is {INPUTS_MAX}",
+            groups.len()
+        );
+        return Err(Failure::usage(message).hint(in_one));
+    }
+    let is_directory =
+        |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
+    if groups.values().filter(is_directory).count() > DIRECTORIES_HERE_MAX {
+        let message = format!(
+            "{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory"
+        );
+        return Err(Failure::usage(message).hint(in_one));
+    }
+    // Inputs cannot be links, so a link to another of these files is replaced by its target.
+    let target_of = |link: &ResultEntry| {
+        groups
+            .get(&link.entry.target)
+            .and_then(|group| match &group[..] {
+                [file] if file.entry.kind == EntryKind::File => Some(file.clone()),
+                _ => None,
+            })
+    };
+    let mut inputs = Vec::new();
+    for (name, group) in &groups {
+        let name = name.clone();
+        inputs.push(match &group[..] {
+            [file] if file.path.is_empty() && file.entry.kind == EntryKind::File => {
+                PlacedInput::of_file(connection, file, name)?
+            }
+            [link] if link.path.is_empty() && link.entry.kind == EntryKind::Symlink => {
+                match target_of(link) {
+                    Some(file) => PlacedInput::of_file(connection, &file, name)?,
+                    None => {
+                        let (name, target) = (printable(&name), printable(&link.entry.target));
+                        notes.warn(&format!(
+                            "zg: {option}: '{name}' is left out: it is a link to '{target}'"
+                        ));
+                        continue;
+                    }
+                }
+            }
+            _ => {
+                let below: Vec<ResultEntry> = group
+                    .iter()
+                    .filter(|result| !result.path.is_empty())
+                    .cloned()
+                    .collect();
+                PlacedInput::new(connection.compose_results(&below)?, name)
+            }
+        });
+    }
+    Ok(inputs)
+}

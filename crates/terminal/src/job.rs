@@ -1,0 +1,64 @@
+//! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
+
+use client::report::Failure;
+use client::selected::select_chunks;
+use client::{ChunkSelector, ClientError, Connection};
+use wire::ErrorCode;
+use wire::record::JobRecord;
+
+use crate::output::Output;
+
+/// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no reason to give up.
+pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
+    connection.query_timeout = connection.timeout;
+    connection.on_waiting = output.waiting_note(&format!(
+        "; the job continues without this command. See: zg job info {number}"
+    ));
+}
+
+/// Adds a hint to the error of a wait: the job itself has not failed.
+pub fn wait_failure(error: ClientError, number: u64) -> Failure {
+    let hint = match &error {
+        ClientError::TimedOut { .. } => format!("See: zg job info {number}"),
+        ClientError::NoMaster { dir, .. } => {
+            let dir = dir.display();
+            format!(
+                "The job continues when the cluster runs again (zg dev --dir {dir}). See: zg job info {number}"
+            )
+        }
+        _ => return error.into(),
+    };
+    Failure::from(error).hint(hint)
+}
+
+/// Requeues the selected chunks that are running. Returns the job and the number of chunks. Fails if none is running.
+pub fn requeue(
+    connection: &mut Connection,
+    selector: &ChunkSelector,
+) -> Result<(JobRecord, usize), Failure> {
+    let job = connection.job(&selector.job)?;
+    let chunks = select_chunks(connection, &job, selector)?;
+
+    // A program that requeues its own chunk must see this command succeed, even though all its processes get SIGTERM.
+    // SAFETY: no handler is installed.
+    unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
+
+    match connection.requeue(job.job, &chunks)? {
+        0 => {
+            let hint = if chunks.iter().all(|chunk| chunk.state.is_terminal()) {
+                format!(
+                    "To run ended chunks again as a new job: zg job resubmit {}",
+                    job.number
+                )
+            } else {
+                format!("See: zg job explain {}", job.number)
+            };
+            Err(Failure::new(
+                ErrorCode::NotRunning,
+                format!("none of these chunks of job {} is running", job.number),
+            )
+            .hint(hint))
+        }
+        count => Ok((job, count)),
+    }
+}

@@ -1,0 +1,444 @@
+//! Printing: one JSON value, or text and tables for people.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use chrono::{DateTime, Local};
+use client::escape::printable;
+use client::quantity::size_text;
+use client::report::{Failure, Notes};
+use client::{OnProgress, OnWaiting};
+use node::Clock;
+use serde_json::{Value, json};
+use wire::{Duration, WallTime};
+
+/// The output options of this process.
+pub struct Output {
+    json: bool,
+    quiet: bool,
+    color: bool,
+}
+
+impl Output {
+    pub fn new(json: bool, quiet: bool, no_color: bool) -> Self {
+        let color = !json
+            && !no_color
+            && std::env::var_os("NO_COLOR").is_none()
+            && std::io::stdout().is_terminal();
+        Self { json, quiet, color }
+    }
+
+    pub fn is_json(&self) -> bool {
+        self.json
+    }
+
+    pub fn is_quiet(&self) -> bool {
+        self.quiet
+    }
+
+    /// True if progress is shown: without `--json` and `--quiet`.
+    pub fn shows_progress(&self) -> bool {
+        !self.json && !self.quiet
+    }
+
+    /// Returns a callback that shows the progress of a transfer: a bar on a terminal, else a line every 10 s.
+    pub fn transfer_progress(&self, clock: Clock) -> Option<OnProgress> {
+        const BAR_AFTER: Duration = Duration::from_millis(500);
+        const BAR_INTERVAL: Duration = Duration::from_millis(100);
+        const LINE_INTERVAL: Duration = Duration::from_secs(10);
+        if !self.shows_progress() {
+            return None;
+        }
+
+        let is_terminal = std::io::stderr().is_terminal();
+        let interval = if is_terminal {
+            BAR_INTERVAL
+        } else {
+            LINE_INTERVAL
+        };
+        let begun = clock.now();
+        let mut next = begun
+            + if is_terminal {
+                BAR_AFTER
+            } else {
+                LINE_INTERVAL
+            };
+
+        let mut before = None;
+        let mut is_shown = false;
+        Some(Box::new(move |done, total| {
+            // Bytes that an earlier attempt transferred do not count towards the rate.
+            let before = *before.get_or_insert(done);
+            let is_whole = total == Some(done);
+            if is_whole && std::mem::take(&mut is_shown) {
+                eprint("\r\x1b[K");
+            } else if !is_whole && clock.now() >= next {
+                let text = progress_text(
+                    done,
+                    total,
+                    done.saturating_sub(before),
+                    clock.now().since(begun),
+                    is_terminal,
+                );
+                if is_terminal {
+                    eprint(&format!("\r\x1b[K{text}"));
+                } else {
+                    eprint(&format!("zg: {text}\n"));
+                }
+                is_shown = is_terminal;
+                next = clock.now() + interval;
+            }
+        }))
+    }
+
+    /// Returns a callback that notes on standard error why a request is waiting, followed by `advice`.
+    pub fn waiting_note(&self, advice: &str) -> Option<OnWaiting> {
+        if !self.shows_progress() {
+            return None;
+        }
+        let advice = advice.to_owned();
+        Some(Box::new(move |why| eprint(&format!("zg: {why}{advice}\n"))))
+    }
+
+    /// Prints `{ key: value }` as JSON, or `text` without `--json`.
+    pub fn value(&self, key: &str, value: Value, text: impl FnOnce() -> String) {
+        self.object(Value::from_iter([(key, value)]), text);
+    }
+
+    /// Prints the members of an object as JSON, or `text` without `--json`.
+    pub fn object(&self, members: Value, text: impl FnOnce() -> String) {
+        if self.json {
+            let mut whole = json!({ "schema_version": 1 });
+            let object = whole.as_object_mut().expect("the literal is an object");
+            if let Value::Object(members) = members {
+                object.extend(members);
+            }
+            print(&whole.to_string());
+            return;
+        }
+        let text = text();
+        if !text.is_empty() {
+            print(text.trim_end_matches('\n'));
+        }
+    }
+
+    /// Prints a line for people on standard error; nothing with `--quiet` or `--json`.
+    pub fn note(&self, text: &str) {
+        if self.shows_progress() {
+            eprint(&format!("{}\n", printable(text.as_bytes())));
+        }
+    }
+
+    /// Formats a state in its color, padded to `width`.
+    pub fn state(&self, word: &str, width: usize) -> String {
+        let padded = format!("{word:<width$}");
+        let code = match word {
+            "finished" | "up" => "32",
+            "failed" | "aborted" | "lost" => "31",
+            "canceled" | "draining" => "33",
+            "running" => "36",
+            _ => return padded,
+        };
+        if self.color {
+            format!("\x1b[{code}m{padded}\x1b[0m")
+        } else {
+            padded
+        }
+    }
+
+    /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until the last column has
+    /// some room, and long cells are cut.
+    pub fn fitted_table(
+        &self,
+        headers: &[&str],
+        rows: &[Vec<String>],
+        expendable: &[&str],
+    ) -> String {
+        match columns_of(std::io::stdout()) {
+            Some(width) => self.table_within(width, headers.to_vec(), rows.to_vec(), expendable),
+            None => self.table(headers, rows),
+        }
+    }
+
+    fn table_within(
+        &self,
+        width: usize,
+        mut headers: Vec<&str>,
+        mut rows: Vec<Vec<String>>,
+        expendable: &[&str],
+    ) -> String {
+        const CELL_WIDTH: usize = 24;
+        let mut expendable = expendable.iter();
+        let room = loop {
+            let title = |column: usize| headers[column].trim_start_matches('>');
+            let width_of = |column: usize| {
+                let cells = rows.iter().map(|row| row[column].chars().count());
+                cells
+                    .max()
+                    .unwrap_or(0)
+                    .min(CELL_WIDTH)
+                    .max(title(column).len())
+            };
+            let last = headers.len() - 1;
+            let room = width.saturating_sub((0..last).map(|column| width_of(column) + 2).sum());
+
+            let is_empty =
+                |column: &usize| !rows.is_empty() && rows.iter().all(|row| row[*column].is_empty());
+            let mut next =
+                || expendable.find_map(|name| (0..=last).find(|column| title(*column) == *name));
+            let Some(column) = (room < width_of(last))
+                .then(|| (0..last).find(is_empty).or_else(&mut next))
+                .flatten()
+            else {
+                break room;
+            };
+            headers.remove(column);
+            for row in &mut rows {
+                drop(row.remove(column));
+            }
+        };
+
+        for row in &mut rows {
+            for (column, cell) in row.iter_mut().enumerate() {
+                let width = if column + 1 == headers.len() {
+                    room.max(2)
+                } else {
+                    CELL_WIDTH
+                };
+                if cell.chars().count() > width {
+                    *cell = cell.chars().take(width - 1).chain(['…']).collect();
+                }
+            }
+        }
+        self.table(&headers, &rows)
+    }
+
+    /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE` is colored.
+    pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
+        let titles: Vec<&str> = headers
+            .iter()
+            .map(|header| header.trim_start_matches('>'))
+            .collect();
+        let width = |column: usize| {
+            let cells = rows.iter().map(|row| row[column].chars().count());
+            cells
+                .chain([titles[column].chars().count()])
+                .max()
+                .unwrap_or(0)
+        };
+        let widths: Vec<usize> = (0..headers.len()).map(width).collect();
+
+        let mut text = String::new();
+        let mut line = |cells: &[String], is_title: bool| {
+            let cells = cells.iter().map(|cell| printable(cell.as_bytes()));
+            let padded = cells
+                .enumerate()
+                .map(|(column, cell)| match headers[column] {
+                    "STATE" if !is_title => self.state(&cell, widths[column]),
+                    header if header.starts_with('>') => format!("{cell:>0$}", widths[column]),
+                    _ => format!("{cell:<0$}", widths[column]),
+                });
+            text += padded.collect::<Vec<_>>().join("  ").trim_end();
+            text.push('\n');
+        };
+
+        line(
+            &titles
+                .iter()
+                .map(|title| (*title).to_owned())
+                .collect::<Vec<_>>(),
+            true,
+        );
+        for row in rows {
+            line(row, false);
+        }
+        text
+    }
+}
+
+impl Notes for Output {
+    fn note(&self, line: &str) {
+        Output::note(self, line);
+    }
+
+    fn warn(&self, line: &str) {
+        eprint(&format!("{line}\n"));
+    }
+
+    fn is_watched(&self) -> bool {
+        self.shows_progress() && std::io::stderr().is_terminal()
+    }
+
+    fn transfer_progress(&self, clock: Clock) -> Option<OnProgress> {
+        Output::transfer_progress(self, clock)
+    }
+}
+
+/// The width of a stream, if it is a terminal that has one.
+pub fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
+    rustix::termios::tcgetwinsize(stream)
+        .ok()
+        .map(|size| size.ws_col.into())
+        .filter(|columns| *columns > 0)
+}
+
+/// Formats one line for each name and value.
+pub fn fields(fields: &[(&str, String)]) -> String {
+    let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    fields
+        .iter()
+        .map(|(name, value)| format!("{name:<width$}  {value}\n"))
+        .collect()
+}
+
+/// Formats the progress of a transfer that has moved `moved` bytes in `elapsed`.
+fn progress_text(
+    done: u64,
+    total: Option<u64>,
+    moved: u64,
+    elapsed: Duration,
+    with_bar: bool,
+) -> String {
+    const BAR_WIDTH: u64 = 24;
+    let rate = moved as f64 / elapsed.as_secs_f64().max(0.001);
+    let rate_text = format!("{}/s", size_text(rate as u64));
+    let Some(total) = total.filter(|total| *total > 0) else {
+        return format!("{}  {rate_text}", size_text(done));
+    };
+
+    let part = |of: u64| (u128::from(done.min(total)) * u128::from(of) / u128::from(total)) as u64;
+    let mut text = String::new();
+    if with_bar {
+        let filled = part(BAR_WIDTH) as usize;
+        text = format!(
+            "[{}{}] ",
+            "#".repeat(filled),
+            "-".repeat(BAR_WIDTH as usize - filled)
+        );
+    }
+
+    text += &format!(
+        "{:>3} %  {} of {}  {rate_text}",
+        part(100),
+        size_text(done),
+        size_text(total)
+    );
+    if moved > 0 {
+        text += &format!("  {:.0} s left", total.saturating_sub(done) as f64 / rate);
+    }
+    text
+}
+
+/// True after a write to standard output has failed.
+static PRINT_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// Prints a line on standard output. An error is reported, and `zg` then exits with 1.
+pub fn print(text: &str) {
+    let mut stdout = std::io::stdout().lock();
+    let Err(error) = writeln!(stdout, "{text}").and_then(|()| stdout.flush()) else {
+        return;
+    };
+    // A closed pipe is not an error: its reader does not want more output.
+    if error.kind() != ErrorKind::BrokenPipe && !PRINT_FAILED.swap(true, Ordering::Relaxed) {
+        eprint(&format!(
+            "error: cannot print: {error}. The command itself succeeded\n"
+        ));
+    }
+}
+
+/// True if `print` has failed.
+pub fn has_print_failed() -> bool {
+    PRINT_FAILED.load(Ordering::Relaxed)
+}
+
+/// Writes to standard error. Errors are ignored: they must not stop the command.
+pub fn eprint(text: &str) {
+    let mut stderr = std::io::stderr().lock();
+    let _ = stderr
+        .write_all(text.as_bytes())
+        .and_then(|()| stderr.flush());
+}
+
+/// Formats a time in the time zone of this machine or of `$TZ`. A zero time becomes `-`.
+pub fn local_time(time: WallTime) -> String {
+    let known = DateTime::from_timestamp_micros(time.0 as i64).filter(|_| time != WallTime(0));
+    known.map_or_else(
+        || "-".into(),
+        |time| {
+            time.with_timezone(&Local)
+                .format("%Y-%m-%d %H:%M:%S")
+                .to_string()
+        },
+    )
+}
+
+/// Prints a failure on standard error, and returns its exit code.
+pub fn print_failure(failure: &Failure, json: bool) -> ExitCode {
+    eprint(&failure.text(json));
+    failure.exit_code()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_align_their_columns() {
+        let output = Output::new(false, false, true);
+        let rows = [
+            vec!["1".to_owned(), "häuser".into()],
+            vec!["12".into(), "b".into()],
+        ];
+        assert_eq!(
+            output.table(&[">ID", "NAME"], &rows),
+            "ID  NAME\n 1  häuser\n12  b\n"
+        );
+    }
+
+    #[test]
+    fn a_narrow_terminal_drops_columns_before_it_cuts_the_last_one() {
+        let rows = vec![
+            [
+                "7",
+                "",
+                "2026-12-26 10:00:00",
+                "python train.py --epochs 100",
+            ]
+            .map(String::from)
+            .to_vec(),
+        ];
+        let within = |width| {
+            Output::new(false, false, true).table_within(
+                width,
+                vec!["J", "NAME", "AT", "COMMAND"],
+                rows.clone(),
+                &["AT"],
+            )
+        };
+        assert_eq!(within(30), "J  COMMAND\n7  python train.py --epochs 1…\n");
+        assert!(within(80).ends_with("2026-12-26 10:00:00  python train.py --epochs 100\n"));
+    }
+
+    #[test]
+    fn progress_shows_the_part_the_rate_and_the_time_left() {
+        let elapsed = Duration::from_secs(2);
+        let text = progress_text(3 << 20, Some(4 << 20), 2 << 20, elapsed, true);
+        assert_eq!(
+            text,
+            "[##################------]  75 %  3.0 MiB of 4.0 MiB  1.0 MiB/s  1 s left"
+        );
+        assert_eq!(
+            progress_text(0, Some(10), 0, elapsed, false),
+            "  0 %  0 B of 10 B  0 B/s"
+        );
+        assert_eq!(
+            progress_text(2048, None, 2048, elapsed, true),
+            "2.0 KiB  1.0 KiB/s"
+        );
+        assert!(
+            progress_text(9, Some(5), 1, Duration::ZERO, true).contains("100 %"),
+            "more bytes than expected"
+        );
+    }
+}

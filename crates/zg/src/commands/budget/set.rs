@@ -1,0 +1,61 @@
+//! `zg budget set`.
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+use wire::usage::{Budget, BudgetPeriod, BudgetUnit, HOUR_US};
+
+use super::list::print_budgets;
+use crate::ui::words::one_of;
+
+/// Set a budget; when it is used up, new chunks wait and running ones finish
+#[derive(Args)]
+#[command(after_help = "Example:\n  zg budget set ann 1000 cpu-hours --per month")]
+pub struct SetCommand {
+    /// An account or a project
+    name: AccountId,
+    /// Number of hours
+    #[arg(value_parser = parse_hours)]
+    amount: u64,
+    /// What is counted
+    #[arg(default_value = "cpu-hours", value_parser = one_of(BudgetUnit::ALL, BudgetUnit::word))]
+    unit: BudgetUnit,
+    /// The period of the calendar, in UTC, after which it starts again
+    #[arg(long, default_value = "month", value_parser = one_of(BudgetPeriod::ALL, BudgetPeriod::word))]
+    per: BudgetPeriod,
+}
+
+impl SetCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let Self {
+            name,
+            amount,
+            unit,
+            per,
+        } = self;
+
+        connection.set_budget(
+            name,
+            unit,
+            Some(Budget {
+                limit_us: amount,
+                period: per,
+            }),
+        )?;
+        print_budgets(connection, output, Some(name))
+    }
+}
+
+/// Parses hours to microseconds.
+fn parse_hours(text: &str) -> Result<u64, String> {
+    let hours = text
+        .parse::<f64>()
+        .ok()
+        .filter(|hours| (0.0..=1e9).contains(hours));
+    Ok(
+        (hours.ok_or("give a number of hours, such as 1000 or 0.5")? * HOUR_US as f64).round()
+            as u64,
+    )
+}

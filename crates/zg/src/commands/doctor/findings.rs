@@ -1,0 +1,437 @@
+//! Decides what is wrong with a cluster, and what to do next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::quantity::age_text;
+use launch::upgrade::{self, NextBuild};
+use wire::health::{DiskState, Upkeep, VERSION};
+use wire::record::{NodeRecord, StatusRecord};
+use wire::{NodeId, NodeState, Role, WallTime};
+
+use super::survey::{Dialed, Survey};
+
+/// Smallest difference between two clocks that is reported, in microseconds.
+const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
+const BACKUP_AGE_MAX_MS: u64 = 2 * 86_400_000;
+/// Number of nodes that one finding names.
+const NAMES_MAX: usize = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Severity {
+    /// Something does not work.
+    Problem,
+    /// Everything works, but there is a risk or a restriction.
+    Advice,
+}
+
+impl Severity {
+    pub fn word(self) -> &'static str {
+        if self == Self::Problem {
+            "problem"
+        } else {
+            "advice"
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Finding {
+    pub severity: Severity,
+    pub what: String,
+    pub next: String,
+}
+
+impl Finding {
+    pub fn problem(what: impl Into<String>, next: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Problem,
+            what: what.into(),
+            next: next.into(),
+        }
+    }
+
+    pub fn advice(what: impl Into<String>, next: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Advice,
+            ..Self::problem(what, next)
+        }
+    }
+}
+
+pub fn of(survey: &Survey) -> Vec<Finding> {
+    let mut all = [
+        majority(survey),
+        addresses(survey),
+        disks(survey),
+        clocks(survey),
+        versions(survey),
+    ]
+    .concat();
+    all.extend(
+        survey
+            .leader
+            .iter()
+            .flat_map(|(status, nodes)| of_leader(status, nodes)),
+    );
+
+    // Each master knows only its own daily backups.
+    let backed_up_at = survey
+        .answers()
+        .filter_map(|it| it.health.upkeep.as_ref()?.backed_up_at)
+        .max();
+    let newest = survey.newest().and_then(|health| health.upkeep.as_ref());
+    all.extend(
+        newest
+            .into_iter()
+            .flat_map(|newest| upkeep(newest, backed_up_at, survey.now)),
+    );
+    all
+}
+
+fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
+    let names: Vec<&str> = nodes.into_iter().map(|node| &*node.name).collect();
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
+    }
+}
+
+const SEE_LOG: &str = "on its machine, start it or read its log: journalctl -u 'ziggurat-*'";
+
+fn has_answered(survey: &Survey, node: NodeId) -> bool {
+    survey.answers().any(|answer| answer.health.node == node)
+}
+
+fn majority(survey: &Survey) -> Vec<Finding> {
+    if survey.newest().is_none() {
+        let silent = survey.masters.iter().map(|(master, answer)| {
+            let why = answer.as_ref().err().cloned().unwrap_or_default();
+            dial_finding("a master", &master.endpoint, survey).unwrap_or_else(|| {
+                let next = "zg login with a new invitation, or on its machine: zg key recover";
+                let what = format!("a master at {} does not answer: {why}", master.endpoint);
+                Finding::problem(what, if why.contains("key") { next } else { SEE_LOG })
+            })
+        });
+        let next = "start the masters. If their data is lost: zg restore BACKUP";
+        return [Finding::problem("no master answers", next)]
+            .into_iter()
+            .chain(silent)
+            .collect();
+    }
+
+    let masters = || {
+        survey
+            .listed()
+            .iter()
+            .filter(|node| node.role == Role::Master)
+    };
+    let voters = masters().filter(|node| !node.is_learner).count();
+    let up = masters()
+        .filter(|node| !node.is_learner && has_answered(survey, node.node))
+        .count();
+    let has_leader = survey.answers().any(|answer| answer.health.is_leader);
+
+    let mut all = Vec::new();
+    if !has_leader && 2 * up <= voters {
+        let what = format!(
+            "there is no majority: {up} of {voters} masters answer, so nothing can be changed or read"
+        );
+        all.push(Finding::problem(
+            what,
+            "start the others. If they are lost for good, stop a survivor: zg restore DATA_DIR",
+        ));
+    } else if !has_leader {
+        let next =
+            "zg doctor, on the machine of each master: they must reach each other's second port";
+        all.push(Finding::problem(
+            "a majority of the masters answers, but none leads",
+            next,
+        ));
+    }
+
+    let is_lost = |node: &NodeRecord| {
+        state_of(survey, node.node).is_none_or(|state| state == NodeState::Lost)
+    };
+    for dead in masters().filter(|node| !has_answered(survey, node.node) && is_lost(node)) {
+        let replace = if has_leader {
+            format!(". If it is gone: zg node remove-master {}", dead.name)
+        } else {
+            String::new()
+        };
+        all.push(Finding::problem(
+            format!("master {} does not answer at {}", dead.name, dead.endpoint),
+            SEE_LOG.to_owned() + &replace,
+        ));
+    }
+    for cut in masters().filter(|node| {
+        has_answered(survey, node.node) && state_of(survey, node.node) == Some(NodeState::Lost)
+    }) {
+        let what = format!(
+            "master {} runs, but the leader gets no message from it",
+            cut.name
+        );
+        all.push(Finding::problem(what, "on its machine: zg doctor"));
+    }
+    all
+}
+
+/// The state of a node according to the leader.
+fn state_of(survey: &Survey, node: NodeId) -> Option<NodeState> {
+    survey
+        .leader
+        .as_ref()?
+        .1
+        .iter()
+        .find(|known| known.node == node)
+        .map(|known| known.state)
+}
+
+fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> {
+    let readdress =
+        "if it runs, set address in its settings.toml, or open the port in the firewall";
+    let (why, next) = match survey.addresses.get(address)? {
+        Dialed::Open => return None,
+        Dialed::DnsSilent => (
+            "the DNS server is silent",
+            "check the servers in /etc/resolv.conf: getent hosts NAME",
+        ),
+        Dialed::NameUnknown => (
+            "the host name is unknown",
+            "add the name to the DNS, or set address in its settings.toml",
+        ),
+        Dialed::Closed(why) => (
+            &**why,
+            if survey.newest().is_some() {
+                readdress
+            } else {
+                SEE_LOG
+            },
+        ),
+    };
+
+    Some(Finding::problem(
+        format!("this machine cannot reach {whose} at {address}: {why}"),
+        next,
+    ))
+}
+
+/// Nodes that cannot be reached, although nothing says that they are dead.
+fn addresses(survey: &Survey) -> Vec<Finding> {
+    let of_node = |node: &NodeRecord| {
+        let is_alive = has_answered(survey, node.node)
+            || state_of(survey, node.node).is_some_and(|it| it != NodeState::Lost);
+        let is_of_name =
+            |address: &&String| !matches!(survey.addresses.get(*address), Some(Dialed::Closed(_)));
+        let mut own = [&node.endpoint, &node.bulk_endpoint]
+            .into_iter()
+            .filter(|it| is_alive || is_of_name(it));
+        own.find_map(|address| {
+            dial_finding(&format!("{} {}", node.role, node.name), address, survey)
+        })
+    };
+    survey.listed().iter().filter_map(of_node).collect()
+}
+
+fn disks(survey: &Survey) -> Vec<Finding> {
+    let of_masters = survey.answers().map(|answer| {
+        (
+            answer.health.node,
+            (&answer.health.name, answer.health.disk),
+        )
+    });
+    let nodes = survey
+        .leader
+        .iter()
+        .flat_map(|(_, nodes)| nodes)
+        .filter(|node| node.state != NodeState::Lost);
+    let all: BTreeMap<_, _> = nodes
+        .map(|node| (node.node, (&node.name, node.health.disk)))
+        .chain(of_masters)
+        .collect();
+
+    let finding = |(name, disk): (&String, DiskState)| {
+        let next = match disk {
+            DiskState::Ok => return None,
+            DiskState::Full => {
+                "on its machine, make room: df -h. To delete data of the cluster: zg job remove, zg file rm"
+            }
+            DiskState::Stalled => "on its machine, look for errors of the disk: dmesg",
+        };
+        Some(Finding::problem(
+            format!("the disk of {name} is {}", disk.word()),
+            next,
+        ))
+    };
+    all.into_values().filter_map(finding).collect()
+}
+
+fn clocks(survey: &Survey) -> Vec<Finding> {
+    let ahead: BTreeMap<&str, i64> = survey
+        .answers()
+        .map(|answer| (&*answer.health.name, answer.ahead_us))
+        .collect();
+    let all: Vec<(&str, i64)> = ahead.into_iter().chain([("this machine", 0)]).collect();
+    let mut sorted: Vec<i64> = all.iter().map(|(_, ahead)| *ahead).collect();
+
+    // Of two clocks that disagree, neither is known to be right.
+    sorted.sort_by_key(|ahead| {
+        if all.len() == 2 {
+            ahead.saturating_abs()
+        } else {
+            *ahead
+        }
+    });
+    let median = sorted[(sorted.len() - 1) / 2];
+    let other = if all.len() == 2 {
+        "that of this machine"
+    } else {
+        "the others"
+    };
+
+    let finding = |(name, ahead): (&str, i64)| {
+        let error = Some(ahead.saturating_sub(median))
+            .filter(|error| error.saturating_abs() >= CLOCK_ERROR_MIN_US)?;
+        let amount = age_text(error.unsigned_abs() / 1_000);
+        let side = if error > 0 { "ahead of" } else { "behind" };
+        let what = format!("the clock of {name} is {amount} {side} {other}");
+        Some(Finding::problem(
+            what,
+            "where the clock is wrong: timedatectl set-ntp true",
+        ))
+    };
+    all.iter().copied().filter_map(finding).collect()
+}
+
+fn versions(survey: &Survey) -> Vec<Finding> {
+    let nodes = survey
+        .leader
+        .as_ref()
+        .map_or(survey.listed(), |(_, nodes)| nodes);
+    let others: BTreeSet<&str> = nodes
+        .iter()
+        .map(|node| &*node.version)
+        .filter(|it| ![VERSION, ""].contains(it))
+        .collect();
+    let finding = |version: &str| {
+        let names = names(nodes.iter().filter(|node| node.version == version));
+        Finding::advice(
+            format!("this is zg {VERSION}, but version {version} runs on {names}"),
+            "install one version, and see: zg node list",
+        )
+    };
+    others.into_iter().map(finding).collect()
+}
+
+fn of_leader(status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
+    let mut all = Vec::new();
+    for role in [Role::LoadBalancer, Role::Storage, Role::Worker] {
+        let of_role = || nodes.iter().filter(move |node| node.role == role);
+        let lost = names(of_role().filter(|node| node.state == NodeState::Lost && !node.has_left));
+        if !lost.is_empty() {
+            all.push(Finding::problem(
+                format!("{role} {lost}: lost"),
+                format!("{SEE_LOG}. If it is gone: zg node remove NAME"),
+            ));
+        }
+        if of_role().next().is_none() {
+            let finding = if role == Role::Worker {
+                Finding::advice
+            } else {
+                Finding::problem
+            };
+            all.push(finding(
+                format!("the cluster has no {role}"),
+                format!("zg invite {role}"),
+            ));
+        }
+    }
+
+    let next = NextBuild::of(nodes, status.build.as_ref());
+    all.extend(
+        next.iter()
+            .map(|next| Finding::advice(next.text(), next.next_step())),
+    );
+    let troubles = upgrade::troubles(nodes).take(NAMES_MAX);
+    all.extend(troubles.map(|what| {
+        Finding::problem(
+            what,
+            "read the log on its machine, mend the cause, and restart it",
+        )
+    }));
+
+    let balancers = || {
+        nodes
+            .iter()
+            .filter(|node| node.role == Role::LoadBalancer && node.state != NodeState::Lost)
+    };
+    if let Some(release) = status.build.as_ref().map(wire::BuildName::release)
+        && balancers().next().is_some()
+        && balancers().all(|node| node.version != release)
+    {
+        all.push(Finding::problem(
+            format!(
+                "the masters run {release}, and no load balancer does, so none can become primary"
+            ),
+            format!(
+                "finish the upgrade, or install {release} on {} and restart it",
+                names(balancers())
+            ),
+        ));
+    }
+
+    let suspects = names(nodes.iter().filter(|node| node.health.is_suspect));
+    if !suspects.is_empty() {
+        all.push(Finding::problem(
+            format!("jobs fail on {suspects} that succeed elsewhere"),
+            "zg job explain JOB",
+        ));
+    }
+    if status.files_lost > 0 {
+        all.push(Finding::problem(
+            format!("{} stored files have no copy left", status.files_lost),
+            "zg file fsck. If a backup has them: zg restore --files BACKUP",
+        ));
+    }
+    all
+}
+
+fn upkeep(upkeep: &Upkeep, backed_up_at: Option<WallTime>, now: WallTime) -> Vec<Finding> {
+    let nearly_full = upkeep
+        .tables
+        .iter()
+        .filter(|table| table.used >= table.max / 10 * 8);
+    let mut all: Vec<Finding> = nearly_full
+        .map(|it| {
+            Finding::problem(
+                format!("{} of {} {} are in use", it.used, it.max, it.what),
+                &it.remedy,
+            )
+        })
+        .collect();
+
+    let back_up = "zg backup FILE, and set backup_dir in the settings of a master";
+    match backed_up_at.map(|at| now.0.saturating_sub(at.0) / 1_000) {
+        None => all.push(Finding::advice("there is no backup", back_up)),
+        Some(age) if age > BACKUP_AGE_MAX_MS => {
+            all.push(Finding::advice(
+                format!("the last backup is {} old", age_text(age)),
+                back_up,
+            ));
+        }
+        Some(_) => {}
+    }
+
+    if upkeep.operator_keys == 1 {
+        all.push(Finding::advice(
+            "there is only one operator's key",
+            "zg invite operator, and zg login on another machine",
+        ));
+    }
+    if upkeep.is_deletion_paused {
+        all.push(Finding::advice(
+            "nothing is deleted since the restore",
+            "zg cluster resume-deletion",
+        ));
+    }
+    all
+}

@@ -1,0 +1,80 @@
+//! `zg doctor`: `survey` asks and measures, and `findings` decides what that means.
+
+mod findings;
+mod machine;
+mod survey;
+
+use client::Cluster;
+use client::escape::printable;
+use client::report::Failure;
+use serde_json::json;
+use terminal::context::{CommandResult, Context};
+
+use findings::{Finding, Severity};
+use survey::Survey;
+
+pub fn execute(context: &Context) -> CommandResult {
+    let mut findings = Vec::new();
+    let mut examined = "this machine";
+    match context.connect() {
+        Ok(connection) => {
+            let survey = Survey::take(connection.cluster());
+            examined = "the cluster and this machine";
+            findings = findings::of(&survey);
+        }
+        Err(failure) => findings.push(Finding::problem(failure.message, "zg cluster list")),
+    }
+    findings.extend(machine::findings());
+    findings.sort_by_key(|finding| finding.severity);
+
+    let to_json =
+        |it: &Finding| json!({ "severity": it.severity.word(), "what": it.what, "next": it.next });
+    let problems = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Problem)
+        .count();
+    context
+        .output
+        .value("findings", findings.iter().map(to_json).collect(), || {
+            let count = if problems == 0 {
+                "no".into()
+            } else {
+                problems.to_string()
+            };
+            text(&findings)
+                + &format!(
+                    "examined {examined}: {count} problem{}\n",
+                    if problems == 1 { "" } else { "s" }
+                )
+        });
+    Ok(u8::from(problems > 0))
+}
+
+fn text(findings: &[Finding]) -> String {
+    let lines = |Finding {
+                     severity,
+                     what,
+                     next,
+                 }: &Finding| {
+        format!(
+            "{}: {}\n  next: {}\n",
+            severity.word(),
+            printable(what.as_bytes()),
+            printable(next.as_bytes())
+        )
+    };
+    findings.iter().map(lines).collect()
+}
+
+/// Adds the problems that the masters themselves show to a failure to reach their leader.
+pub fn explain(failure: Failure, cluster: &Cluster) -> Failure {
+    let mut findings = findings::of(&Survey::take(cluster));
+    findings.retain(|finding| finding.severity == Severity::Problem);
+    if findings.is_empty() {
+        return failure;
+    }
+    failure.hint(format!(
+        "zg doctor finds:\n  {}",
+        text(&findings).trim_end().replace('\n', "\n  ")
+    ))
+}

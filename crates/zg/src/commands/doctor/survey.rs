@@ -1,0 +1,182 @@
+//! Asks each master, and dials each address that a node has announced. Everything has a time limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::thread;
+
+use client::{Cluster, Connection};
+use node::Clock;
+use node::settings::Server;
+use wire::health::MasterHealth;
+use wire::query::GetHealth;
+use wire::record::{NodeRecord, StatusRecord};
+use wire::{Duration, MasterAddress, WallTime};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What became of a connection to an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Dialed {
+    Open,
+    /// The lookup of the host name did not end.
+    DnsSilent,
+    NameUnknown,
+    /// With the words of the system.
+    Closed(String),
+}
+
+pub struct MasterAnswer {
+    pub health: MasterHealth,
+    /// By how many microseconds its clock is certainly ahead of this machine's; negative if it is behind.
+    pub ahead_us: i64,
+}
+
+pub struct Survey {
+    /// The addresses that were asked, each with its answer or error.
+    pub masters: Vec<(Server, Result<MasterAnswer, String>)>,
+    pub addresses: BTreeMap<String, Dialed>,
+    /// What the leader knows, if there is one.
+    pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
+    pub now: WallTime,
+}
+
+/// Calls `work` for all items at the same time.
+fn each<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<(T, R)> {
+    let work = &work;
+    thread::scope(|scope| {
+        let start = |item| scope.spawn(move || (work(&item), item));
+        let threads: Vec<_> = items.into_iter().map(start).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("no thread panics"))
+            .map(|(found, item)| (item, found))
+            .collect()
+    })
+}
+
+impl Survey {
+    pub fn take(cluster: &Cluster) -> Self {
+        let masters = each(cluster.masters.clone(), |master| ask(cluster, master));
+        let mut survey = Self {
+            masters,
+            addresses: BTreeMap::new(),
+            leader: None,
+            now: Clock::new().wall(),
+        };
+
+        let listed = survey.listed().to_vec();
+        let announced = listed
+            .iter()
+            .filter_map(MasterAddress::of)
+            .map(|it| Server {
+                endpoint: it.endpoint,
+                key: it.key,
+            });
+        let others: Vec<Server> = announced
+            .filter(|master| !cluster.masters.contains(master))
+            .collect();
+        survey
+            .masters
+            .extend(each(others, |master| ask(cluster, master)));
+
+        let announced = listed
+            .iter()
+            .flat_map(|node| [&node.endpoint, &node.bulk_endpoint]);
+        let all = announced.chain(survey.masters.iter().map(|(master, _)| &master.endpoint));
+        let over_tcp: BTreeSet<String> = all
+            .filter(|address| host_and_port(address).is_some())
+            .cloned()
+            .collect();
+        survey.addresses = each(over_tcp, |address| dial(address))
+            .into_iter()
+            .collect();
+
+        let leader = survey
+            .masters
+            .iter()
+            .find(|(_, answer)| answer.as_ref().is_ok_and(|it| it.health.is_leader));
+        survey.leader = leader.and_then(|(leader, _)| {
+            let mut connection = connect(cluster, leader).ok()?;
+            Some((
+                connection.status().ok()?,
+                connection.list(wire::query::ListNodes::default()).ok()?,
+            ))
+        });
+        survey
+    }
+
+    /// The masters that have answered. One may have done so at several addresses.
+    pub fn answers(&self) -> impl Iterator<Item = &MasterAnswer> {
+        self.masters
+            .iter()
+            .filter_map(|(_, answer)| answer.as_ref().ok())
+    }
+
+    /// The answer with the newest state.
+    pub fn newest(&self) -> Option<&MasterHealth> {
+        self.answers()
+            .map(|answer| &answer.health)
+            .max_by_key(|health| health.index)
+    }
+
+    /// Masters, load balancers and storage nodes.
+    pub fn listed(&self) -> &[NodeRecord] {
+        self.newest().map_or(&[], |health| &health.nodes)
+    }
+}
+
+fn connect(cluster: &Cluster, master: &Server) -> Result<Connection, client::ClientError> {
+    let mut connection = Connection::open(Cluster {
+        masters: vec![master.clone()],
+        ..cluster.clone()
+    })?;
+    connection.timeout = TIMEOUT;
+    Ok(connection)
+}
+
+fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, String> {
+    let mut connection = connect(cluster, master).map_err(|error| error.to_string())?;
+    let before = connection.clock().wall();
+    let health = connection.ask(&GetHealth).map_err(|error| match error {
+        client::ClientError::NoMaster { .. } if connection.is_key_refused() => {
+            "it does not know your key".into()
+        }
+        client::ClientError::NoMaster { .. } => "it is silent".into(),
+        error => error.to_string(),
+    })?;
+    // It has read its clock at some time during the query.
+    let nearest = health.wall.max(before).min(connection.clock().wall());
+    Ok(MasterAnswer {
+        ahead_us: health.wall.0.wrapping_sub(nearest.0) as i64,
+        health,
+    })
+}
+
+fn host_and_port(address: &str) -> Option<&str> {
+    address
+        .strip_prefix("tcp://")
+        .or(address.strip_prefix("plain://"))
+}
+
+fn dial(address: &str) -> Dialed {
+    let (name, (tx, rx)) = (
+        host_and_port(address).unwrap_or_default().to_owned(),
+        node::channel::unbounded(),
+    );
+    // A lookup cannot be interrupted, so its thread is left behind.
+    thread::spawn(move || drop(tx.send(name.to_socket_addrs())));
+    let Ok(found) = rx.recv_timeout(TIMEOUT) else {
+        return Dialed::DnsSilent;
+    };
+    let mut dialed = Dialed::NameUnknown;
+    for address in found.into_iter().flatten() {
+        match TcpStream::connect_timeout(&address, TIMEOUT) {
+            Ok(_) => return Dialed::Open,
+            Err(error) => dialed = Dialed::Closed(error.kind().to_string()),
+        }
+    }
+    dialed
+}

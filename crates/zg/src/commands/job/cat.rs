@@ -1,0 +1,59 @@
+//! `zg job cat`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use client::ReadError;
+use client::report::Failure;
+use client::selected::result_pages;
+use terminal::context::{CommandResult, Context};
+use wire::EntryKind;
+
+use crate::ui::results::{Selection, report};
+
+/// Print result files of a job
+#[derive(Args)]
+pub struct CatCommand {
+    #[command(flatten)]
+    selection: Selection,
+}
+
+impl CatCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let Self { selection } = self;
+
+        let job = connection.job(&selection.results.chunks.job)?;
+        if selection.results.pattern.is_none() {
+            let message = "no file specified; use JOB/PATH or JOB.CHUNK/PATH";
+            return Err(Failure::usage(message).hint(format!(
+                "See: zg job ls {}. To print standard output: zg job logs",
+                job.number
+            )));
+        }
+
+        let mut pages = result_pages(&job, &selection.results, selection.remains())?;
+        let mut stdout = io::stdout().lock();
+        let mut count = 0;
+        while let Some(page) = pages.next(connection)? {
+            for result in page
+                .iter()
+                .filter(|result| result.entry.kind == EntryKind::File)
+            {
+                connection.read_result(result, &mut stdout)?;
+                count += 1;
+            }
+        }
+        stdout.flush().map_err(ReadError::Output)?;
+        drop(stdout);
+
+        report(
+            output,
+            &job,
+            &pages,
+            count,
+            selection.results.pattern.is_some(),
+        )
+    }
+}

@@ -1,0 +1,68 @@
+//! What the commands that change jobs share.
+
+use client::report::Failure;
+use client::{Connection, JobSelector, shape};
+use serde_json::Value;
+use terminal::context::CommandResult;
+use terminal::output::Output;
+use wire::ErrorCode;
+use wire::change::JobStep;
+
+use crate::ui::jobs::one_or_all;
+
+/// Replaces the word for one job by its UUID, by the stricter rules for commands that change a job.
+pub fn to_change(
+    connection: &mut Connection,
+    mut selector: JobSelector,
+) -> Result<JobSelector, Failure> {
+    if let JobSelector::One(word) = &mut selector {
+        resolve(connection, word)?;
+    }
+    Ok(selector)
+}
+
+/// Like `to_change`, for the job of any selector.
+pub fn resolve(connection: &mut Connection, word: &mut String) -> Result<(), Failure> {
+    *word = connection.job_to_change(word)?.job.to_string();
+    Ok(())
+}
+
+/// Applies changes to the selected jobs that have not ended. `verb` names the change in the output, e.g. "held".
+pub fn change(
+    connection: &mut Connection,
+    output: &Output,
+    selector: &JobSelector,
+    changes: &[JobStep],
+    verb: &str,
+) -> CommandResult {
+    let mut jobs = connection.select_parts(selector, matches!(selector, JobSelector::One(_)))?;
+    if let Some(ended) = jobs
+        .first()
+        .filter(|_| jobs.iter().all(|job| job.state.is_terminal()))
+    {
+        return Err(Failure::new(
+            ErrorCode::InvalidRequest,
+            format!("job {} has already ended", ended.number),
+        )
+        .exit(1));
+    }
+
+    jobs.retain(|job| !job.state.is_terminal());
+    for job in &mut jobs {
+        for change in changes {
+            connection.change_job(job.job, *change)?;
+        }
+        *job = connection.job_by_id(job.job)?;
+    }
+
+    let (key, value) = one_or_all(
+        selector,
+        jobs.iter().map(shape::job).map(Value::from).collect(),
+    );
+    output.value(key, value, || {
+        jobs.iter()
+            .map(|job| format!("job {} {verb}\n", job.number))
+            .collect()
+    });
+    Ok(0)
+}

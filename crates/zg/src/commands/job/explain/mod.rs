@@ -1,0 +1,106 @@
+//! `zg job explain`.
+
+mod difference;
+mod reuse;
+
+use clap::Args;
+use client::escape::printable;
+use client::reason::WaitReason;
+use client::report::Failure;
+use client::{Connection, JobSelector, shape};
+use serde_json::Value;
+use terminal::context::{CommandResult, Context};
+use wire::Cause;
+use wire::record::JobRecord;
+
+use crate::ui::jobs::one_or_all;
+use crate::ui::progress;
+use reuse::Reuse;
+
+/// Explain why a job is waiting, and summarize its failures
+#[derive(Args)]
+pub struct ExplainCommand {
+    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
+    job: JobSelector,
+}
+
+impl ExplainCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let selector = &self.job;
+
+        let mut values = Vec::new();
+        let mut texts = Vec::new();
+        for job in connection.select_parts(selector, matches!(selector, JobSelector::One(_)))? {
+            let (value, text) = explain(connection, &job)?;
+            values.push(value);
+            texts.push(text);
+        }
+        let (key, value) = one_or_all(selector, values);
+        output.value(key, value, || texts.concat());
+        Ok(0)
+    }
+}
+
+/// Returns the explanation as JSON, and for people.
+fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, String), Failure> {
+    let reason = connection.wait_reason(job)?;
+    let failures = connection.failures(job)?;
+    let reuse = Reuse::of(connection, job)?;
+
+    let mut value: Value = shape::explanation(job, reason.as_ref(), &failures).into();
+    if let Some(reuse) = &reuse {
+        value["reuse"] = reuse.json();
+    }
+    let difference = difference::of_job(connection, job)?;
+    if let Some(difference) = &difference {
+        value["difference"] = difference.as_str().into();
+    }
+
+    let why = reason.as_ref().map_or_else(String::new, |reason| {
+        format!(": {}", printable(reason.text.as_bytes()))
+    });
+    let verb = if job.state.is_terminal() { "" } else { "is " };
+    let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
+    for line in reason.iter().flat_map(WaitReason::details) {
+        text += &format!("  {}\n", printable(line.as_bytes()));
+    }
+    text.extend(reuse.map(|reuse| reuse.text() + "\n"));
+
+    let table = if failures.is_empty() {
+        None
+    } else {
+        connection.table_of(job).ok()
+    }
+    .unwrap_or_default();
+    for group in failures {
+        let (chunk, line) = group.example;
+        let chunk = progress::chunk_name(&table, chunk);
+        let line = if line.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", printable(line.as_bytes()))
+        };
+        text += &format!(
+            "{} failed with {}, e.g. chunk {chunk}{line}\n",
+            group.count, group.cause
+        );
+        if group.cause == Cause::WorkerEnded.word() {
+            text += &format!("  {}\n", progress::WORKER_ENDED);
+        } else if let Some(worker) = group.only_worker.map(|name| printable(name.as_bytes())) {
+            text += &format!(
+                "  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n"
+            );
+        }
+    }
+
+    text.extend(difference.map(|difference| difference + "\n"));
+    if job.state.is_terminal() && job.counts.failed > 0 {
+        let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
+        text +=
+            &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
+        text += "to rerun them after you have changed a file: the same command with --resume\n";
+    }
+    Ok((value, text))
+}

@@ -1,0 +1,392 @@
+//! Says how many chunks of a cached job were reused, and why the others ran.
+//!
+//! A key does not say what it was made of, so the reasons come from comparing the definitions of two jobs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::escape::printable;
+use client::report::Failure;
+use client::selected::find_chunk;
+use client::{ClientError, Connection, JobDraft, SentChunkFiles};
+use serde_json::{Value, json};
+use submit::resume;
+use wire::job::{CHUNK_FILES_PATH, FilePlace, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow};
+use wire::record::JobRecord;
+use wire::tree::Tree;
+use wire::{ChunkState, EntryKind, FileId, Hash};
+
+/// Why a chunk ran.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum RunReason {
+    /// Each chunk may have another file or part that has changed.
+    Changed,
+    NewRow,
+    Other(String),
+}
+
+pub struct Reuse {
+    reused: u64,
+    /// The number of the job that this one is compared with.
+    earlier: Option<u64>,
+    /// The number of chunks that ran for each reason, and what has changed for them.
+    ran: BTreeMap<RunReason, (u64, BTreeSet<String>)>,
+}
+
+impl Reuse {
+    /// `None` if the job is not cached, or only its owner may see its definition.
+    pub fn of(connection: &mut Connection, job: &JobRecord) -> Result<Option<Self>, Failure> {
+        let Some(reused) = job.reused else {
+            return Ok(None);
+        };
+        let Some(draft) = unless_gone(connection.definition(job))? else {
+            return Ok(None);
+        };
+        let cache = draft.spec.cache.clone().unwrap_or_default();
+
+        let mut chunks = Vec::new();
+        find_chunk(connection, job, |chunk| {
+            chunks.extend(
+                chunk
+                    .result
+                    .filter(|result| !result.is_reused())
+                    .map(|_| chunk.chunk),
+            );
+            None::<()>
+        })?;
+
+        let earlier = cache
+            .earlier
+            .first()
+            .map(|id| unless_gone(connection.job_by_id(*id)))
+            .transpose()?
+            .flatten();
+        let mut reuse = Self {
+            reused,
+            earlier: earlier.as_ref().map(|job| job.number),
+            ran: BTreeMap::new(),
+        };
+        let comparison = earlier
+            .map(|earlier| JobComparison::new(connection, &earlier, draft))
+            .transpose()?;
+        let without = match (cache.earlier.is_empty(), cache.is_chosen) {
+            (true, true) => "of --cache=refresh",
+            (true, false) => "no earlier job with --cache has this name or command",
+            (false, _) => "their keys were new; the earlier job has been deleted since",
+        };
+
+        for chunk in chunks {
+            let (reason, changed) = match &comparison {
+                Some(comparison) => comparison.reason(chunk)?,
+                None => (RunReason::Other(without.into()), None),
+            };
+            let group = reuse.ran.entry(reason).or_default();
+            group.0 += 1;
+            group.1.extend(changed);
+        }
+        Ok(Some(reuse))
+    }
+
+    fn reasons(&self) -> impl Iterator<Item = (u64, String)> {
+        self.ran.iter().map(|(reason, (count, changed))| {
+            let first = changed.first().map_or("", String::as_str);
+            let more = if changed.len() > 1 {
+                format!(" and {} more", changed.len() - 1)
+            } else {
+                String::new()
+            };
+            let text = match reason {
+                RunReason::Changed => format!("{first}{more} changed"),
+                RunReason::NewRow => format!(
+                    "{first}{more} {} new",
+                    if more.is_empty() { "is" } else { "are" }
+                ),
+                RunReason::Other(text) => text.clone(),
+            };
+            (*count, text)
+        })
+    }
+
+    /// For example: `980 reused; 20 ran because data/a.csv changed`.
+    pub fn text(&self) -> String {
+        let ran: String = self
+            .reasons()
+            .map(|(count, why)| format!("; {count} ran because {why}"))
+            .collect();
+        let earlier = self
+            .earlier
+            .filter(|_| !ran.is_empty())
+            .map(|number| format!(" (compared with job {number})"));
+        format!("{} reused{ran}{}", self.reused, earlier.unwrap_or_default())
+    }
+
+    pub fn json(&self) -> Value {
+        let ran: Vec<Value> = self
+            .reasons()
+            .map(|(count, why)| json!({ "count": count, "because": why }))
+            .collect();
+        json!({ "reused": self.reused, "compared_with": self.earlier, "ran": ran })
+    }
+}
+
+/// `None` for something that was deleted, or that this account may not read.
+fn unless_gone<T>(found: Result<T, ClientError>) -> Result<Option<T>, Failure> {
+    match found {
+        Err(error) if error.affects_all() => Err(error.into()),
+        found => Ok(found.ok()),
+    }
+}
+
+/// A cached job, and the newest of its earlier jobs.
+struct JobComparison {
+    number: u64,
+    draft: JobDraft,
+    table: client::LoadedTable,
+    /// The first difference that concerns all chunks.
+    shared: Option<String>,
+    /// The index and state of each chunk of the earlier job, by its row, or by its number if it has no table.
+    counterparts: BTreeMap<Vec<u8>, (u32, ChunkState)>,
+    /// The files of single chunks, earlier and now.
+    files: Option<(SentChunkFiles, SentChunkFiles)>,
+}
+
+/// What two chunks with the same work share, besides their inputs.
+fn identity(row: &TableRow, number: u64) -> Vec<u8> {
+    if row.0.is_empty() {
+        number.to_string().into()
+    } else {
+        row.name()
+    }
+}
+
+impl JobComparison {
+    fn new(
+        connection: &mut Connection,
+        earlier: &JobRecord,
+        draft: JobDraft,
+    ) -> Result<Self, Failure> {
+        let before = connection.definition(earlier)?;
+        let table = connection.load_table(&draft)?;
+        let earlier_table = connection.load_table(&before)?;
+
+        let mut counterparts = BTreeMap::new();
+        find_chunk(connection, earlier, |chunk| {
+            let number = earlier.array.number(chunk.chunk);
+            counterparts.insert(
+                identity(&earlier_table.row(number).ok()?, number),
+                (chunk.chunk, chunk.state),
+            );
+            None::<()>
+        })?;
+
+        let files = unless_gone(connection.chunk_files(&before))?.flatten();
+        let files = files.zip(unless_gone(connection.chunk_files(&draft))?.flatten());
+        let shared = match changed_option(&before, &draft) {
+            None => changed_input(connection, &before, &draft)?,
+            found => found,
+        };
+        Ok(Self {
+            number: earlier.number,
+            draft,
+            table,
+            shared,
+            counterparts,
+            files,
+        })
+    }
+
+    /// Why the chunk with this index ran, and what is new or has changed.
+    fn reason(&self, chunk: u32) -> Result<(RunReason, Option<String>), Failure> {
+        let number = self.draft.spec.array.number(chunk);
+        let row = self.table.row(number)?;
+        let name = if row.0.is_empty() {
+            format!("chunk {number}")
+        } else {
+            printable(&row.name())
+        };
+
+        let Some((earlier, state)) = self.counterparts.get(&identity(&row, number)) else {
+            return Ok((RunReason::NewRow, Some(name)));
+        };
+        if let Some(changed) = self.shared.clone().or(self.changed_file(*earlier, chunk)?) {
+            return Ok((RunReason::Changed, Some(changed)));
+        }
+
+        let results = &self.draft.spec.inputs.results;
+        let has_objects = row.0.iter().any(|(it, _)| it.ends_with("_url"));
+        Ok(
+            match results
+                .iter()
+                .find(|input| input.is_same_chunk)
+                .or(results.first())
+            {
+                _ if *state != ChunkState::Finished => (
+                    RunReason::Other(format!("they had not finished in job {}", self.number)),
+                    None,
+                ),
+                Some(input) => (
+                    RunReason::Changed,
+                    Some(format!("the results in {}", printable(&input.to))),
+                ),
+                None if has_objects => (RunReason::Changed, Some(name)),
+                None => (
+                    RunReason::Other(format!(
+                        "their keys were new, or results of job {} were missing",
+                        self.number
+                    )),
+                    None,
+                ),
+            },
+        )
+    }
+
+    fn changed_file(&self, earlier: u32, chunk: u32) -> Result<Option<String>, Failure> {
+        let Some((before, now)) = &self.files else {
+            return Ok(None);
+        };
+        for ((old, _), (place, _)) in before
+            .of_chunk(earlier)?
+            .into_iter()
+            .zip(now.of_chunk(chunk)?)
+        {
+            let (FilePlace::Inside(path) | FilePlace::Outside(path)) = &place;
+            let path = path.as_os_str().as_encoded_bytes();
+            let contents = |tree: &Tree<Vec<u8>>, place: &FilePlace| {
+                let at = tree.find_path(place.key().as_os_str().as_encoded_bytes());
+                at.map(|at| contents_below(tree, at, path))
+                    .unwrap_or_default()
+            };
+            if let Some(changed) =
+                first_difference(&contents(&before.tree, &old), &contents(&now.tree, &place))
+            {
+                return Ok(Some(printable(changed)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The first option in the key that differs.
+fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
+    let before = &earlier.spec;
+    let now = &new.spec;
+    let has_count = before.shows_chunk_numbers() && before.array.count() != now.array.count();
+    let parts = [
+        (
+            before.command.arguments != now.command.arguments || earlier.program != new.program,
+            "the command",
+        ),
+        (
+            before.command.chunk_environment != now.command.chunk_environment,
+            "--chunk-env",
+        ),
+        (
+            before.command.secrets != now.command.secrets,
+            "the names of the secrets",
+        ),
+        (before.outputs.patterns != now.outputs.patterns, "--output"),
+        (
+            before.project.folder != now.project.folder,
+            "the path of the folder",
+        ),
+        (
+            before.project.program != now.project.program,
+            "the path of the program",
+        ),
+        (before.host != now.host, "the sandbox"),
+        (has_count, "the size of the array"),
+    ];
+
+    let part = parts
+        .into_iter()
+        .find(|(has_changed, _)| *has_changed)
+        .map(|(_, name)| name.to_owned());
+    part.or_else(|| resume::changed_variables(earlier, new).into_iter().next())
+}
+
+/// The first path among the shared inputs whose content or mode differs.
+fn changed_input(
+    connection: &mut Connection,
+    earlier: &JobDraft,
+    new: &JobDraft,
+) -> Result<Option<String>, Failure> {
+    let inputs = |draft: &JobDraft| -> BTreeMap<Vec<u8>, (FileId, Input)> {
+        let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
+        let shared = all.filter(|(_, input)| {
+            input.path != CHUNK_FILES_PATH && !input.path.starts_with(TABLE_PATH)
+        });
+        shared
+            .map(|(file, it)| {
+                (
+                    it.path.clone(),
+                    (
+                        *file,
+                        Input {
+                            modified_ns: None,
+                            ..it.clone()
+                        },
+                    ),
+                )
+            })
+            .collect()
+    };
+
+    let before = inputs(earlier);
+    let now = inputs(new);
+    for path in before
+        .keys()
+        .chain(now.keys())
+        .filter(|path| before.get(*path) != now.get(*path))
+    {
+        let shown = path.strip_prefix(ROOT_PATH).unwrap_or(path);
+        let [old, tree] =
+            [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
+        let changed = match old?.flatten().zip(tree?.flatten()) {
+            // Trees differ also if only times do.
+            Some((old, tree)) => first_difference(
+                &contents_below(&old, 0, shown),
+                &contents_below(&tree, 0, shown),
+            )
+            .map(|it| printable(it)),
+            None if path.is_empty() => Some("the folder".into()),
+            None if path == STDIN_PATH => Some("standard input".into()),
+            None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
+        };
+        if changed.is_some() {
+            return Ok(changed);
+        }
+    }
+    Ok(None)
+}
+
+/// The kind, mode, hash and link target at each path.
+type TreeContents = BTreeMap<Vec<u8>, (EntryKind, u32, Hash, Vec<u8>)>;
+
+/// The entry at a position of a tree, which has the path `path`, and all below it.
+fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> TreeContents {
+    let mut contents = TreeContents::new();
+    let mut open = vec![(at, path.to_vec())];
+    while let Some((at, path)) = open.pop() {
+        let entry = &tree.entries()[at];
+        let slash = if path.is_empty() { &b""[..] } else { b"/" };
+        open.extend(
+            tree.children(entry)
+                .map(|at| (at, [&path, slash, tree.name(&tree.entries()[at])].concat())),
+        );
+        contents.insert(
+            path,
+            (
+                entry.kind(),
+                entry.mode(),
+                entry.hash(),
+                tree.target(entry).to_vec(),
+            ),
+        );
+    }
+    contents
+}
+
+fn first_difference<'a>(before: &'a TreeContents, now: &'a TreeContents) -> Option<&'a Vec<u8>> {
+    now.keys()
+        .chain(before.keys())
+        .find(|path| !path.is_empty() && before.get(*path) != now.get(*path))
+}

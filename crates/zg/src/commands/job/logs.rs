@@ -1,0 +1,203 @@
+//! `zg job logs`: prints the standard output and error of chunks, including running ones.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use client::report::Failure;
+use client::selected::select_chunks;
+use client::{ChunkSelector, Connection, LoadedTable, OutputCursor, ReadError, ReadOutcome};
+use terminal::context::{CommandResult, Context};
+use terminal::job::survive_restarts;
+use terminal::output::eprint;
+use wire::record::{ChunkRecord, JobRecord};
+use wire::{ChunkState, ErrorCode, OutputStream};
+
+use crate::ui::label::LineLabel;
+use crate::ui::wait;
+
+/// Print the output of chunks, including running ones
+#[derive(Args)]
+pub struct LogsCommand {
+    /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3
+    chunks: ChunkSelector,
+    #[command(flatten)]
+    options: LogOptions,
+}
+
+impl LogsCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let selector = &self.chunks;
+        let options = self.options;
+
+        let is_whole = selector.chunks.is_none() && selector.state.is_none();
+        let found = if is_whole {
+            connection.job_or_graph(&selector.job)?
+        } else {
+            connection.job(&selector.job)?
+        };
+
+        let mut exit = 0;
+        for job in connection.jobs_in(&found)? {
+            let chunks = select_chunks(connection, &job, selector)?;
+            let table = options
+                .label
+                .then(|| connection.table_of(&job))
+                .transpose()?;
+            if options.follow {
+                survive_restarts(connection, output, job.number);
+            }
+
+            for chunk in &chunks {
+                let mut streams = options.streams(table.as_ref(), job.array.number(chunk.chunk));
+                // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So
+                // if only one chunk is selected, try to read its output even if it is listed as waiting.
+                if chunk.state.is_terminal()
+                    || options
+                        .attempt
+                        .is_some_and(|attempt| attempt < chunk.attempt)
+                {
+                    print_stored(connection, &job, chunk, options.attempt, &mut streams)?;
+                } else if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running
+                {
+                    exit = exit.max(print_running(
+                        connection,
+                        &job,
+                        chunk,
+                        options.follow,
+                        &mut streams,
+                    )?);
+                }
+                for PrintedStream { to, label, .. } in &mut streams {
+                    label.finish(to).map_err(ReadError::Output)?;
+                }
+            }
+        }
+        Ok(exit)
+    }
+}
+
+#[derive(Args, Clone, Copy)]
+pub struct LogOptions {
+    /// Print only the standard output of the chunks [default: both streams, each on its own]
+    #[arg(long, conflicts_with = "stderr")]
+    stdout: bool,
+    /// Print only the standard error of the chunks, on standard output
+    #[arg(long)]
+    stderr: bool,
+    /// Continue until all chunks have ended
+    #[arg(short, long)]
+    follow: bool,
+    /// Print the row or the number of the chunk before each line
+    #[arg(long)]
+    label: bool,
+    /// Print the output of this attempt [default: the last one]
+    #[arg(long, value_name = "N")]
+    attempt: Option<u32>,
+}
+
+impl LogOptions {
+    fn streams(self, table: Option<&LoadedTable>, number: u64) -> Vec<PrintedStream> {
+        let printed = |stream, to| PrintedStream {
+            stream,
+            to,
+            label: LineLabel::new(table, number),
+        };
+        let first = printed(
+            if self.stderr {
+                OutputStream::Error
+            } else {
+                OutputStream::Output
+            },
+            Box::new(io::stdout()),
+        );
+        let second = (!self.stdout && !self.stderr)
+            .then(|| printed(OutputStream::Error, Box::new(io::stderr())));
+        [first].into_iter().chain(second).collect()
+    }
+}
+
+/// One stream of a chunk, and where it is printed.
+struct PrintedStream {
+    stream: OutputStream,
+    to: Box<dyn Write>,
+    label: LineLabel,
+}
+
+fn print_stored(
+    connection: &mut Connection,
+    job: &JobRecord,
+    chunk: &ChunkRecord,
+    attempt: Option<u32>,
+    streams: &mut [PrintedStream],
+) -> Result<(), Failure> {
+    let run = connection.attempt_of(job.job, chunk, attempt)?;
+    if let (None, Some(attempt)) = (&run, attempt) {
+        let number = job.array.number(chunk.chunk);
+        let message = format!("attempt {attempt} of chunk {number} left no output");
+        return Err(Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk info {}.{number}", job.number)));
+    }
+    let bundle = run
+        .and_then(|run| run.result)
+        .and_then(|result| result.bundle);
+    for PrintedStream { stream, to, label } in streams {
+        if let Some(address) = bundle.and_then(|bundle| bundle.stream(*stream)) {
+            connection.read_to(address, &mut label.writer(to))?;
+            label.finish(to).map_err(ReadError::Output)?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the output so far, or with `follow` until the chunk ends. The streams take turns.
+fn print_running(
+    connection: &mut Connection,
+    job: &JobRecord,
+    chunk: &ChunkRecord,
+    follow: bool,
+    streams: &mut [PrintedStream],
+) -> CommandResult {
+    let number = job.array.number(chunk.chunk);
+    let mut open: Vec<_> = streams
+        .iter_mut()
+        .map(|it| (OutputCursor::new(job.job, chunk.chunk, it.stream, 0), it))
+        .collect();
+    let mut after = None;
+
+    while !open.is_empty() {
+        for (mut cursor, printed) in std::mem::take(&mut open) {
+            let mut to = printed.label.writer(&mut printed.to);
+            let outcome = if follow {
+                connection.read_new_output(&mut cursor, &mut to)?
+            } else {
+                connection.read_output(&mut cursor, false, &mut to)?
+            };
+            match outcome {
+                ReadOutcome::Changed { rerun } => {
+                    printed
+                        .label
+                        .finish(&mut printed.to)
+                        .map_err(ReadError::Output)?;
+                    wait::restart_output(&mut cursor, number, rerun);
+                }
+                ReadOutcome::Ended(_) => continue,
+                _ if follow => {}
+                ReadOutcome::NoAnswer => {
+                    eprint(&format!(
+                        "zg: chunk {number} is running, but its worker does not respond\n"
+                    ));
+                    return Ok(1);
+                }
+                ReadOutcome::Partial | ReadOutcome::UpToDate => continue,
+            }
+            open.push((cursor, printed));
+        }
+
+        if let Some((cursor, _)) = open.first() {
+            after = Some(connection.wait_for_output(cursor, after)?);
+        }
+    }
+    Ok(0)
+}

@@ -1,0 +1,102 @@
+//! `zg job ls`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use client::escape::printable;
+use client::selected::{parts_of, result_pages};
+use client::{Connection, ReadError, ResultEntry, ResultSelector, shape};
+use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
+use wire::{EntryKind, WallTime};
+
+use super::list::ListCommand;
+use crate::ui::results::{Selection, report, report_empty_graph, results_parser};
+
+/// List the result files of a job; without a job, list jobs
+#[derive(Args)]
+pub struct LsCommand {
+    /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
+    #[arg(value_parser = results_parser(), conflicts_with = "ListCommand")]
+    results: Option<ResultSelector>,
+    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last attempt]
+    #[arg(long, value_name = "N", requires = "results")]
+    attempt: Option<u32>,
+    #[command(flatten)]
+    jobs: ListCommand,
+}
+
+impl LsCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let Some(results) = self.results else {
+            return self.jobs.execute(context);
+        };
+
+        let selection = Selection {
+            results,
+            attempt: self.attempt,
+        };
+        list_results(&mut context.connect()?, &context.output, &selection)
+    }
+}
+
+pub fn list_results(
+    connection: &mut Connection,
+    output: &Output,
+    selection: &Selection,
+) -> CommandResult {
+    let found = selection.find(connection)?;
+    let mut values = Vec::new();
+    let mut exit = None;
+
+    for (job, directory) in parts_of(connection, &found)? {
+        let mut pages = result_pages(&job, &selection.results, selection.remains())?;
+        let mut count = 0;
+        while let Some(page) = pages.next(connection)? {
+            count += page.len();
+            let mut stdout = io::stdout().lock();
+            for mut result in page {
+                if let Some(directory) = &directory {
+                    result.path = [directory, &b"/"[..], &result.path].concat();
+                }
+                if output.is_json() {
+                    values.push(shape::result(&result));
+                } else if output.is_quiet() {
+                    writeln!(stdout, "{}", printable(&result.path)).map_err(ReadError::Output)?;
+                } else {
+                    writeln!(stdout, "{}", line(&result)).map_err(ReadError::Output)?;
+                }
+            }
+        }
+
+        if count > 0 || directory.is_none() || !pages.damaged.is_empty() {
+            exit = exit.max(Some(report(
+                output,
+                &job,
+                &pages,
+                count,
+                selection.results.pattern.is_some(),
+            )?));
+        }
+    }
+
+    if output.is_json() {
+        output.value("results", serde_json::json!(values), String::new);
+    }
+    exit.map_or_else(|| report_empty_graph(output, &found), Ok)
+}
+
+/// Size, time and name of a result, as in `ls -l`.
+fn line(result: &ResultEntry) -> String {
+    let entry = &result.entry;
+    let name = printable(&result.path);
+    let time = WallTime(entry.modified_ns / 1_000).rfc3339();
+    // Without fractions of a second.
+    let time = time.get(..19).unwrap_or_default().replace('T', " ");
+    let name = match entry.kind {
+        EntryKind::File => name,
+        EntryKind::Directory => format!("{name}/"),
+        EntryKind::Symlink => format!("{name} -> {}", printable(&entry.target)),
+    };
+    format!("{:>12}  {time}  {name}", entry.length)
+}

@@ -1,0 +1,57 @@
+//! `zg job remove`.
+
+use clap::Args;
+use client::JobSelector;
+use client::report::Failure;
+use serde_json::json;
+use terminal::context::{CommandResult, Context};
+use wire::ErrorCode;
+
+use super::change::to_change;
+use crate::ui::jobs::one_or_all;
+
+/// Delete the records of ended jobs
+///
+/// Output files that no other job uses are deleted within a minute.
+#[derive(Args)]
+pub struct RemoveCommand {
+    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
+    job: JobSelector,
+}
+
+impl RemoveCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let selector = &to_change(connection, self.job)?;
+
+        let mut jobs = connection.select_parts(selector, true)?;
+        // `all` means all ended jobs. A job that was named and has not ended is an error.
+        if matches!(selector, JobSelector::All) {
+            jobs.retain(|job| job.state.is_terminal());
+        }
+        if let Some(live) = jobs.iter().find(|job| !job.state.is_terminal()) {
+            let message = format!("job {} has not ended; no job was forgotten", live.number);
+            let hint = format!("Cancel it first: zg job cancel {}", live.number);
+            return Err(Failure::new(ErrorCode::InvalidRequest, message)
+                .exit(1)
+                .hint(hint));
+        }
+
+        for job in &jobs {
+            connection.forget_job(job.job)?;
+        }
+
+        let values = jobs
+            .iter()
+            .map(|job| json!({ "id": job.job.to_string(), "number": job.number }))
+            .collect();
+        let (key, value) = one_or_all(selector, values);
+        output.value(key, value, || {
+            jobs.iter()
+                .map(|job| format!("job {} forgotten\n", job.number))
+                .collect()
+        });
+        Ok(0)
+    }
+}

@@ -1,0 +1,84 @@
+//! `zg job resubmit`.
+
+use clap::Args;
+use client::report::Failure;
+use client::selected::select_chunks;
+use client::{ChunkSelector, Connection, GraphDraft, Rerun};
+use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
+use wire::ChunkState;
+
+use crate::commands::submit::attend::Attendance;
+
+/// Submit a job, or some of its chunks, again as a new job
+///
+/// The new job has the same command, options and stored files, and its chunks have the same numbers and rows. It
+/// starts immediately, even if the old one was held or had dependencies. With 36.failed, it also has the results of
+/// the chunks that have finished. To run them with changed files, repeat the command with --resume.
+#[derive(Args)]
+pub struct ResubmitCommand {
+    /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
+    chunks: ChunkSelector,
+    /// Also resubmit the jobs that were aborted because of this one
+    #[arg(long)]
+    with_dependents: bool,
+    #[command(flatten)]
+    attendance: Attendance,
+}
+
+impl ResubmitCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let Self {
+            chunks,
+            with_dependents,
+            attendance,
+        } = self;
+
+        attendance.check(false)?;
+        let graph = again(connection, output, &chunks, with_dependents)?;
+        attendance.submit(connection, output, graph)
+    }
+}
+
+/// Builds the jobs that `zg job resubmit` submits.
+fn again(
+    connection: &mut Connection,
+    output: &Output,
+    selector: &ChunkSelector,
+    with_dependents: bool,
+) -> Result<GraphDraft, Failure> {
+    let job = connection.job(&selector.job)?;
+    let is_whole = selector.chunks.is_none() && selector.state.is_none();
+    let chunks = if is_whole {
+        Vec::new()
+    } else {
+        select_chunks(connection, &job, selector)?
+    };
+    let chunks: Vec<u32> = chunks.iter().map(|chunk| chunk.chunk).collect();
+    let rerun = match selector.state {
+        _ if is_whole => Rerun::All,
+        None | Some(ChunkState::Finished) => Rerun::Only(&chunks),
+        Some(_) => Rerun::Repair(&chunks),
+    };
+    let graph = connection.again(&job, rerun, with_dependents)?;
+
+    let number = job.number;
+    let others = job.counts.total() - job.counts.finished;
+    if matches!(rerun, Rerun::Repair(_)) {
+        output.note(&format!(
+            "zg: this runs the files of job {number} again; for your changes, repeat its command with --resume"
+        ));
+        match connection.can_resume(&job, &graph.jobs[0])? {
+            Err(why) if graph.resumed.is_empty() => output.note(&format!(
+                "zg: the new job lacks the other results of job {number}: {why}"
+            )),
+            _ if others > chunks.len() as u64 => {
+                output.note("zg: its other unfinished chunks do not run, and count as canceled")
+            }
+            _ => {}
+        }
+    }
+    Ok(graph)
+}

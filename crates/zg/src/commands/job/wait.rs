@@ -1,0 +1,51 @@
+//! `zg job wait`.
+
+use clap::Args;
+use client::quantity::parse_duration_ms;
+use client::{JobSelector, shape};
+use serde_json::Value;
+use terminal::context::{CommandResult, Context};
+use wire::Duration;
+
+use crate::ui::jobs::one_or_all;
+use crate::ui::wait;
+
+/// Wait for jobs and show their progress; fail if a chunk failed
+#[derive(Args)]
+pub struct WaitCommand {
+    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
+    job: JobSelector,
+    /// Stop waiting after this time, and exit with code 124
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
+    timeout: Option<u64>,
+    /// Exit with 0 even if a chunk failed
+    #[arg(long)]
+    ignore_failures: bool,
+}
+
+impl WaitCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let selector = &self.job;
+
+        let deadline = self
+            .timeout
+            .map(|timeout| connection.clock().now() + Duration::from_millis(timeout));
+        let jobs = connection.select_jobs(selector, false)?;
+        let mut ended = Vec::new();
+        for job in jobs {
+            let record = wait::wait_all(connection, output, &job, deadline)?;
+            wait::summarize(connection, output, &record, None);
+            ended.push(record);
+        }
+        if output.is_json() {
+            let (key, value) = one_or_all(
+                selector,
+                ended.iter().map(shape::job).map(Value::from).collect(),
+            );
+            output.value(key, value, String::new);
+        }
+        wait::report_ended(output, &ended, self.ignore_failures)
+    }
+}

@@ -1,0 +1,146 @@
+//! `zg join`: adds this machine to a cluster, as whatever its invitation is for.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use client::escape::quoted;
+use client::report::Failure;
+use launch::layout;
+use launch::unit::SystemdUnit;
+use node::Invitation;
+use node::invitation::{InvitationFile, JOIN_VARIABLE};
+use node::join::JoinOptions;
+use node::program::PlaceArguments;
+use terminal::context::{CommandResult, Context};
+use wire::{ErrorCode, Role};
+use worker::command_line::WorkerOptions;
+
+use super::server::init::node_name;
+use super::server::run::prepare_server;
+
+/// Add this machine to a cluster, and run its server or worker
+///
+/// The first start registers keys and writes settings. Later starts with the same directory find them there.
+#[derive(Args)]
+pub struct JoinCommand {
+    /// Invitation file written by `zg invite`; - reads standard input [default: the text in $ZG_JOIN]
+    #[arg(value_name = "FILE", required = std::env::var_os(JOIN_VARIABLE).is_none())]
+    invitation: Option<PathBuf>,
+    #[command(flatten)]
+    place: PlaceArguments,
+    /// Install and start a systemd unit instead of running in the foreground
+    #[arg(long, conflicts_with_all = ["guest", "idle", "until"])]
+    service: bool,
+    #[command(flatten)]
+    worker: WorkerOptions,
+}
+
+impl JoinCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let file = InvitationFile::load(self.invitation.as_deref())?;
+        let is_worker =
+            matches!(&file, InvitationFile::Single(invitation) if invitation.role == Role::Worker);
+        if let Some(option) = self.worker.to_arguments().first().filter(|_| !is_worker) {
+            let option = option.split('=').next().unwrap_or_default();
+            return Err(Failure::usage(format!(
+                "{option} is for workers, but this invitation is not"
+            ))
+            .hint("Leave it out"));
+        }
+        match file {
+            InvitationFile::Server(invitations) => {
+                join_as_server(context, &invitations, &self.place, self.service)
+            }
+            InvitationFile::Single(Invitation {
+                role: Role::Client, ..
+            }) => Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE")),
+            InvitationFile::Single(invitation) if self.service => self.install(invitation),
+            InvitationFile::Single(invitation) => Err(self.become_role(invitation)),
+        }
+    }
+
+    fn install(&self, invitation: Invitation) -> CommandResult {
+        let role = invitation.role;
+        let dir = self.place.dir_of(invitation.role).0;
+        let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
+        let service = SystemdUnit::prepare(role.word(), &dir)?;
+        let place = PlaceArguments {
+            dir: Some(dir),
+            ..self.place.clone()
+        };
+        let settings = place.settle(role, || Ok(InvitationFile::Single(invitation)))?;
+        service.install(
+            &[
+                vec![role.word().into(), settings.display().to_string()],
+                self.worker.to_arguments(),
+            ]
+            .concat(),
+        )?;
+        Ok(0)
+    }
+
+    /// Replaces this process by the program of the role. Returns only if that fails.
+    fn become_role(&self, invitation: Invitation) -> Failure {
+        let PlaceArguments { dir, address, name } = &self.place;
+        let mut command = Command::new(node::program::installed_path());
+        command
+            .arg0(format!("zg-{}", invitation.role))
+            .args(self.worker.to_arguments());
+        let given = [
+            ("--dir", dir.as_deref()),
+            ("--address", address.as_ref().map(Path::new)),
+            ("--name", name.as_ref().map(Path::new)),
+        ];
+        for (option, value) in given
+            .into_iter()
+            .filter_map(|(option, value)| Some((option, value?)))
+        {
+            command.arg(option).arg(value);
+        }
+        // The file may have been a pipe, which cannot be read again.
+        let error = command
+            .env(JOIN_VARIABLE, InvitationFile::Single(invitation).to_text())
+            .exec();
+        Failure::new(ErrorCode::System, format!("cannot start zg: {error}"))
+    }
+}
+
+/// Joins a cluster with the invitations of a server's processes, and runs the server.
+pub fn join_as_server(
+    context: &Context,
+    invitations: &[Invitation],
+    place: &PlaceArguments,
+    is_service: bool,
+) -> CommandResult {
+    let server = prepare_server(place.dir.as_deref(), is_service)?;
+    let missing = invitations
+        .iter()
+        .filter(|invitation| !server.dir_of(invitation.role).is_complete());
+    let missing: Vec<&Invitation> = missing.collect();
+    if missing.is_empty() {
+        context.output.note(&format!(
+            "{} has a server already, so the invitation is not used",
+            quoted(&server.dir)
+        ));
+    }
+
+    let lock = layout::lock(&layout::open_kept(&server.dir)?)?;
+    for invitation in &missing {
+        server.check_cluster(invitation)?;
+        let name = Some(node_name(place, invitation.role));
+        let local_master = server.local_master()?;
+        invitation.accept(
+            &server.dir_of(invitation.role),
+            &JoinOptions {
+                name,
+                local_master,
+                ..place.join_options()
+            },
+        )?;
+    }
+    drop(lock);
+
+    server.start(place.address.as_deref(), !missing.is_empty())
+}

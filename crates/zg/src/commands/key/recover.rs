@@ -1,0 +1,54 @@
+//! `zg key recover`.
+
+use clap::Args;
+use client::{Cluster, Connection};
+use node::directory::default_dir;
+use node::settings::Server;
+use terminal::context::{CommandResult, Context};
+use wire::{AccountId, Duration, Role};
+
+use crate::commands::login::log_in;
+use crate::commands::restore::master_dir::{endpoints_of, load_master, master_in, no_master};
+
+/// Get a new operator's key on the machine of a master, if yours is lost
+///
+/// Run it as root, or as the user who runs the master. Then revoke the lost key.
+#[derive(Args)]
+pub struct RecoverCommand {
+    /// Directory of the master or server [default: as for zg server]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<std::path::PathBuf>,
+}
+
+impl RecoverCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let Self { dir } = self;
+
+        let defaults = ["server", "master"].map(default_dir);
+        let dirs = dir.map_or(defaults.to_vec(), |dir| vec![dir]);
+        let settings = dirs.iter().find_map(|dir| master_in(dir));
+        let settings = settings.ok_or_else(|| {
+            no_master(&dirs[0]).hint("Run this as the user of a master, or use --dir")
+        })?;
+        let (config, certificate, node) = load_master(&settings)?;
+        let [endpoint, _] = endpoints_of(&config);
+        let masters = vec![Server {
+            endpoint,
+            key: certificate.public,
+        }];
+        let mut connection = Connection::open(Cluster {
+            dir: config.dir,
+            masters,
+            certificate,
+            node,
+        })?;
+        let invitation = connection.invite(
+            Role::Client,
+            AccountId::Operators,
+            1,
+            Duration::from_secs(600),
+        )?;
+        log_in(context, &invitation, None)
+    }
+}

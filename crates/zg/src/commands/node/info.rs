@@ -1,0 +1,175 @@
+//! `zg node info`.
+
+use clap::Args;
+use client::escape::printable;
+use client::quantity::{age_text, size_text};
+use client::shape;
+use serde_json::Value;
+use terminal::context::{CommandResult, Context};
+use terminal::output::{fields, local_time};
+use wire::Role;
+use wire::record::{InputCounts, NodeHealth, NodeRecord};
+use wire::resources::{WHOLE, thousandths_text};
+
+use crate::ui::nodes::{select_node, served, state_word};
+
+/// Show the details of a node
+#[derive(Args)]
+pub struct InfoCommand {
+    /// Name of the node, or the beginning of its ID
+    node: String,
+}
+
+impl InfoCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let name = &self.node;
+
+        let mut connection = context.connect()?;
+        let node = select_node(&mut connection, name)?;
+        let inputs = connection
+            .inputs()?
+            .into_iter()
+            .find(|inputs| inputs.node == node.node)
+            .map(|inputs| inputs.counts);
+
+        let mut value = Value::from(shape::node(&node));
+        value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
+        context.output.value("node", value, || {
+            let mut rows = vec![
+                ("name", printable(node.name.as_bytes())),
+                ("id", node.node.to_string()),
+                ("role", node.role.word().to_owned()),
+                ("state", state_word(&node).to_owned()),
+                ("endpoint", printable(node.endpoint.as_bytes())),
+                (
+                    "heartbeat",
+                    format!("{} ago", age_text(node.health.silent_ms)),
+                ),
+            ];
+
+            if node.role == Role::Worker {
+                rows.push(("running", format!("{} chunks", node.health.chunks_running)));
+                rows.push(("serves", served(&node)));
+                rows.push(("sandbox", node.sandbox.word().to_owned()));
+                rows.extend(resource_rows(&node));
+            }
+            if matches!(node.role, Role::Master | Role::LoadBalancer) {
+                rows.push((
+                    "behind",
+                    format!("{} log entries", node.health.entries_behind),
+                ));
+            }
+            if let Some(counts) = inputs {
+                rows.extend(input_rows(counts));
+            }
+            fields(&rows)
+        });
+        Ok(0)
+    }
+}
+
+/// What a worker offers, what its chunks hold and use, and what it cannot enforce.
+fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
+    let offer = &node.offer;
+    let NodeHealth { held, load, .. } = &node.health;
+    let amounts = |text: fn(u64) -> String, total, held, used: Option<u64>| {
+        let used = used.map_or(String::new(), |used| format!(", {} used", text(used)));
+        format!("{}, {} held{used}", text(total), text(held))
+    };
+    let pool = |(name, size): (&String, &u64)| {
+        format!(
+            "{name}={size} ({} held)",
+            held.named.get(name).unwrap_or(&0)
+        )
+    };
+
+    let labels: Vec<String> = offer
+        .labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    let cpus = amounts(
+        thousandths_text,
+        node.cpus_milli.into(),
+        held.cpus_milli,
+        load.map(|load| load.cpus_milli),
+    );
+    let gpus = || {
+        amounts(
+            thousandths_text,
+            u64::from(offer.gpus) * WHOLE,
+            held.gpus_milli,
+            None,
+        )
+    };
+
+    let mut rows = vec![
+        ("cpus", cpus),
+        (
+            "memory",
+            amounts(
+                size_text,
+                node.memory,
+                held.memory,
+                load.map(|load| load.memory),
+            ),
+        ),
+        (
+            "gpus",
+            if offer.gpus > 0 {
+                gpus()
+            } else {
+                String::new()
+            },
+        ),
+        (
+            "resources",
+            offer.pools.iter().map(pool).collect::<Vec<_>>().join(", "),
+        ),
+        ("labels", labels.join(", ")),
+        ("ends", offer.ends_at.map(local_time).unwrap_or_default()),
+    ];
+
+    rows.retain(|(_, text)| !text.is_empty());
+    rows.extend(
+        shape::not_enforced(node)
+            .into_iter()
+            .map(|text| ("not enforced", text.to_owned())),
+    );
+    rows
+}
+
+/// How the programs on a worker have read their inputs.
+fn input_rows(counts: InputCounts) -> Vec<(&'static str, String)> {
+    let InputCounts {
+        opens_passthrough,
+        opens_cached,
+        opens_waited,
+        reads_failed,
+        ..
+    } = counts;
+    let opens = format!(
+        "{opens_passthrough} passthrough, {opens_cached} by the worker ({opens_waited} had to wait)"
+    );
+
+    let mut rows = vec![
+        ("opens", opens),
+        ("errors", format!("{reads_failed} failed reads")),
+        ("served", size_text(counts.bytes_served)),
+        ("fetched", size_text(counts.bytes_fetched)),
+        (
+            "cache",
+            format!(
+                "{} of {}",
+                size_text(counts.cache_bytes),
+                size_text(counts.cache_bytes_max)
+            ),
+        ),
+    ];
+    rows.extend(
+        counts
+            .hit_rate()
+            .map(|rate| ("hit rate", format!("{:.0} % of opens", rate * 100.0))),
+    );
+    rows
+}

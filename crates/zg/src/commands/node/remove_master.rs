@@ -1,0 +1,43 @@
+//! `zg node remove-master`.
+
+use clap::Args;
+use client::report::Failure;
+use serde_json::json;
+use terminal::context::{CommandResult, Context};
+use wire::Role;
+
+use crate::ui::nodes::select_node;
+
+/// Remove a master from the group permanently
+///
+/// The master exits and can never return. To replace it: zg invite master
+#[derive(Args)]
+pub struct RemoveMasterCommand {
+    /// Name of the node, or the beginning of its ID
+    node: String,
+}
+
+impl RemoveMasterCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let name = &self.node;
+
+        let mut connection = context.connect()?;
+        let node = select_node(&mut connection, name)?;
+        if node.role != Role::Master {
+            let message = format!("'{name}' is a {}, not a master", node.role.word());
+            return Err(Failure::usage(message).hint("See: zg node list"));
+        }
+        connection
+            .remove_master(node.node)
+            .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+        connection.cluster().remove_master(node.public_key)?;
+        let value = json!({"id": node.node.to_string(), "name": node.name});
+        context.output.value("master", value, || {
+            format!(
+                "master {} was removed; delete its data directory, which can never be used again\n",
+                node.name
+            )
+        });
+        Ok(0)
+    }
+}

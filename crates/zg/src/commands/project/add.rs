@@ -1,0 +1,48 @@
+//! `zg project add`.
+
+use clap::Args;
+use client::report::Failure;
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+use wire::usage::ProjectStep;
+
+use super::info::print_project;
+
+/// Create a project; its members charge jobs to it with --project
+#[derive(Args)]
+pub struct AddCommand {
+    /// Its name, which no account has
+    name: AccountId,
+    /// Other accounts that may charge it
+    #[arg(long = "member", value_name = "ACCOUNT", value_delimiter = ',')]
+    members: Vec<AccountId>,
+    /// Its owner; only operators can name another account [default: your own]
+    #[arg(long, value_name = "ACCOUNT")]
+    owner: Option<AccountId>,
+}
+
+impl AddCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let Self {
+            name,
+            members,
+            owner,
+        } = self;
+
+        let owner = owner.map_or_else(|| connection.own_account(), Ok)?;
+        connection.change_project(name, ProjectStep::Create(owner))?;
+        for member in members {
+            connection
+                .change_project(name, ProjectStep::AddMember(member))
+                .map_err(|error| {
+                    let hint = format!(
+                        "The project exists. Add its members: zg project add-member {name} NAME"
+                    );
+                    Failure::from(error).hint(hint)
+                })?;
+        }
+        print_project(connection, output, name)
+    }
+}

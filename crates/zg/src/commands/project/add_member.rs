@@ -1,0 +1,27 @@
+//! `zg project add-member`.
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+use wire::usage::ProjectStep;
+
+use super::info::print_project;
+
+/// Let an account charge jobs to a project
+#[derive(Args)]
+pub struct AddMemberCommand {
+    /// The project
+    name: AccountId,
+    /// Name of the account
+    account: AccountId,
+}
+
+impl AddMemberCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+
+        connection.change_project(self.name, ProjectStep::AddMember(self.account))?;
+        print_project(connection, output, self.name)
+    }
+}

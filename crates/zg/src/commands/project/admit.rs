@@ -1,0 +1,94 @@
+//! `zg project admit`.
+
+use clap::Args;
+use client::Connection;
+use client::report::Failure;
+use ledger::{Kind, Name};
+use serde_json::{Value, json};
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+
+use super::info::{find_project, offers_to, print_project};
+use crate::commands::ledger::contracts::signing_account::perform;
+use crate::ui::json_text::plain;
+
+/// Let a worker that is offered to a project run its jobs, and see their inputs
+#[derive(Args)]
+pub struct AdmitCommand {
+    #[command(flatten)]
+    worker: OfferedWorker,
+    /// Number of its CPUs that are used and paid for [default: all]
+    #[arg(long, value_name = "N")]
+    cpus: Option<u32>,
+}
+
+impl AdmitCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let Self { worker, cpus } = self;
+
+        let offers = offers_to(connection, worker.name)?;
+        let mut arguments = worker.arguments(connection, &offers, "is offered to")?;
+        arguments["cpus"] = cpus.into();
+        perform(connection, Kind::RegisterWorker, arguments)?;
+        print_project(connection, output, worker.name)
+    }
+}
+
+#[derive(Args)]
+pub struct OfferedWorker {
+    /// The project
+    pub name: AccountId,
+    /// Name or node_id of the worker; ACCOUNT/NAME if several accounts have such a worker
+    node: String,
+}
+
+impl OfferedWorker {
+    /// Finds the worker among the rows of a view, and returns the arguments that name it in the jobs contract.
+    pub fn arguments(
+        &self,
+        connection: &mut Connection,
+        rows: &[Value],
+        relation: &str,
+    ) -> Result<Value, Failure> {
+        let Self { name, node } = self;
+        let owner = find_project(connection, *name)?.owner;
+        if connection.own_account()? != owner {
+            return Err(Failure::new(
+                wire::ErrorCode::NotAllowed,
+                format!("only {owner} chooses the workers of project {name}"),
+            ));
+        }
+        if connection.fund_of(*name)?.is_none() {
+            return Err(Failure::usage(format!("project {name} has no fund"))
+                .hint("Give it one: zg project fund"));
+        }
+
+        let is_named = |row: &&Value| {
+            let own = plain(&row["node"]);
+            [
+                plain(&row["node_id"]),
+                format!("{}/{own}", plain(&row["account"])),
+                own,
+            ]
+            .contains(node)
+        };
+        match rows.iter().filter(is_named).collect::<Vec<_>>()[..] {
+            [row] => Ok(json!({
+                "worker": row["account"],
+                "researcher": Name::of(*name).to_string(),
+                "node": row["node_id"],
+            })),
+            [] => {
+                let message = format!("no worker '{node}' {relation} project {name}");
+                Err(Failure::new(wire::ErrorCode::NodeUnknown, message)
+                    .hint(format!("See: zg project info {name}")))
+            }
+            _ => Err(
+                Failure::usage(format!("several workers are called '{node}'"))
+                    .hint("Use ACCOUNT/NAME, or its node_id"),
+            ),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! `zg project remove`.
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+use wire::usage::ProjectStep;
+
+/// Remove a project; its usage stays, and its name cannot be used again
+#[derive(Args)]
+pub struct RemoveCommand {
+    /// The project
+    name: AccountId,
+}
+
+impl RemoveCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let Self { name } = self;
+
+        connection.change_project(name, ProjectStep::Remove)?;
+        context
+            .output
+            .value("project", name.to_string().into(), || {
+                format!("project {name} is removed")
+            });
+        Ok(0)
+    }
+}

@@ -1,0 +1,80 @@
+//! `zg server init`.
+
+use std::path::Path;
+
+use clap::Args;
+use client::escape::quoted;
+use client::report::Failure;
+use launch::layout::{Layout, Place, PlaceKind};
+use launch::server::SERVER_ROLES;
+use node::Announcer;
+use node::directory::host_name;
+use node::program::PlaceArguments;
+use terminal::context::{CommandResult, Context};
+use wire::Role;
+
+use super::run::prepare_server;
+use crate::commands::cluster::known::use_new_cluster;
+
+/// Found a cluster, and run its first server
+///
+/// A server runs a master, a load balancer, a storage node and a gateway. You become the operator, and `zg` uses
+/// this cluster from now on. Add machines with `zg invite`; with three servers, any one may fail. If the directory
+/// has a server already, this runs it again.
+#[derive(Args)]
+pub struct InitCommand {
+    #[command(flatten)]
+    place: PlaceArguments,
+    /// Install and start a systemd unit instead of running in the foreground
+    #[arg(long)]
+    service: bool,
+}
+
+impl InitCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let Self { place, service } = self;
+
+        let server = prepare_server(place.dir.as_deref(), service)?;
+        let is_new = !server.dir.join("cluster.toml").exists() && !server.has_joined();
+        if is_new {
+            found(context, &server.dir, &place)?;
+        }
+        server.start(place.address.as_deref(), is_new)
+    }
+}
+
+/// Writes the files of a new cluster, and makes it the one that commands use.
+fn found(context: &Context, dir: &Path, place: &PlaceArguments) -> Result<(), Failure> {
+    let place_of = |role: Role| Place {
+        name: node_name(place, role),
+        folder: role.word().into(),
+        role,
+        location: PlaceKind::Here {
+            address: place.address.clone(),
+            port: None,
+        },
+    };
+    let layout = Layout::init(dir, SERVER_ROLES.map(place_of).into(), None)?;
+
+    let master = &layout.nodes[0];
+    let endpoint = Announcer::new(place.address.as_deref(), []).endpoint(None, &master.bind);
+    context.output.note(&format!(
+        "founded a cluster in {}; other machines reach it at {endpoint}",
+        quoted(dir)
+    ));
+
+    let name = place
+        .name
+        .clone()
+        .unwrap_or_else(host_name)
+        .replace('/', "-");
+    use_new_cluster(context, &name, dir);
+    context
+        .output
+        .note("to add machines: zg invite worker, or zg invite server --uses 2");
+    Ok(())
+}
+
+pub fn node_name(place: &PlaceArguments, role: Role) -> String {
+    format!("{}-{role}", place.name.clone().unwrap_or_else(host_name))
+}

@@ -1,0 +1,22 @@
+//! `zg server`: founds a cluster, or runs its server again.
+
+pub mod init;
+pub mod run;
+
+use clap::Subcommand;
+use terminal::context::{CommandResult, Context};
+
+#[derive(Subcommand)]
+pub enum ServerCommand {
+    Init(init::InitCommand),
+    Run(run::RunCommand),
+}
+
+impl ServerCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        match self {
+            Self::Init(command) => command.execute(context),
+            Self::Run(command) => command.execute(context),
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! `zg server run`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::report::Failure;
+use launch::server::ServerStart;
+use terminal::context::{CommandResult, Context};
+use wire::Role;
+
+use crate::role;
+
+/// Run the server that `zg server init` or `zg join` has created on this machine
+#[derive(Args)]
+pub struct RunCommand {
+    /// Its directory [default: below /var/lib/ziggurat, or ~/.local/state/ziggurat]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+impl RunCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        prepare_server(self.dir.as_deref(), false)?.start(None, false)
+    }
+}
+
+pub fn prepare_server(dir: Option<&Path>, is_service: bool) -> Result<ServerStart, Failure> {
+    if !role::is_built_in(Role::Gateway) {
+        return Err(Failure::usage("this zg was built without the gateway")
+            .hint("Use cargo build --release"));
+    }
+    ServerStart::new(dir, is_service, role::check_settings)
+}

@@ -1,0 +1,25 @@
+//! `zg task result info`.
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+
+use crate::ui::json_text;
+
+/// Show a result
+#[derive(Args)]
+pub struct InfoCommand {
+    /// Number of the result
+    result: String,
+}
+
+impl InfoCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let Self { result } = self;
+
+        let value = context.connect()?.result(&result)?;
+        context
+            .output
+            .value("result", value.clone(), || json_text::lines(&value));
+        Ok(0)
+    }
+}

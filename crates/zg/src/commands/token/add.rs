@@ -1,0 +1,65 @@
+//! `zg token add`.
+
+use clap::Args;
+use client::quantity::parse_duration_ms;
+use terminal::context::{CommandResult, Context};
+use wire::{AccountId, Duration, Scope};
+
+/// Create an access token; it is shown only once
+///
+/// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret: anyone who has it
+/// can act as you.
+#[derive(Args)]
+pub struct AddCommand {
+    /// Permissions: read (list and download), write (also submit and change your jobs) or admin (operator rights)
+    #[arg(value_parser = parse_scope, default_value = "write")]
+    scope: Scope,
+    /// Time until the token expires, or: never
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime, default_value = "90d")]
+    valid: Lifetime,
+    /// Purpose of the token; shown in `zg token list`
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    note: String,
+    /// Account that the token acts for; only operators can choose an account other than their own
+    #[arg(long = "as", value_name = "ACCOUNT")]
+    account: Option<AccountId>,
+}
+
+impl AddCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let Self {
+            scope,
+            valid,
+            note,
+            account,
+        } = self;
+
+        let account = match account {
+            Some(account) => account,
+            None => connection.own_account()?,
+        };
+        let token = connection.create_token(account, scope, valid.0, &note)?;
+        context
+            .output
+            .value("token", (&*token).into(), || format!("{token}\n"));
+        Ok(0)
+    }
+}
+
+/// `None` = for ever.
+#[derive(Clone)]
+pub struct Lifetime(Option<Duration>);
+
+fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
+    let valid = (text != "never")
+        .then(|| parse_duration_ms(text))
+        .transpose();
+    valid
+        .map(|valid| Lifetime(valid.map(Duration::from_millis)))
+        .map_err(|error| error.to_string())
+}
+
+fn parse_scope(text: &str) -> Result<Scope, String> {
+    Scope::from_word(text).ok_or_else(|| "expected read, write or admin".into())
+}

@@ -1,0 +1,61 @@
+//! `zg user add`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::escape::quoted;
+use client::quantity::parse_duration_ms;
+use client::{Connection, account};
+use node::invitation::InvitationFile;
+use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
+use wire::{AccountId, Duration, Role};
+
+use crate::commands::invite::check_new;
+
+/// Invite a person to use the cluster
+///
+/// Writes NAME.invitation, which the person uses once: zg login NAME.invitation. Send it over a private channel.
+/// Other users cannot see or change this person's jobs. If the account exists, the invitation is for another
+/// machine of the same person.
+#[derive(Args)]
+pub struct AddCommand {
+    /// Name of the account: a user name of up to 32 characters, e.g. j.smith-2
+    name: AccountId,
+    /// How long the invitation is valid
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
+    valid: u64,
+}
+
+impl AddCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+
+        invite_person(
+            connection,
+            output,
+            self.name,
+            Duration::from_millis(self.valid),
+        )
+    }
+}
+
+pub fn invite_person(
+    connection: &mut Connection,
+    output: &Output,
+    name: AccountId,
+    valid: Duration,
+) -> CommandResult {
+    let path = PathBuf::from(format!("{name}.invitation"));
+    check_new(&path)?;
+    account::save(
+        &InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?),
+        &path,
+    )?;
+    output.value("invitation", path.to_string_lossy().into(), || {
+        let path = quoted(&path);
+        format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
+    });
+    Ok(0)
+}

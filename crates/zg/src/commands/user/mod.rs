@@ -1,0 +1,31 @@
+//! `zg user`: the accounts of a cluster.
+
+pub mod add;
+mod limit;
+mod list;
+mod remove;
+mod set_unix_user;
+
+use clap::Subcommand;
+use terminal::context::{CommandResult, Context};
+
+#[derive(Subcommand)]
+pub enum UserCommand {
+    Add(add::AddCommand),
+    List(list::ListCommand),
+    Limit(limit::LimitCommand),
+    SetUnixUser(set_unix_user::SetUnixUserCommand),
+    Remove(remove::RemoveCommand),
+}
+
+impl UserCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        match self {
+            Self::Add(command) => command.execute(context),
+            Self::List(command) => command.execute(context),
+            Self::Limit(command) => command.execute(context),
+            Self::SetUnixUser(command) => command.execute(context),
+            Self::Remove(command) => command.execute(context),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `zg user set-unix-user`.
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+use wire::AccountId;
+use wire::change::NamedUser;
+
+/// Run an account's programs as a Unix user on the workers
+///
+/// The account can then use --cwd, --stdout and --stderr with this user's files. The user must exist on the workers
+/// with the same name and ID. By default, each account runs under its own user ID.
+#[derive(Args)]
+pub struct SetUnixUserCommand {
+    name: AccountId,
+    /// Name and id of the Unix user, e.g. alice:1001, or none
+    #[arg(value_name = "USER:ID", value_parser = parse_unix_user)]
+    user: UnixUserChoice,
+}
+
+impl SetUnixUserCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let Self { name, user } = self;
+
+        let changed = connection.set_unix_user(name, user.clone())?;
+        context
+            .output
+            .value("changed", changed.into(), || match &user {
+                Some(NamedUser { id, name: user }) => {
+                    format!("programs of {name} run as {user} ({id})\n")
+                }
+                None => format!("programs of {name} run under the account's own user ID\n"),
+            });
+        Ok(0)
+    }
+}
+
+/// `None` = no Unix user.
+type UnixUserChoice = Option<NamedUser>;
+
+fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
+    if text == "none" {
+        return Ok(None);
+    }
+    let found = text.split_once(':').and_then(|(name, id)| {
+        Some(NamedUser {
+            id: id.parse().ok()?,
+            name: name.into(),
+        })
+    });
+    found
+        .filter(|user| !user.name.is_empty())
+        .map(Some)
+        .ok_or_else(|| "expected USER:ID, e.g. alice:1001, or none".into())
+}

@@ -1,0 +1,38 @@
+//! `zg whoami`.
+
+use client::Cluster;
+use client::escape::quoted;
+use serde_json::json;
+use terminal::context::{CommandResult, Context};
+use wire::query::GetOwnAccount;
+
+use crate::ui::accounts::{uses_json, uses_text};
+
+/// Prints the account of this client, its cluster, and what it uses of its limits.
+pub fn execute(context: &Context) -> CommandResult {
+    let dir = Cluster::find(context.cluster.as_deref())?;
+    let masters: Vec<String> = Cluster::load(&dir)?
+        .masters
+        .into_iter()
+        .map(|master| master.endpoint)
+        .collect();
+    let record = context.connect()?.ask(&GetOwnAccount)?;
+    let name = record.account.name();
+    let value = json!({
+        "account": name,
+        "is_operator": name.is_none(),
+        "cluster": dir.to_string_lossy(),
+        "masters": masters,
+        "limits": uses_json(&record.uses),
+    });
+    context.output.value("caller", value, || {
+        let name = name.unwrap_or("an operator");
+        format!(
+            "{name}\ncluster: {} ({})\n\n{}",
+            quoted(&dir),
+            masters.join(", "),
+            uses_text(&context.output, &record.uses)
+        )
+    });
+    Ok(0)
+}

@@ -1,0 +1,58 @@
+//! The names and the limits of accounts.
+
+use client::quantity::size_text;
+use client::shape;
+use serde_json::{Value, json};
+use terminal::output::Output;
+use wire::AccountId;
+use wire::quota::LimitKind;
+use wire::record::AccountUse;
+
+/// The display name of an account.
+pub fn owner_name(account: AccountId) -> String {
+    account.name().unwrap_or("(operators)").into()
+}
+
+/// Amounts are in CPUs, GPUs, bytes and seconds.
+pub fn uses_json(uses: &[AccountUse]) -> Value {
+    let entry = |AccountUse { kind, used, limit }: &AccountUse| {
+        let number = |amount: u64| match kind {
+            LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight | LimitKind::Time => {
+                json!(shape::whole(amount))
+            }
+            LimitKind::Stored | LimitKind::Jobs | LimitKind::State => json!(amount),
+        };
+        (
+            kind.word(),
+            json!({ "used": used.map(number), "limit": limit.map(number) }),
+        )
+    };
+    uses.iter().map(entry).collect()
+}
+
+pub fn uses_text(output: &Output, uses: &[AccountUse]) -> String {
+    let row = |AccountUse { kind, used, limit }: &AccountUse| {
+        let is_size = matches!(kind, LimitKind::Stored | LimitKind::State);
+        let text = |amount: u64| {
+            if is_size {
+                size_text(amount)
+            } else {
+                kind.text(amount)
+            }
+        };
+        let unset = if *kind == LimitKind::Weight {
+            "1"
+        } else {
+            "none"
+        };
+        vec![
+            kind.word().to_owned(),
+            used.map_or("-".into(), text),
+            limit.map_or(unset.into(), text),
+        ]
+    };
+    output.table(
+        &["WHAT", ">USED", ">LIMIT"],
+        &uses.iter().map(row).collect::<Vec<_>>(),
+    )
+}

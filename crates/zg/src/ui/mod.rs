@@ -1,0 +1,14 @@
+//! What several commands share for printing.
+
+pub mod accounts;
+pub mod ids;
+pub mod jobs;
+pub mod json_text;
+pub mod label;
+pub mod nodes;
+pub mod printer;
+pub mod progress;
+pub mod results;
+pub mod screen;
+pub mod wait;
+pub mod words;

@@ -1,0 +1,557 @@
+//! Printing the output of a job's chunks while the job runs, for `zg run` and `zg submit --follow`.
+//!
+//! The output of a job with a single chunk is printed as it is written. If there are several, the output of each is
+//! printed when that chunk ends.
+
+use std::io::{self, IsTerminal, Write};
+
+use clap::Args;
+use client::reason::logged_reason;
+use client::report::Failure;
+use client::request::COMMON;
+use client::{
+    ClientError, Connection, JobDraft, LoadedTable, OUTPUT_INTERVAL, OutputCursor, ReadError,
+    ReadOutcome, Submitted,
+};
+use submit::command;
+use terminal::job::wait_failure;
+use terminal::output::{Output, eprint};
+use wire::record::ChunkRecord;
+use wire::{
+    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, OutputStream,
+};
+
+use super::label::LineLabel;
+use super::progress::{self, JobBar, JobSummary};
+use super::wait;
+
+/// Number of chunk records in one request.
+const CHUNKS_PER_REQUEST: u32 = 256;
+/// Interval at which the job's state is queried, even if no event arrives.
+const STATE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval that replaces `STATE_INTERVAL` after events were missed.
+const STATE_INTERVAL_AFTER_GAP: Duration = Duration::from_secs(1);
+
+const BAR_INTERVAL: Duration = Duration::from_millis(200);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Args, Clone, Copy, Default)]
+pub struct PrintOptions {
+    /// Print the row or the number of the chunk before each line of its output
+    #[arg(long)]
+    pub label: bool,
+    /// Print output in the order of the chunks
+    #[arg(short, long, help_heading = COMMON)]
+    pub keep_order: bool,
+}
+
+pub struct Printer<'a> {
+    connection: &'a mut Connection,
+    submitted: Submitted,
+    array: ArraySpec,
+    pub chunk_count: u32,
+    unprinted: ChunkSet,
+    /// For a job with a single chunk: the read position and the line label of standard output and of standard error.
+    live: Option<[(OutputCursor, LineLabel); 2]>,
+    output: &'a Output,
+    pub table: LoadedTable,
+    options: PrintOptions,
+    /// The chunks that have ended, but wait for those before them.
+    held: ChunkSet,
+    bar: Option<JobBar>,
+    /// False if the last byte that was printed is not a newline.
+    is_at_line_start: bool,
+    has_shown_failure: bool,
+    pub summary: JobSummary,
+    /// The message to print if a chunk's program is not found. It is printed only once.
+    not_found: Option<String>,
+    /// True if the program is a file of this machine that was not sent.
+    has_unsent_program: bool,
+    /// Why the first unsuccessful chunk did not finish.
+    pub reason: Option<String>,
+    /// Number of printed chunks that failed, or were canceled or aborted.
+    pub unfinished: u32,
+    /// The exit code of `zg`. For a single chunk, the chunk's exit code; otherwise 1 if any chunk did not finish.
+    pub exit: u8,
+}
+
+impl<'a> Printer<'a> {
+    pub fn new(
+        connection: &'a mut Connection,
+        submitted: Submitted,
+        draft: JobDraft,
+        table: LoadedTable,
+        output: &'a Output,
+        options: PrintOptions,
+    ) -> Result<Self, ClientError> {
+        let chunk_count = draft.chunk_count()?;
+        Ok(Self {
+            not_found: Some(command::not_found_reason(&draft)),
+            has_unsent_program: command::is_unsent(&draft.spec.project),
+            connection,
+            submitted,
+            array: draft.spec.array,
+            chunk_count,
+            unprinted: ChunkSet::full(chunk_count),
+            live: None,
+            output,
+            table,
+            options,
+            held: ChunkSet::new(),
+            bar: JobBar::on_terminal(output).filter(|_| chunk_count > 1),
+            is_at_line_start: true,
+            has_shown_failure: false,
+            summary: JobSummary::default(),
+            reason: None,
+            unfinished: 0,
+            exit: 0,
+        })
+    }
+
+    /// Prints the output of all chunks. Returns when all have ended.
+    pub fn print_all(&mut self) -> Result<(), ReadError> {
+        self.print_while(|_| true)
+    }
+
+    /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns false.
+    pub fn print_while(
+        &mut self,
+        mut goes_on: impl FnMut(&mut Connection) -> bool,
+    ) -> Result<(), ReadError> {
+        // If its dependencies have already ended, a job can end in the same log entry that accepts it.
+        let mut after = self.submitted.index - 1;
+        let mut checked_at = self.connection.clock().now();
+        let mut explain_at = Some(checked_at + wait::UNEXPLAINED_MAX);
+        let mut check_at = checked_at;
+        let mut draw_at = checked_at;
+
+        while !self.unprinted.is_empty() {
+            if let Some(bar) = self
+                .bar
+                .as_mut()
+                .filter(|_| self.connection.clock().now() >= draw_at)
+            {
+                bar.update(
+                    &self.connection.job_by_id(self.submitted.job)?,
+                    self.connection.clock().now(),
+                );
+                draw_at = self.connection.clock().now() + BAR_INTERVAL;
+            }
+
+            let live_at =
+                (self.chunk_count == 1).then(|| self.connection.clock().now() + OUTPUT_INTERVAL);
+            let change = self
+                .connection
+                .watch_job(self.submitted.job, after, live_at)?;
+            after = change.index;
+            self.print_ended(&change.ended)?;
+            if change.is_gap {
+                check_at = check_at.min(checked_at + STATE_INTERVAL_AFTER_GAP);
+            }
+
+            let now = self.connection.clock().now();
+            if explain_at.take_if(|at| *at <= now).is_some() && !self.unprinted.is_empty() {
+                wait::explain(self.connection, self.output, self.submitted.job)?;
+            }
+            if change.job_ended || now >= check_at {
+                self.print_missed()?;
+                if !goes_on(self.connection) {
+                    break;
+                }
+                checked_at = now;
+                check_at = now + STATE_INTERVAL;
+            }
+
+            if live_at.is_some() && !self.unprinted.is_empty() {
+                self.print_live(false)?;
+            }
+        }
+
+        self.bar = None;
+        Ok(())
+    }
+
+    /// Prints the new output of a job's single chunk. While it runs, only a part of each stream is read at once, so
+    /// that neither delays the other.
+    fn print_live(&mut self, has_ended: bool) -> Result<(), ReadError> {
+        let number = self.array.number(0);
+        let begin = |stream| {
+            (
+                OutputCursor::new(self.submitted.job, 0, stream, 0),
+                LineLabel::new(self.options.label.then_some(&self.table), number),
+            )
+        };
+        let [output, error] = self
+            .live
+            .get_or_insert_with(|| [begin(OutputStream::Output), begin(OutputStream::Error)]);
+
+        let mut print = |(cursor, label): &mut (OutputCursor, LineLabel), to: &mut dyn Write| {
+            loop {
+                let outcome = if has_ended {
+                    self.connection
+                        .read_output(cursor, false, &mut label.writer(to))?
+                } else {
+                    self.connection
+                        .read_new_output(cursor, &mut label.writer(to))?
+                };
+                if has_ended || matches!(outcome, ReadOutcome::Changed { .. }) {
+                    label.finish(to).map_err(ReadError::Output)?;
+                }
+                let ReadOutcome::Changed { rerun } = outcome else {
+                    return Ok(());
+                };
+                wait::restart_output(cursor, number, rerun);
+            }
+        };
+        print(output, &mut io::stdout().lock())?;
+        print(error, &mut io::stderr().lock())
+    }
+
+    /// Prints the chunks whose end events were missed.
+    fn print_missed(&mut self) -> Result<(), ReadError> {
+        let ended = self
+            .connection
+            .job_by_id(self.submitted.job)?
+            .counts
+            .ended();
+        // Compare the counts first: usually no event was missed, and listing all chunks is expensive.
+        if ended + self.unprinted.len() - self.held.len() > u64::from(self.chunk_count) {
+            self.print_ended(&[ChunkRange::new(0, self.chunk_count)])?;
+        }
+        Ok(())
+    }
+
+    /// Prints the chunks of these ranges that have ended and are not printed yet, above the bar.
+    fn print_ended(&mut self, ranges: &[ChunkRange]) -> Result<(), ReadError> {
+        let bar = self
+            .bar
+            .as_ref()
+            .filter(|_| !ranges.is_empty())
+            .map(|bar| bar.bar.clone());
+        let mut print = || {
+            for range in ranges {
+                self.print_range(*range)?;
+            }
+
+            let first = self.unprinted.first();
+            let ready = self
+                .held
+                .ranges()
+                .next()
+                .filter(|ready| Some(ready.first) == first);
+            if let Some(ready) = ready {
+                self.held.remove(ready);
+                self.print_range(ready)?;
+            }
+
+            // The bar would overwrite an incomplete line.
+            if self.bar.is_some() && !std::mem::replace(&mut self.is_at_line_start, true) {
+                eprint("\n");
+            }
+            Ok(())
+        };
+
+        if let Some(bar) = bar {
+            bar.suspend(print)
+        } else {
+            print()
+        }
+    }
+
+    fn print_range(&mut self, within: ChunkRange) -> Result<(), ReadError> {
+        let unprinted: Vec<ChunkRange> = self.unprinted.ranges_in(within).collect();
+        for range in unprinted {
+            let mut next = range.first;
+            while u64::from(next) < range.end() {
+                let count = u32::try_from(range.end() - u64::from(next))
+                    .unwrap_or(u32::MAX)
+                    .min(CHUNKS_PER_REQUEST);
+                let chunks = self
+                    .connection
+                    .chunks_from(self.submitted.job, next, count)?;
+                let Some(last) = chunks.last() else { break };
+                next = last.chunk.saturating_add(1);
+                for chunk in chunks.iter().filter(|chunk| chunk.state.is_terminal()) {
+                    self.take_chunk(chunk)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints a chunk that has ended, unless it has to wait for its turn.
+    fn take_chunk(&mut self, chunk: &ChunkRecord) -> Result<(), ReadError> {
+        let range = ChunkRange::one(chunk.chunk);
+        if !self.options.keep_order || self.unprinted.first() == Some(chunk.chunk) {
+            self.unprinted.remove(range);
+            self.held.remove(range);
+            return self.print_chunk(chunk);
+        }
+        self.held.insert(range);
+        if chunk.state == ChunkState::Failed
+            && !std::mem::replace(&mut self.has_shown_failure, true)
+        {
+            let name = progress::chunk_name(&self.table, self.array.number(chunk.chunk));
+            progress::show_failure(self.connection, self.output, &name, chunk);
+        }
+        Ok(())
+    }
+
+    fn print_chunk(&mut self, chunk: &ChunkRecord) -> Result<(), ReadError> {
+        let number = self.array.number(chunk.chunk);
+        if self.live.is_some() {
+            // The stored output may be shorter than what was read live.
+            self.print_live(true)?;
+        } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
+            let mut print = |address: Option<FileAddress>, to: &mut dyn Write, is_shown: bool| {
+                let Some(address) = address else {
+                    return Ok(());
+                };
+                let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
+                let mut to = LineEnd {
+                    to,
+                    is_at_line_start: None,
+                };
+                self.connection
+                    .read_to(address, &mut label.writer(&mut to))?;
+                label.finish(&mut to).map_err(ReadError::Output)?;
+                self.is_at_line_start = to
+                    .is_at_line_start
+                    .filter(|_| is_shown)
+                    .unwrap_or(self.is_at_line_start);
+                Ok::<(), ReadError>(())
+            };
+            print(
+                bundle.stdout(),
+                &mut io::stdout().lock(),
+                self.bar.is_some() && io::stdout().is_terminal(),
+            )?;
+            print(bundle.stderr(), &mut io::stderr().lock(), true)?;
+        }
+
+        self.summary.add(chunk);
+        let exit = exit_code(chunk);
+        let mut reason = failure_reason(chunk);
+        if self.chunk_count == 1 && chunk.state == ChunkState::Aborted {
+            let job = self.connection.job_by_id(self.submitted.job)?;
+            reason = logged_reason(&job)
+                .map(|why| format!("was aborted: {}", why.text))
+                .or(reason);
+        }
+        // A worker on this machine has the file, but may not let the job's user reach it.
+        let is_missing =
+            is_not_found(chunk) || self.has_unsent_program && could_not_start(chunk, 126);
+        let reason = reason.or_else(|| self.not_found.take_if(|_| is_missing));
+
+        if let Some(reason) = reason.as_ref().filter(|_| !self.output.is_json()) {
+            eprint(&format!(
+                "zg: chunk {} {reason}\n",
+                progress::chunk_name(&self.table, number)
+            ));
+        } else if chunk.state == ChunkState::Failed
+            && self.chunk_count > 1
+            && !self.has_shown_failure
+        {
+            self.output.note(&format!(
+                "zg: chunk {} {}",
+                progress::chunk_name(&self.table, number),
+                progress::failure_text(chunk)
+            ));
+        }
+        self.has_shown_failure |= chunk.state == ChunkState::Failed;
+
+        if exit != 0 {
+            let reason = reason.unwrap_or_else(|| format!("ended with exit code {exit}"));
+            self.reason
+                .get_or_insert_with(|| format!("chunk {number} {reason}"));
+            self.unfinished += 1;
+            self.exit = if self.chunk_count == 1 { exit } else { 1 };
+        }
+        Ok(())
+    }
+}
+
+/// Notes whether the output ends with a newline.
+struct LineEnd<'a> {
+    to: &'a mut dyn Write,
+    /// `None` until something is written.
+    is_at_line_start: Option<bool>,
+}
+
+impl Write for LineEnd<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.to.write(bytes)?;
+        self.is_at_line_start = bytes[..count]
+            .last()
+            .map(|last| *last == b'\n')
+            .or(self.is_at_line_start);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+/// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After any other error, they
+/// keep running.
+pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[JobId]) -> Failure {
+    let failure = match error {
+        ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
+            return wait_failure(error, number);
+        }
+        ReadError::Client(_) | ReadError::Output(_) => Failure::from(error),
+    };
+
+    connection.ignore_signals();
+    connection.timeout = CANCEL_TIMEOUT;
+    // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to end.
+    let ranges: Vec<_> = jobs
+        .iter()
+        .rev()
+        .map(|job| (*job, ChunkRange::new(0, u32::MAX)))
+        .collect();
+    match connection
+        .cancel_each(&ranges)
+        .map(|counts| counts.iter().sum::<u64>())
+    {
+        Ok(0) => failure.hint(format!(
+            "Job {number} had already ended. See: zg job info {number}"
+        )),
+        Ok(_) => failure.hint(format!("Job {number} was canceled")),
+        Err(error) => failure.hint(format!(
+            "Job {number} could not be canceled ({error}). Try: zg job cancel {number}"
+        )),
+    }
+}
+
+/// The exit code of the program, 128+N for signal N, or 1 if the program did not run to its end.
+fn exit_code(chunk: &ChunkRecord) -> u8 {
+    if chunk.state == ChunkState::Finished {
+        return 0;
+    }
+    let Some(result) = chunk.result else { return 1 };
+    match (result.exit_code, result.signal) {
+        (Some(0) | None, None) => 1,
+        (Some(code), None) => code,
+        (_, Some(signal)) => 128u8.saturating_add(signal),
+    }
+}
+
+/// True if the program was not found on the worker.
+fn is_not_found(chunk: &ChunkRecord) -> bool {
+    could_not_start(chunk, 127)
+}
+
+/// A program that itself exited with this code has a nonzero run time.
+fn could_not_start(chunk: &ChunkRecord, exit_code: u8) -> bool {
+    chunk
+        .result
+        .is_some_and(|result| result.exit_code == Some(exit_code) && result.duration_us == 0)
+}
+
+/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could print its own error.
+fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
+    match chunk.state {
+        ChunkState::Canceled | ChunkState::Aborted => return Some(format!("was {}", chunk.state)),
+        ChunkState::Waiting | ChunkState::Running | ChunkState::Finished => return None,
+        ChunkState::Failed => {}
+    }
+    let signal = chunk.result.and_then(|result| result.signal);
+    match (
+        chunk.result.map_or(Cause::None, |result| result.cause),
+        signal,
+    ) {
+        (Cause::Exit, None) => None,
+        (Cause::Exit | Cause::Signal, Some(signal)) => {
+            Some(format!("was killed by signal {signal}"))
+        }
+        _ => Some(progress::failure_text(chunk)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::result::ChunkResult;
+    use wire::{Executor, SandboxLevel, WallTime};
+
+    use super::*;
+
+    fn ended(
+        state: ChunkState,
+        exit_code: Option<u8>,
+        signal: Option<u8>,
+        cause: Cause,
+    ) -> ChunkRecord {
+        let result = ChunkResult {
+            started_at: Some(WallTime(1)),
+            duration_us: 1,
+            cpu_us: 1,
+            max_rss_kib: 1,
+            executor: Executor::Process,
+            sandbox: SandboxLevel::None,
+            exit_code,
+            signal,
+            cause,
+            bundle: None,
+            cache: None,
+        };
+        let node = None;
+        let started_at = result.started_at;
+        let finished_at = result.finished_at();
+        ChunkRecord {
+            chunk: 0,
+            state,
+            attempt: 1,
+            failures: 0,
+            node,
+            started_at,
+            finished_at,
+            result: Some(result),
+            load: None,
+        }
+    }
+
+    #[test]
+    fn a_single_chunk_sets_the_exit_code() {
+        let finished = ended(ChunkState::Finished, Some(0), None, Cause::None);
+        assert_eq!((exit_code(&finished), failure_reason(&finished)), (0, None));
+        let failed = ended(ChunkState::Failed, Some(127), None, Cause::Exit);
+        assert_eq!((exit_code(&failed), failure_reason(&failed)), (127, None));
+        assert!(!is_not_found(&failed), "it ran for a microsecond");
+        let never_ran = failed.result.map(|result| ChunkResult {
+            duration_us: 0,
+            ..result
+        });
+        assert!(is_not_found(&ChunkRecord {
+            result: never_ran,
+            ..failed
+        }));
+        let killed = ended(ChunkState::Failed, None, Some(9), Cause::Signal);
+        assert_eq!(
+            (exit_code(&killed), failure_reason(&killed)),
+            (137, Some("was killed by signal 9".into()))
+        );
+        let late = ended(ChunkState::Failed, None, Some(15), Cause::Timeout);
+        assert_eq!(
+            (exit_code(&late), failure_reason(&late)),
+            (143, Some("failed: timeout".into()))
+        );
+        let missing = ended(ChunkState::Failed, Some(0), None, Cause::Policy);
+        assert_eq!(
+            (exit_code(&missing), failure_reason(&missing)),
+            (
+                1,
+                Some("failed: an output is missing, or could not be kept".into())
+            )
+        );
+        let canceled = ChunkRecord {
+            result: None,
+            ..ended(ChunkState::Canceled, None, None, Cause::None)
+        };
+        assert_eq!(
+            (exit_code(&canceled), failure_reason(&canceled)),
+            (1, Some("was canceled".into()))
+        );
+    }
+}

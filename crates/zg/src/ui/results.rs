@@ -1,0 +1,124 @@
+//! Selects the results of a job, and reports those that are missing.
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use client::escape::printable;
+use client::report::Failure;
+use client::selected::not_finished;
+use client::{ChunkSelector, ClientError, Connection, RemainsChoice, ResultPages, ResultSelector};
+use terminal::context::CommandResult;
+use terminal::output::{Output, eprint};
+use wire::record::JobRecord;
+use wire::{ErrorCode, JobState};
+
+/// Maximum number of failures that are reported individually.
+const FAILURES_MAX: usize = 20;
+
+#[derive(Args)]
+pub struct Selection {
+    /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
+    #[arg(value_parser = results_parser())]
+    pub results: ResultSelector,
+    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last attempt]
+    #[arg(long, value_name = "N")]
+    pub attempt: Option<u32>,
+}
+
+pub fn results_parser() -> impl TypedValueParser<Value = ResultSelector> {
+    OsStringValueParser::new().try_map(|word| ResultSelector::from_word(&word))
+}
+
+impl Selection {
+    /// The selected job. A graph can be selected only as a whole.
+    pub fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
+        let ChunkSelector { job, chunks, state } = &self.results.chunks;
+        let is_whole = chunks.is_none()
+            && state.is_none()
+            && self.attempt.is_none()
+            && self.results.pattern.is_none();
+        if is_whole {
+            connection.job_or_graph(job)
+        } else {
+            connection.job(job)
+        }
+    }
+
+    pub fn remains(&self) -> RemainsChoice {
+        RemainsChoice::Attempt(self.attempt)
+    }
+}
+
+pub fn report_empty_graph(output: &Output, graph: &JobRecord) -> CommandResult {
+    output.note(&format!(
+        "zg: graph {0} has no files. See: zg job info {0}",
+        graph.number
+    ));
+    Ok(u8::from(graph.state != JobState::Finished))
+}
+
+/// Reports missing files and chunks. Fails if a file was asked for and none was found.
+pub fn report(
+    output: &Output,
+    job: &JobRecord,
+    pages: &ResultPages<'_>,
+    count: usize,
+    has_pattern: bool,
+) -> CommandResult {
+    report_failures(&pages.damaged);
+    if count > 0 || !pages.damaged.is_empty() {
+        note_unfinished(output, job, pages);
+        return Ok(u8::from(!pages.damaged.is_empty()));
+    }
+    if has_pattern {
+        let message = format!("job {} has no such result", job.number);
+        return Err(Failure::new(ErrorCode::NotFound, message).hint(see_results(job, pages)));
+    }
+    let hint = match pages.unfinished > 0 {
+        true if pages.is_single() => {
+            "A chunk's files are stored a few seconds after it ends".into()
+        }
+        true => see_results(job, pages),
+        false => String::new(),
+    };
+    output.note(format!("zg: job {} has no files. {hint}", job.number).trim_end());
+    Ok(u8::from(pages.unfinished > 0 && pages.is_single()))
+}
+
+/// A hint with the command that lists the available files.
+fn see_results(job: &JobRecord, pages: &ResultPages<'_>) -> String {
+    if pages.unfinished > 0 && !pages.is_single() {
+        format!(
+            "To list the files of an unfinished chunk: zg job ls {}.CHUNK",
+            job.number
+        )
+    } else {
+        format!("See: zg job ls {}", job.number)
+    }
+}
+
+pub fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>) {
+    if pages.unfinished == 0 {
+        return;
+    }
+    output.note(&if pages.is_single() {
+        "zg: the chunk has not finished. These files are from an incomplete attempt".into()
+    } else {
+        let chunks = not_finished(job, pages.unfinished);
+        format!(
+            "zg: skipped {chunks}. To list the files of such a chunk: zg job ls {}.CHUNK",
+            job.number
+        )
+    });
+}
+
+pub fn report_failures(failures: &[String]) {
+    for failure in failures.iter().take(FAILURES_MAX) {
+        eprint(&format!("zg: {}\n", printable(failure.as_bytes())));
+    }
+    if failures.len() > FAILURES_MAX {
+        eprint(&format!(
+            "zg: {} more files failed\n",
+            failures.len() - FAILURES_MAX
+        ));
+    }
+}

@@ -1,0 +1,279 @@
+//! Waiting for jobs, for `zg job wait`, `zg job logs`, `zg submit` and `zg run`.
+
+use std::path::Path;
+
+use client::escape::printable;
+use client::report::Failure;
+use client::selected::find_chunk;
+use client::{ClientError, Connection, OutputCursor, Submitted, shape};
+use submit::transfer::transfer_reason;
+use terminal::context::CommandResult;
+use terminal::job::{survive_restarts, wait_failure};
+use terminal::output::{Output, eprint};
+use wire::record::JobRecord;
+use wire::{ChunkState, Duration, ErrorCode, Instant, JobId};
+
+use super::progress::{self, JobBar, JobSummary};
+
+/// If a job waits longer than this, the reason is printed.
+pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
+
+/// The records of a job with more chunks are not read for its summary.
+const SUMMARIZED_MAX: u64 = 2_000_000;
+
+/// Waits until a job has ended, and shows its progress and its first failure meanwhile.
+fn wait_job(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+    deadline: Option<Instant>,
+) -> Result<JobRecord, Failure> {
+    let mut bar = JobBar::on_terminal(output).filter(|_| !job.state.is_terminal());
+    let mut may_show_failure = output.shows_progress();
+    let mut show = |connection: &mut Connection, record: &JobRecord| {
+        if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
+            let mut show = || show_first_failure(connection, output, record);
+            // The wait itself goes on, and reports lasting trouble.
+            let _ = if let Some(bar) = &bar {
+                bar.bar.suspend(show)
+            } else {
+                show()
+            };
+        }
+        if let Some(bar) = &mut bar {
+            bar.update(record, connection.clock().now());
+        }
+    };
+
+    let soon = connection.clock().now() + UNEXPLAINED_MAX;
+    if output.shows_progress() && deadline.is_none_or(|deadline| soon <= deadline) {
+        match connection.wait_job(job.job, Some(soon), &mut show) {
+            Ok(ended) => return Ok(ended),
+            Err(ClientError::TimedOut { .. }) => explain(connection, output, job.job)?,
+            // The wait below handles errors.
+            Err(_) => {}
+        }
+    }
+    connection
+        .wait_job(job.job, deadline, show)
+        .map_err(|error| wait_failure(error, job.number))
+}
+
+fn show_first_failure(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+) -> Result<(), ClientError> {
+    if let Some(chunk) = find_chunk(connection, job, |chunk| {
+        (chunk.state == ChunkState::Failed).then_some(chunk)
+    })? {
+        let name = progress::chunk_name(
+            &connection.table_of(job).unwrap_or_default(),
+            job.array.number(chunk.chunk),
+        );
+        progress::show_failure(
+            connection,
+            output,
+            &format!("{}.{name}", job.number),
+            &chunk,
+        );
+    }
+    Ok(())
+}
+
+/// Prints the summary of a job that has ended, on a terminal. `fetched` is the directory that has its results.
+pub fn summarize(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+    fetched: Option<&Path>,
+) {
+    if !progress::is_shown(output) || job.num_jobs.is_some() {
+        return;
+    }
+    let mut summary = JobSummary::default();
+    let add = |chunk| {
+        summary.add(&chunk);
+        None::<()>
+    };
+    if job.counts.total() > SUMMARIZED_MAX || find_chunk(connection, job, add).is_ok() {
+        summary.print(
+            output,
+            job,
+            &connection.table_of(job).unwrap_or_default(),
+            fetched,
+        );
+    }
+}
+
+/// Waits until a job, or all jobs of a graph, have ended. Returns its record.
+pub fn wait_all(
+    connection: &mut Connection,
+    output: &Output,
+    record: &JobRecord,
+    deadline: Option<Instant>,
+) -> Result<JobRecord, Failure> {
+    survive_restarts(connection, output, record.number);
+    let mut ended = record.clone();
+    for part in connection.jobs_in(record)? {
+        ended = wait_job(connection, output, &part, deadline)?;
+    }
+    if record.num_jobs.is_some() {
+        ended = connection.job_or_graph(&record.job.to_string())?;
+    }
+    Ok(ended)
+}
+
+/// Prints why a job is waiting, unless one of its chunks is running.
+pub fn explain(
+    connection: &mut Connection,
+    output: &Output,
+    job: JobId,
+) -> Result<(), ClientError> {
+    if !output.shows_progress() {
+        return Ok(());
+    }
+    let record = connection.job_by_id(job)?;
+    if record.counts.running == 0
+        && let Some(reason) = connection.wait_reason(&record)?
+    {
+        // This takes the place of a bar.
+        let clear = if progress::is_shown(output) {
+            "\r\x1b[K"
+        } else {
+            ""
+        };
+        eprint(&format!(
+            "{clear}job {} is waiting: {}\n",
+            record.number,
+            printable(reason.text.as_bytes())
+        ));
+    }
+    Ok(())
+}
+
+/// Reports the jobs that did not finish, and returns the exit code.
+pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool) -> CommandResult {
+    let failed: Vec<&JobRecord> = ended
+        .iter()
+        .filter(|record| shape::job_exit(record) != Some(0))
+        .collect();
+    let Some(first) = failed.first() else {
+        return Ok(0);
+    };
+    if output.is_json() && !ignore_failures {
+        let message = failed
+            .iter()
+            .map(|record| summary(record))
+            .collect::<Vec<_>>()
+            .join("; ");
+        return Err(
+            Failure::new(ErrorCode::ChunksFailed, message).hint(format!("See: {}", details(first)))
+        );
+    }
+    for record in failed {
+        output.note(&format!("{}. See: {}", summary(record), details(record)));
+    }
+    Ok(u8::from(!ignore_failures))
+}
+
+/// Returns the command that lists the chunks of a job, or the jobs of a graph.
+fn details(record: &JobRecord) -> String {
+    format!(
+        "zg {} {}",
+        if record.num_jobs.is_some() {
+            "job info"
+        } else {
+            "chunk list"
+        },
+        record.number
+    )
+}
+
+fn summary(record: &JobRecord) -> String {
+    let word = if record.num_jobs.is_some() {
+        "graph"
+    } else {
+        "job"
+    };
+    let counts = &record.counts;
+    let parts = [
+        (counts.failed, "failed"),
+        (counts.canceled, "canceled"),
+        (counts.aborted, "aborted"),
+    ];
+    let parts = parts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| format!("{count} {word}"));
+    let parts = parts.collect::<Vec<_>>().join(", ");
+    format!(
+        "{word} {} {}; chunks: {} total, {parts}",
+        record.number,
+        record.state,
+        counts.total()
+    )
+}
+
+/// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed text. `rerun` is the
+/// new attempt, if the chunk was restarted.
+pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>) {
+    eprint(&match rerun {
+        Some(attempt) => format!(
+            "zg: chunk {chunk} was restarted and its output differs; printing attempt {attempt} from the beginning\n"
+        ),
+        None => {
+            format!("zg: the output of chunk {chunk} has changed; printing it from the beginning\n")
+        }
+    });
+    cursor.restart();
+}
+
+/// Waits for transfers, and fails with the reason if one of their chunks does. A chunk of a put is aborted if it has no
+/// result to write, which its own job reports.
+pub fn wait_for_transfers(
+    connection: &mut Connection,
+    output: &Output,
+    transfers: &[Submitted],
+) -> Result<(), Failure> {
+    for transfer in transfers {
+        let record = connection.job_by_id(transfer.job)?;
+        let ended = wait_all(connection, output, &record, None)?;
+        if ended.counts.failed + ended.counts.canceled > 0 {
+            return Err(failure_of(connection, &ended)?);
+        }
+    }
+    Ok(())
+}
+
+fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, Failure> {
+    let why = match connection.failures(job)?.first() {
+        Some(group) if !group.example.1.is_empty() => {
+            transfer_reason(&printable(group.example.1.as_bytes()))
+        }
+        Some(group) => group.cause.clone(),
+        None => "it was canceled".into(),
+    };
+    let name = printable(&job.name);
+    let number = job.number;
+    let hint = format!(
+        "See: zg job explain {number}. To try again: zg job resubmit {number}.failed --with-dependents"
+    );
+    Ok(Failure::new(ErrorCode::ChunksFailed, format!("{name} has failed: {why}")).hint(hint))
+}
+
+/// Prints a note if chunks were reused: their programs have not run, which no user should have to guess.
+pub fn note_reuse(output: &Output, job: &JobRecord) {
+    if let Some(reused) = job.reused.filter(|count| *count > 0) {
+        let total = job.counts.total();
+        let number = job.number;
+        let hint = if reused < total {
+            format!(". See: zg job explain {number}")
+        } else {
+            String::new()
+        };
+        output.note(&format!(
+            "zg: {reused} of {total} chunks reused earlier results{hint}"
+        ));
+    }
+}

@@ -1,0 +1,25 @@
+//! Parses one of a list of words, and joins paragraphs.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use serde_json::Value;
+
+pub fn one_of<T: Copy + Send + Sync>(
+    all: &'static [T],
+    word: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    let find = move |text: String| {
+        *all.iter()
+            .find(|value| word(**value) == text)
+            .expect("clap has checked it")
+    };
+    PossibleValuesParser::new(all.iter().copied().map(word)).map(find)
+}
+
+pub fn paragraphs(texts: impl IntoIterator<Item = Option<String>>) -> String {
+    texts
+        .into_iter()
+        .flatten()
+        .map(|text| text.trim_end().to_owned())
+        .collect::<Vec<_>>()
+        .join("\n\n")
+}

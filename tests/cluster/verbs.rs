@@ -1,0 +1,115 @@
+//! The daily verbs, the aliases `ls` and `rm`, and the ids that `-q` prints.
+
+use crate::dev::Dev;
+
+/// The output of a command that succeeds. Its words are separated by spaces.
+#[track_caller]
+fn zg(dev: &Dev, line: &str) -> String {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    dev.zg(&words).expect_success().text()
+}
+
+#[test]
+fn the_daily_verbs_need_no_noun() {
+    let dev = Dev::start(1);
+    dev.zg(&["submit", "--shell", "echo hello | tee out.txt"])
+        .expect_success();
+
+    zg(&dev, "wait 1");
+    assert_eq!(zg(&dev, "logs 1"), "hello\n");
+    assert!(zg(&dev, "table 1").ends_with(",hello\n"));
+    zg(&dev, "get 1 fetched");
+    assert!(dev.folder().join("fetched/out.txt").is_file());
+
+    zg(&dev, "job submit --hold --name later -- true");
+    assert!(zg(&dev, "list").contains("later"));
+    assert!(zg(&dev, "explain later").contains("held"));
+    assert_eq!(zg(&dev, "cancel later"), "job 2: 1 chunk canceled\n");
+    dev.stop();
+}
+
+#[test]
+fn job_ls_lists_jobs_or_the_files_of_one() {
+    let dev = Dev::start(1);
+    zg(&dev, "job run -- touch out.txt");
+    zg(&dev, "submit --hold -- true");
+
+    assert_eq!(zg(&dev, "job ls"), zg(&dev, "job list"));
+    assert_eq!(zg(&dev, "ls -q"), "2\n");
+    assert_eq!(zg(&dev, "job ls --all -q"), "1\n2\n");
+    assert_eq!(zg(&dev, "job ls 1 -q"), "out.txt\n");
+
+    zg(&dev, "job rm 1");
+    assert_eq!(zg(&dev, "list --all -q"), "2\n");
+    dev.stop();
+}
+
+#[test]
+fn a_quiet_list_has_the_ids_that_rm_takes() {
+    let dev = Dev::start(1);
+    let value = dev.write("value", "hidden");
+    let mut set_secret = dev.command(&["secret", "set", "WORD"]);
+    set_secret.stdin(std::fs::File::open(value).expect("it was written"));
+    crate::dev::run(&mut set_secret).expect_success();
+    for line in [
+        "file put value",
+        "user add ann",
+        "project add genome",
+        "budget set ann 1 cpu-hours",
+        "budget set ann 1 gpu-hours",
+    ] {
+        zg(&dev, line);
+    }
+
+    // The token is that of the web page.
+    for noun in ["file", "secret", "token", "budget", "project", "user"] {
+        let ids = zg(&dev, &format!("{noun} ls -q"));
+        assert_eq!(ids.lines().count(), 1, "{noun}: {ids}");
+        zg(&dev, &format!("{noun} rm -- {ids}"));
+        assert_eq!(zg(&dev, &format!("{noun} ls -q")), "", "{noun}");
+    }
+    dev.stop();
+}
+
+#[test]
+fn a_quiet_list_has_the_ids_that_info_takes() {
+    let dev = Dev::start(1);
+    zg(&dev, "submit --hold --array 3,5 -- true");
+    assert_eq!(zg(&dev, "chunk ls 1 -q"), "1.3\n1.5\n");
+
+    for noun in ["job", "node", "ledger account"] {
+        let ids = zg(&dev, &format!("{noun} ls -q"));
+        assert_ne!(ids, "", "{noun}");
+        for id in ids.lines() {
+            zg(&dev, &format!("{noun} info {id}"));
+        }
+    }
+    dev.stop();
+}
+
+#[test]
+fn a_quiet_list_has_no_header_and_json_stays_whole() {
+    let dev = Dev::start(1);
+
+    for noun in [
+        "key",
+        "cluster",
+        "service",
+        "task",
+        "task result",
+        "ledger protocol",
+        "ledger reservation",
+    ] {
+        let table = zg(&dev, &format!("{noun} ls"));
+        let first_column: Vec<&str> = table
+            .lines()
+            .skip(1)
+            .filter_map(|row| row.split_whitespace().next())
+            .collect();
+        let ids = zg(&dev, &format!("{noun} ls -q"));
+        assert_eq!(ids.lines().collect::<Vec<_>>(), first_column, "{noun}");
+    }
+
+    assert_eq!(zg(&dev, "key ls -q --json"), zg(&dev, "key ls --json"));
+    dev.stop();
+}

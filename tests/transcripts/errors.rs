@@ -1,0 +1,74 @@
+//! The errors that need no cluster.
+
+use insta::assert_snapshot;
+
+use crate::zg::transcript;
+
+#[test]
+fn a_near_miss_names_the_right_command() {
+    let text = transcript(&[
+        "worker list",
+        "storage ls",
+        "result list",
+        "version",
+        "--json version",
+        "info 1",
+        "rm 1",
+        "workers",
+        "lgos 1",
+        "node hold",
+    ]);
+    assert_snapshot!(text);
+}
+
+#[test]
+fn without_a_cluster_zg_says_how_to_start_one() {
+    let text = transcript(&[
+        "list",
+        "logs 1",
+        "cancel 1",
+        "job ls",
+        "node ls",
+        "--cluster /nowhere status",
+        "--json status",
+    ]);
+    assert_snapshot!(text);
+}
+
+#[test]
+fn a_wrong_option_is_named_with_its_value() {
+    let text = transcript(&[
+        "submit --nonsense -- true",
+        "submit --array 5-1 -- true",
+        "submit --array 0-1099511627775 -- true",
+        "submit --mem 4GB -- true",
+        "submit --mem 4000 -- true",
+        "submit --time-limit 0s -- true",
+        "--json wait 5-1",
+        "chunk list all",
+    ]);
+    assert_snapshot!(text);
+}
+
+#[test]
+fn options_that_do_not_fit_together_are_refused() {
+    let text = transcript(&[
+        "run",
+        "submit --label -- true",
+        "run --merge -- true",
+        "job ls 1 --all",
+        "job ls --attempt 1",
+        "dev --phase 3 --masters 1",
+        "--json worker settings.toml",
+    ]);
+    assert_snapshot!(text);
+}
+
+#[test]
+fn a_dry_run_warns_of_likely_mistakes() {
+    let text = transcript(&[
+        "run --dry-run --param x=1,2 -- echo {}",
+        "-q run --dry-run --param x=1 -- sh -c {x}",
+    ]);
+    assert_snapshot!(text);
+}

@@ -1,0 +1,98 @@
+//! Runs `zg` without a cluster, and without the settings of the person who runs the tests.
+
+use std::process::{Command, Output};
+use std::sync::OnceLock;
+
+/// The commands that `zg --help` does not list.
+pub const UNLISTED: [&str; 6] = [
+    "man",
+    "master",
+    "loadbalancer",
+    "storage",
+    "worker",
+    "gateway",
+];
+
+/// Runs a command line whose words are separated by spaces, in a terminal of this width.
+pub fn run(line: &str, columns: u32) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_zg"))
+        .args(line.split_whitespace())
+        .env_clear()
+        .env("HOME", "/nonexistent")
+        .env("XDG_RUNTIME_DIR", "/nonexistent")
+        .env("COLUMNS", columns.to_string())
+        .output()
+        .expect("zg starts")
+}
+
+/// The standard output of a command that succeeds.
+pub fn stdout(line: &str) -> String {
+    let output = run(line, 100);
+    assert!(output.status.success(), "zg {line}: {output:?}");
+    String::from_utf8(output.stdout).expect("it is text")
+}
+
+/// Each command line, with its output and its exit code.
+pub fn transcript(lines: &[&str]) -> String {
+    let mut text = String::new();
+    for line in lines {
+        let output = run(line, 100);
+        text += &format!("$ zg {line}\n{}", String::from_utf8_lossy(&output.stdout));
+        if !output.stderr.is_empty() {
+            text += &format!("[stderr]\n{}", String::from_utf8_lossy(&output.stderr));
+        }
+        text += &format!("[{}]\n\n", output.status);
+    }
+    text
+}
+
+/// The long help of one command.
+pub struct Help {
+    /// The words after `zg`.
+    pub words: Vec<String>,
+    pub text: String,
+}
+
+impl Help {
+    pub fn of(words: Vec<String>) -> Self {
+        let text = stdout(&format!("{} --help", words.join(" ")));
+        Self { words, text }
+    }
+
+    pub fn name(&self) -> String {
+        format!("zg {}", self.words.join(" ")).trim_end().to_owned()
+    }
+
+    /// The commands that the help lists.
+    pub fn commands(&self) -> Vec<&str> {
+        self.text
+            .split("\n\n")
+            .filter(|section| {
+                section.starts_with("Commands") || section.starts_with("Daily commands")
+            })
+            .flat_map(str::lines)
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+            .filter(|name| !["", "help"].contains(name))
+            .collect()
+    }
+}
+
+/// The helps of all commands, each before those of its own commands.
+pub fn all_helps() -> &'static [Help] {
+    static HELPS: OnceLock<Vec<Help>> = OnceLock::new();
+    HELPS.get_or_init(|| {
+        let mut helps = helps_from(Vec::new());
+        helps.extend(UNLISTED.map(|name| Help::of(vec![name.to_owned()])));
+        helps
+    })
+}
+
+fn helps_from(words: Vec<String>) -> Vec<Help> {
+    let help = Help::of(words);
+    let mut helps = Vec::new();
+    for name in help.commands() {
+        helps.extend(helps_from([&help.words[..], &[name.to_owned()]].concat()));
+    }
+    helps.insert(0, help);
+    helps
+}
