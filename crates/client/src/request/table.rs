@@ -42,7 +42,7 @@ pub struct TableSources(pub Vec<TableSource>);
 // The flags of `TableSources`.
 #[derive(Args)]
 struct TableFlags {
-    /// Values of a parameter, e.g. lr=0.1,0.01 or seed=1-10; {NAME} in the command is the chunk's value
+    /// Values of a parameter, e.g. lr=0.1,0.01 or seed=1-10; the command gets each as {NAME}
     ///
     /// Several options of this section multiply: each combination is a chunk, and the last option changes fastest.
     /// Column lr is replaced in the arguments, in --env and in the paths of other options, and is also $ZG_PARAM_lr.
@@ -64,7 +64,9 @@ struct TableFlags {
     /// FILE can be - for standard input. With NAME=FILE, the column has another name.
     #[arg(long, value_name = "FILE", help_heading = TABLE)]
     each_line: Vec<Text>,
-    /// Run one chunk for each row of a CSV, TSV or JSON Lines file, whose header or keys name the columns
+    /// Run one chunk for each row of a CSV, TSV or JSON Lines file
+    ///
+    /// Its header or its keys name the columns.
     #[arg(long, value_name = "FILE", help_heading = TABLE)]
     each_row: Vec<Text>,
 }

@@ -1,7 +1,7 @@
 //! `zg events`.
 
 use client::escape::printable;
-use client::{account, shape};
+use client::shape;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;

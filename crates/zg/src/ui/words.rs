@@ -1,7 +1,6 @@
 //! Parses one of a list of words, and joins paragraphs.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use serde_json::Value;
 
 pub fn one_of<T: Copy + Send + Sync>(
     all: &'static [T],

@@ -22,7 +22,6 @@ pub struct RecoverCommand {
 
 impl RecoverCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let connection = &mut context.connect()?;
         let Self { dir } = self;
 
         let defaults = ["server", "master"].map(default_dir);

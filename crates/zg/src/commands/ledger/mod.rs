@@ -6,7 +6,6 @@ mod info;
 pub mod statement;
 
 use clap::Subcommand;
-use ledger::journal::Audit;
 use terminal::context::{CommandResult, Context};
 
 use contracts::{BelowLedger, LedgerSubcommand};

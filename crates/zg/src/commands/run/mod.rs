@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal};
 use clap::Args;
 use client::report::Failure;
 use client::{Connection, JobDraft, JobRequest, LoadedTable, Submitted};
-use submit::draft::{self, Defaults, PreparedJobs};
+use submit::draft::{Defaults, PreparedJobs};
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_restarts;
 use terminal::output::Output;

@@ -16,7 +16,7 @@ impl ServerCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
             Self::Init(command) => command.execute(context),
-            Self::Run(command) => command.execute(context),
+            Self::Run(command) => command.execute(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use client::report::Failure;
 use launch::server::ServerStart;
-use terminal::context::{CommandResult, Context};
+use terminal::context::CommandResult;
 use wire::Role;
 
 use crate::role;
@@ -19,7 +19,7 @@ pub struct RunCommand {
 }
 
 impl RunCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(self) -> CommandResult {
         prepare_server(self.dir.as_deref(), false)?.start(None, false)
     }
 }
