@@ -62,12 +62,16 @@ fn a_quiet_list_has_the_ids_that_rm_takes() {
     }
 
     // The token is that of the web page.
-    for noun in ["file", "secret", "token", "budget", "project", "user"] {
+    for noun in ["file", "secret", "token", "budget", "project"] {
         let ids = zg(&dev, &format!("{noun} ls -q"));
         assert_eq!(ids.lines().count(), 1, "{noun}: {ids}");
         zg(&dev, &format!("{noun} rm -- {ids}"));
         assert_eq!(zg(&dev, &format!("{noun} ls -q")), "", "{noun}");
     }
+
+    assert_eq!(zg(&dev, "user ls -q"), "ann\ngateway\n");
+    zg(&dev, "user rm ann");
+    assert_eq!(zg(&dev, "user ls -q"), "gateway\n");
     dev.stop();
 }
 

@@ -59,7 +59,7 @@ pub fn main() -> Option<ExitCode> {
     let arguments: Vec<OsString> = words.collect();
     if let Some(verb) = arguments.first().and_then(|word| verb_of_nodes(word)) {
         let failure = Failure::usage(format!(
-            "`zg {0}` runs a {0}, and has no command '{verb}'",
+            "`zg {}` runs that role, and has no command '{verb}'",
             named.role
         ));
         return Some(print_failure(
