@@ -57,6 +57,7 @@ impl AccessControl {
         ];
         names.extend(config.names.iter().cloned());
         names.extend(config.proxy.iter().map(|proxy| proxy.host.clone()));
+
         let proxy_origin = config.proxy.as_ref().map(|proxy| proxy.origin.clone());
         let has_tls = config.certificate.is_some();
         let secret = crypto_box::SecretKey::from(secret);
@@ -74,6 +75,7 @@ impl AccessControl {
     pub fn check_origin(&self, headers: &HeaderMap, method: &Method) -> Result<(), Problem> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let refuse = |message: String| Err(Problem::new(ErrorCode::OriginRefused, message));
+
         let host = text(HOST.as_str()).unwrap_or_default();
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -88,6 +90,7 @@ impl AccessControl {
                 "unknown host '{name}': add it to `names` in the gateway's settings"
             ));
         }
+
         if let Some(origin) = text(ORIGIN.as_str())
             && self.proxy_origin.as_deref() != Some(origin)
             && origin
@@ -96,6 +99,7 @@ impl AccessControl {
         {
             return refuse(format!("requests from pages of {origin} are refused"));
         }
+
         let site = text("sec-fetch-site").unwrap_or("none");
         if !matches!(*method, Method::GET | Method::HEAD)
             && !["same-origin", "none"].contains(&site)
@@ -126,6 +130,7 @@ impl AccessControl {
                     .ok_or_else(required)?
             }
         };
+
         let caller = self.caller(pool, token).await?;
         if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
             return Err(
@@ -134,12 +139,14 @@ impl AccessControl {
             );
         }
         if caller.scope < scope {
-            let (has, needs) = (caller.scope.word(), scope.word());
+            let has = caller.scope.word();
+            let needs = scope.word();
             return Err(Problem::new(
                 ErrorCode::NotAuthorized,
                 format!("the token allows '{has}', this call needs '{needs}'"),
             ));
         }
+
         Ok(caller)
     }
 
@@ -150,6 +157,7 @@ impl AccessControl {
             .and_then(|token| self.seal(AccessToken(token)));
         let (value, end) =
             sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
+
         let is_tls_at_proxy = headers
             .get(ORIGIN)
             .is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
@@ -158,6 +166,7 @@ impl AccessControl {
         } else {
             ""
         };
+
         // Without a path, the cookie applies to the directory of the request, which includes the prefix of a proxy.
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
@@ -190,6 +199,7 @@ impl AccessControl {
         {
             return Ok(caller);
         }
+
         let key = Certificate::from_secret(token.0).public;
         let owner = pool
             .masters
@@ -197,6 +207,7 @@ impl AccessControl {
             .await?;
         let AccountRecord { account, keys, .. } = owner.ok_or_else(unknown)?;
         let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
+
         let is_operator = account.is_operators();
         let account = if is_operator {
             OPERATOR.parse()?
@@ -210,6 +221,7 @@ impl AccessControl {
             ends_at,
             token,
         };
+
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.len() >= CACHED_TOKENS_MAX {
             cache.clear();
@@ -282,7 +294,8 @@ mod tests {
 
     #[test]
     fn only_gateways_of_the_same_cluster_can_read_the_token_in_a_cookie() {
-        let (own, other) = (access([1; 32], ""), access([2; 32], ""));
+        let own = access([1; 32], "");
+        let other = access([2; 32], "");
         let token = "ab".repeat(32);
         let with_token = headers(&[("authorization", &format!("Bearer {token}"))]);
         let set = own.new_cookie(&with_token);
@@ -312,12 +325,14 @@ mod tests {
 
     #[test]
     fn only_requests_to_own_names_from_own_pages_are_accepted() {
-        let (get, post) = (&Method::GET, &Method::POST);
+        let get = &Method::GET;
+        let post = &Method::POST;
         assert!(is_accepted(get, &[("host", "127.0.0.1:7700")]));
         assert!(is_accepted(get, &[("host", "ZG.example.org")]));
         assert!(!is_accepted(get, &[("host", "evil")]));
         assert!(!is_accepted(get, &[("host", "evil.org:7700")]));
         assert!(!is_accepted(get, &[]));
+
         assert!(is_accepted(
             post,
             &[
@@ -336,6 +351,7 @@ mod tests {
             get,
             &[("host", "localhost:7700"), ("origin", "null")]
         ));
+
         assert!(!is_accepted(
             post,
             &[("host", "localhost"), ("sec-fetch-site", "cross-site")]

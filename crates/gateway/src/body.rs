@@ -39,7 +39,8 @@ pub async fn next_piece(pieces: &mut BodyDataStream) -> Result<Option<Bytes>, Pr
 
 /// Reads a body that is not a file.
 pub async fn read(body: Body) -> Result<Vec<u8>, Problem> {
-    let (mut bytes, mut pieces) = (Vec::new(), body.into_data_stream());
+    let mut bytes = Vec::new();
+    let mut pieces = body.into_data_stream();
     let deadline = Instant::now() + TIMEOUT;
     while let Some(piece) = next_piece(&mut pieces).await? {
         bytes.extend(piece);

@@ -119,7 +119,9 @@ impl Route {
         about: &'static str,
         handler: Handler,
     ) -> Self {
-        let (method, scope, body) = (&Method::GET, Scope::Read, BodyKind::Empty);
+        let method = &Method::GET;
+        let scope = Scope::Read;
+        let body = BodyKind::Empty;
         Self {
             id,
             method,

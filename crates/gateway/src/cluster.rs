@@ -16,7 +16,8 @@ use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
 
 pub fn status(connection: &mut Connection, _: &Call) -> ApiResult {
-    let (status, nodes) = (connection.status()?, connection.nodes()?);
+    let status = connection.status()?;
+    let nodes = connection.nodes()?;
     reply::json(shape::status(&status, &nodes))
 }
 
@@ -53,7 +54,8 @@ pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {
 
 pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
     let node = select(connection, call)?.node;
-    let (mut rows, mut job) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut job = None;
     for ChunkOfJob { job: id, chunk } in connection.running_on(node, call.limit()?)? {
         // Chunks are grouped by job, so each job is read once.
         if job.as_ref().is_none_or(|job: &JobRecord| job.job != id) {
@@ -96,7 +98,9 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
             jobs_by_owner.entry(job.owner).or_default().push(job);
         }
     }
-    let (capacity, accounts) = (capacity(&connection.nodes()?), connection.accounts()?);
+
+    let capacity = capacity(&connection.nodes()?);
+    let accounts = connection.accounts()?;
     let mut rows = Vec::new();
     for (owner, jobs) in jobs_by_owner {
         let held = held_by(&jobs);
@@ -127,7 +131,8 @@ fn capacity(nodes: &[NodeRecord]) -> Resources {
         .iter()
         .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost)
     {
-        let (cpus_milli, gpus_milli) = (node.cpus_milli.into(), u64::from(node.offer.gpus) * WHOLE);
+        let cpus_milli = node.cpus_milli.into();
+        let gpus_milli = u64::from(node.offer.gpus) * WHOLE;
         total.add(
             &Resources {
                 cpus_milli,

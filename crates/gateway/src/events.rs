@@ -153,17 +153,21 @@ impl Feed {
             // A page's last event number may be too high, if it came from an earlier cluster at the same address.
             state.last_seq = Some(state.last_seq.unwrap_or(last).min(last));
         }
-        let (mut status_sent_at, mut known) = (None, None);
+
+        let mut status_sent_at = None;
+        let mut known = None;
         while self.has_listeners() {
             if status_sent_at.is_none_or(|at| connection.clock().now().since(at) >= STATUS_INTERVAL)
             {
                 status_sent_at = Some(connection.clock().now());
-                let (status, nodes) = (connection.status()?, connection.nodes()?);
+                let status = connection.status()?;
+                let nodes = connection.nodes()?;
                 let nodes_json: Vec<_> = nodes.iter().map(shape::node).collect();
                 let status =
                     json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
                 self.send(FeedMessage::new("status", None, &status));
             }
+
             let page = Paging {
                 start: None,
                 limit: Some(JOBS_MAX),
@@ -190,6 +194,7 @@ impl Feed {
                 .into_iter()
                 .for_each(|message| self.send(message));
             known = Some(jobs);
+
             let last_seq = self.state().last_seq;
             if let Some(last_seq) = last_seq {
                 for event in events_after(&mut connection, last_seq)? {
@@ -273,7 +278,8 @@ mod tests {
     use super::*;
 
     fn a_feed() -> Feed {
-        let (certificate, node) = (Certificate::from_secret([1; 32]), NodeId([1; 16]));
+        let certificate = Certificate::from_secret([1; 32]);
+        let node = NodeId([1; 16]);
         Feed::new(Arc::new(Cluster {
             dir: PathBuf::new(),
             masters: Vec::new(),
@@ -287,7 +293,8 @@ mod tests {
         let feed = a_feed();
         assert!(!feed.has_listeners());
         let event = |seq: u64| json!({ "seq": seq });
-        let (returning, new) = (feed.subscribe(Some(3)), feed.subscribe(None));
+        let returning = feed.subscribe(Some(3));
+        let new = feed.subscribe(None);
         assert!(feed.has_listeners());
         assert_eq!(feed.state().last_seq, Some(3));
         // The feed also finds events 4 and 5, which the returning listener reads by itself.

@@ -90,6 +90,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
             format!("the file has only {} bytes", record.length),
         ));
     }
+
     let range = call
         .header(RANGE.as_str())
         .and_then(|range| parse_range(range, length));
@@ -100,6 +101,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
         );
         return Err(problem.header(CONTENT_RANGE, format!("bytes */{length}")));
     };
+
     let wanted = match (first, count == record.length) {
         // Request the whole file rather than a range, so that its hash is verified.
         (0, true) => FileAddress {
@@ -118,6 +120,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
             Ok(())
         })?,
     };
+
     let mut response = reply::bytes(content_type(call.query.get("name")), body);
     // An SVG picture can contain scripts.
     reply::set(
@@ -134,6 +137,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
         .map_or_else(|| address.file.to_string(), Clone::clone);
     let disposition = format!("attachment; filename*=UTF-8''{}", client::escaped(&name));
     reply::set(&mut response, CONTENT_DISPOSITION, &disposition);
+
     if range.is_some() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let last = first + count.saturating_sub(1);
@@ -211,7 +215,8 @@ pub fn put_new(connection: &mut Connection, call: &Call) -> ApiResult {
 
 /// Stores a file under the UUID in the path, which has to be the UUID derived from its content.
 pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (named, upload) = (address(call)?, upload(call));
+    let named = address(call)?;
+    let upload = upload(call);
     let existing = connection.file(named.file)?;
     if !upload.is_complete() {
         let Some(record) = existing else {
@@ -221,6 +226,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
         upload.remove();
         return reply::json(shape::put_file(named.file, record.length, record.hash));
     }
+
     let staged = connection.describe(&InputSource::Local(upload.path.clone()))?;
     if named
         != (FileAddress {
@@ -234,6 +240,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
             Problem::new(ErrorCode::HashMismatch, message).with("id", staged.file.to_string())
         );
     }
+
     connection.put_file(&upload.path)?;
     upload.remove();
     let status = if existing.is_none() {

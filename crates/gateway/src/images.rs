@@ -14,6 +14,8 @@ use ledger::Kind;
 use ledger::action::text::hex;
 use ledger::tasks::{PRIVATE, PROGRAM};
 use oci_client::client::{ClientConfig, ClientProtocol};
+use oci_client::errors::OciDistributionError;
+use oci_client::manifest::OciDescriptor;
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Reference, RegistryOperation};
 use serde_json::{Value, json};
@@ -60,7 +62,8 @@ struct Imported {
 impl Importer {
     /// Starts a thread that imports images until the process exits.
     pub fn start(config: &Config, cluster: Cluster, runtime: Handle) {
-        let (registries, docker_socket) = (config.registries.clone(), config.docker_socket.clone());
+        let registries = config.registries.clone();
+        let docker_socket = config.docker_socket.clone();
         let importer = Self {
             registries,
             docker_socket,
@@ -104,7 +107,8 @@ impl Importer {
 
     fn import(&self, connection: &mut Connection, task: &Value) -> Result<(), Problem> {
         let signer = Signer::of(connection)?;
-        let (id, import) = (&task["task_id"], &task["imports"]);
+        let id = &task["task_id"];
+        let import = &task["imports"];
         if task["status"] == "SUBMITTED" {
             set_status(
                 connection,
@@ -184,6 +188,7 @@ impl Importer {
                 )
             }
         };
+
         connection.pin_file(file, PIN_SECONDS, None)?;
         Ok(imported)
     }
@@ -203,6 +208,7 @@ impl Importer {
         else {
             return Err(error);
         };
+
         let Some(login) = connection
             .ask(&GetRegistryLogin {
                 task,
@@ -216,6 +222,7 @@ impl Importer {
             );
             return Err(if is_refused { hint.into() } else { error });
         };
+
         let login = String::from_utf8_lossy(&login.0);
         let (user, password) = login.split_once(':').unwrap_or((&login, ""));
         let auth = RegistryAuth::Basic(user.into(), password.into());
@@ -250,6 +257,7 @@ impl Importer {
                 return Ok(archive);
             }
         }
+
         self.pull(repository, &RegistryAuth::Anonymous, archive)
             .await
     }
@@ -281,24 +289,9 @@ impl Importer {
             );
             return Err(why.into());
         }
-        // A registry on this machine usually has no certificate.
-        let is_local = registry
-            .split(':')
-            .next()
-            .is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host));
-        let protocol = if is_local {
-            ClientProtocol::Http
-        } else {
-            ClientProtocol::Https
-        };
-        let client = oci_client::Client::new(ClientConfig {
-            protocol,
-            read_timeout: Some(REGISTRY_TIMEOUT),
-            connect_timeout: Some(REGISTRY_TIMEOUT),
-            ..ClientConfig::default()
-        });
-        let failed =
-            |error: oci_client::errors::OciDistributionError| format!("{registry}: {error}");
+
+        let client = client_for(&registry);
+        let failed = |error: OciDistributionError| format!("{registry}: {error}");
         client
             .auth(&reference, auth, RegistryOperation::Pull)
             .await
@@ -307,29 +300,15 @@ impl Importer {
             .pull_image_manifest(&reference, auth)
             .await
             .map_err(failed)?;
+
         // Ignore the URLs in the manifest: they could point into the gateway's internal network.
-        manifest
-            .layers
-            .iter_mut()
-            .chain([&mut manifest.config])
-            .for_each(|blob| blob.urls = None);
-        let mut config = Vec::new();
-        let mut pieces = client
-            .pull_blob_stream(&reference, &manifest.config)
-            .await
-            .map_err(failed)?;
-        while let Some(piece) = pieces.next().await {
-            config.extend_from_slice(&piece?);
-            if config.len() > CONFIG_SIZE_MAX {
-                let why = format!(
-                    "{registry}: the image's configuration is larger than {CONFIG_SIZE_MAX} bytes"
-                );
-                return Err(why.into());
-            }
+        for blob in manifest.layers.iter_mut().chain([&mut manifest.config]) {
+            blob.urls = None;
         }
-        let config = String::from_utf8(config)
-            .map_err(|_| format!("{registry}: the configuration is not UTF-8"))?;
-        let (mut layers, mut size) = (Vec::new(), 0);
+
+        let config = pull_config(&client, &reference, &manifest.config).await?;
+        let mut layers = Vec::new();
+        let mut size = 0;
         for layer in &manifest.layers {
             let mut blob = NamedTempFile::new()?;
             let mut pieces = client
@@ -341,10 +320,58 @@ impl Importer {
             }
             layers.push(blob.reopen()?);
         }
+
         check_room(archive.path(), size)?;
         image::pack(repository, &config, &mut layers, archive.as_file_mut())?;
         Ok(archive)
     }
+}
+
+fn client_for(registry: &str) -> oci_client::Client {
+    // A registry on this machine usually has no certificate.
+    let is_local = registry
+        .split(':')
+        .next()
+        .is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host));
+    let protocol = if is_local {
+        ClientProtocol::Http
+    } else {
+        ClientProtocol::Https
+    };
+
+    oci_client::Client::new(ClientConfig {
+        protocol,
+        read_timeout: Some(REGISTRY_TIMEOUT),
+        connect_timeout: Some(REGISTRY_TIMEOUT),
+        ..ClientConfig::default()
+    })
+}
+
+/// Downloads the configuration of an image, which is JSON.
+async fn pull_config(
+    client: &oci_client::Client,
+    reference: &Reference,
+    blob: &OciDescriptor,
+) -> Result<String, Error> {
+    let registry = reference.registry();
+    let mut pieces = client
+        .pull_blob_stream(reference, blob)
+        .await
+        .map_err(|error| format!("{registry}: {error}"))?;
+
+    let mut config = Vec::new();
+    while let Some(piece) = pieces.next().await {
+        config.extend_from_slice(&piece?);
+        if config.len() > CONFIG_SIZE_MAX {
+            let why = format!(
+                "{registry}: the image's configuration is larger than {CONFIG_SIZE_MAX} bytes"
+            );
+            return Err(why.into());
+        }
+    }
+
+    String::from_utf8(config)
+        .map_err(|_| format!("{registry}: the configuration is not UTF-8").into())
 }
 
 /// Free disk space in bytes, excluding the space reserved for other programs.

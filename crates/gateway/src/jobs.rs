@@ -16,7 +16,8 @@ use wire::change::JobStep;
 use wire::query::{ListJobInputs, ListJobs, Page, StoredInput};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{
-    ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId, OutputStream,
+    ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, FileAddress, JobId,
+    OutputStream,
 };
 
 use crate::call::Call;
@@ -28,6 +29,8 @@ use crate::reply::{self, ApiResult};
 const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Maximum size of the response to `/states`: one byte per chunk.
 const STATES_MAX: u64 = 16 << 20;
+/// Logs are plain text, so that no browser runs one that contains HTML.
+const LOG_TYPE: &str = "text/plain; charset=utf-8";
 
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let is_newest_first = call.flag("last")?;
@@ -94,7 +97,8 @@ pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
     let request = GraphRequest::from_json(submission(call)?)?;
     let graph = connection.new_job_id(request.shared.idempotency_key.as_deref())?;
     let name = request.shared.name.clone().unwrap_or_default().0;
-    let (mut jobs, mut referents) = (Vec::new(), Referents::default());
+    let mut jobs = Vec::new();
+    let mut referents = Referents::default();
     for GraphJob { place, request } in request.ordered(graph)? {
         jobs.push(
             connection
@@ -134,6 +138,7 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
             .map(|job| (job.job, ChunkRange::new(0, u32::MAX)))
             .collect(),
     };
+
     let canceled: u64 = connection
         .cancel_each(&parts)
         .map_err(Problem::of_change)?
@@ -148,7 +153,8 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
 
 pub fn explain(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let (reason, failures) = (connection.wait_reason(&job)?, connection.failures(&job)?);
+    let reason = connection.wait_reason(&job)?;
+    let failures = connection.failures(&job)?;
     reply::json(shape::explanation(&job, reason.as_ref(), &failures))
 }
 
@@ -188,6 +194,7 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
             ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into(),
         );
     }
+
     let rerun = match (chunks.as_deref(), call.query.get("state")) {
         (None, _) => Rerun::All,
         (Some(chunks), Some(state)) if state == ChunkState::Finished.word() => Rerun::Only(chunks),
@@ -198,6 +205,7 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
     for resumed in &mut again.resumed {
         resumed.job = again.jobs[0].job;
     }
+
     submitted(
         &connection
             .submit_graph(&again)
@@ -244,7 +252,8 @@ fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
 }
 
 pub fn table_rows(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (job, limit) = (job(connection, call)?, call.limit()?);
+    let job = job(connection, call)?;
+    let limit = call.limit()?;
     let first = first_index(&job, call)?;
     let table = connection.table_of(&job)?;
     let total = if table.table.is_empty() {
@@ -270,7 +279,8 @@ pub fn table_rows(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (job, limit) = (job(connection, call)?, call.limit()?);
+    let job = job(connection, call)?;
+    let limit = call.limit()?;
     let first = first_index(&job, call)?;
     let chunks = match call.query.get("state") {
         Some(state) => chunks_in_state(connection, &job, state, first, limit)?,
@@ -345,6 +355,7 @@ fn chunks_in_state(
         )
     };
     let state = ChunkState::from_word(state).ok_or_else(unknown)?;
+
     // The masters do not list waiting chunks, so compute them by subtracting all other states.
     let mut wanted = ChunkSet::full(if state == ChunkState::Waiting {
         job.counts.total() as u32
@@ -359,6 +370,7 @@ fn chunks_in_state(
         }
     }
     wanted.remove(ChunkRange::new(0, first));
+
     let mut chunks = Vec::new();
     while let Some(range) = wanted
         .take_first(limit - chunks.len() as u32)
@@ -427,10 +439,12 @@ fn write_results(
     let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None))
         .expect("the selected chunk exists");
     let failed = |error: io::Error| Problem::internal(error.to_string());
+
     let mut archive = tar::Builder::new(writer);
     while let Some(page) = pages.next(connection)? {
         for result in page {
-            let (entry, path) = (&result.entry, Path::new(OsStr::from_bytes(&result.path)));
+            let entry = &result.entry;
+            let path = Path::new(OsStr::from_bytes(&result.path));
             let mut header = tar::Header::new_gnu();
             header.set_mode(entry.mode);
             header.set_mtime(entry.modified_ns / 1_000_000_000);
@@ -464,6 +478,7 @@ fn write_results(
             added.map_err(failed)?;
         }
     }
+
     match pages.damaged.first() {
         Some(damaged) => Err(Problem::internal(damaged.clone())),
         None => archive.finish().map_err(failed),
@@ -486,72 +501,75 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
             ));
         }
     };
-    let (offset, follow) = (call.number("offset")?, call.flag("follow")?);
+    let offset = call.number("offset")?;
+    let follow = call.flag("follow")?;
     let tail = call
         .query
         .get("tail")
         .map(|_| call.number("tail"))
         .transpose()?;
+
     let job = job(connection, call)?;
-    let (index, unknown) = (index_of(&job, call.part("n"))?, || {
-        unknown_chunk(&job, call.part("n"))
-    });
-    let attempt = call
-        .query
-        .get("attempt")
-        .map(|_| call.number("attempt"))
-        .transpose()?;
-    let chunk = match attempt {
-        Some(attempt) => {
-            let chunk = connection
-                .chunks_from(job.job, index, 1)?
-                .pop()
-                .ok_or_else(unknown)?;
-            // The last attempt may still be running, so it takes the default path below.
-            Some((chunk, attempt)).filter(|(chunk, attempt)| *attempt != u64::from(chunk.attempt))
+    let index = index_of(&job, call.part("n"))?;
+
+    if call.query.contains_key("attempt") {
+        let attempt = call.number("attempt")?;
+        let chunk = connection
+            .chunks_from(job.job, index, 1)?
+            .pop()
+            .ok_or_else(|| unknown_chunk(&job, call.part("n")))?;
+
+        // The last attempt may still be running, so it takes the default path below.
+        if attempt != u64::from(chunk.attempt) {
+            let whole = stored_log(connection, job.job, &chunk, attempt, stream)?;
+            let address = whole.and_then(|address| {
+                let (_, length) = address.piece?;
+                address.skip(tail.map_or(offset, |tail| length.saturating_sub(tail).max(offset)))
+            });
+            let body = pool.stream(move |connection, writer| {
+                address.map_or(Ok(0), |address| connection.read_to(address, writer))?;
+                Ok(())
+            })?;
+            return Ok(reply::bytes(LOG_TYPE, body));
         }
-        None => None,
-    };
-    if let Some((chunk, attempt)) = chunk {
-        let run =
-            connection.attempt_of(job.job, &chunk, Some(u32::try_from(attempt).unwrap_or(0)))?;
-        let left_nothing = || {
-            Problem::new(
-                ErrorCode::NotFound,
-                format!("attempt {attempt} left no output"),
-            )
-        };
-        let bundle = run
-            .and_then(|run| run.result)
-            .and_then(|result| result.bundle)
-            .ok_or_else(left_nothing)?;
-        let address = bundle.stream(stream).and_then(|address| {
-            let (_, length) = address.piece?;
-            address.skip(tail.map_or(offset, |tail| length.saturating_sub(tail).max(offset)))
-        });
-        let body = pool.stream(move |connection, writer| {
-            address.map_or(Ok(0), |address| connection.read_to(address, writer))?;
-            Ok(())
-        })?;
-        return Ok(reply::bytes("text/plain; charset=utf-8", body));
     }
+
     let body = pool.stream(move |connection, writer| {
-        let cursor = OutputCursor::new(job.job, index, stream, offset);
-        let mut cursor = tail.into_iter().fold(cursor, OutputCursor::tail);
-        match connection.read_output(&mut cursor, follow, writer)? {
-            ReadOutcome::Changed { rerun } => {
-                let why =
-                    rerun.map_or("the program has overwritten its output".into(), |attempt| {
-                        format!(
-                            "attempt {attempt} wrote different output than the previous attempt"
-                        )
-                    });
-                Err(Problem::new(ErrorCode::OutputChanged, why))
-            }
-            ReadOutcome::NoAnswer => Err(Problem::busy("the chunk's worker is not responding")),
-            ReadOutcome::Partial | ReadOutcome::UpToDate | ReadOutcome::Ended(_) => Ok(()),
+        let mut cursor = OutputCursor::new(job.job, index, stream, offset);
+        if let Some(tail) = tail {
+            cursor = cursor.tail(tail);
         }
+        check_outcome(connection.read_output(&mut cursor, follow, writer)?)
     })?;
-    // Plain text, so that no browser runs a log that contains HTML.
-    Ok(reply::bytes("text/plain; charset=utf-8", body))
+    Ok(reply::bytes(LOG_TYPE, body))
+}
+
+/// Returns the address of a stream of an earlier attempt.
+fn stored_log(
+    connection: &mut Connection,
+    job: JobId,
+    chunk: &ChunkRecord,
+    attempt: u64,
+    stream: OutputStream,
+) -> Result<Option<FileAddress>, Problem> {
+    let run = connection.attempt_of(job, chunk, Some(u32::try_from(attempt).unwrap_or(0)))?;
+    let Some(bundle) = run.and_then(|run| run.result?.bundle) else {
+        let why = format!("attempt {attempt} left no output");
+        return Err(Problem::new(ErrorCode::NotFound, why));
+    };
+    Ok(bundle.stream(stream))
+}
+
+/// Fails if the response with a log has to be aborted.
+fn check_outcome(outcome: ReadOutcome) -> Result<(), Problem> {
+    match outcome {
+        ReadOutcome::Changed { rerun } => {
+            let why = rerun.map_or("the program has overwritten its output".into(), |attempt| {
+                format!("attempt {attempt} wrote different output than the previous attempt")
+            });
+            Err(Problem::new(ErrorCode::OutputChanged, why))
+        }
+        ReadOutcome::NoAnswer => Err(Problem::busy("the chunk's worker is not responding")),
+        ReadOutcome::Partial | ReadOutcome::UpToDate | ReadOutcome::Ended(_) => Ok(()),
+    }
 }

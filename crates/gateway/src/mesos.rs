@@ -174,6 +174,7 @@ fn state(connection: &mut Connection, _: &Call) -> ApiResult {
     let contributors = Contributors::read(connection)?;
     let nodes = connection.nodes()?;
     let slaves = workers(&nodes, &contributors);
+
     let leader = nodes
         .iter()
         .find(|node| node.is_leader)
@@ -192,6 +193,7 @@ fn state(connection: &mut Connection, _: &Call) -> ApiResult {
             })
         });
     let masters: Vec<Value> = masters.collect();
+
     let active = slaves
         .iter()
         .filter(|slave| slave["active"] == true)
@@ -235,7 +237,8 @@ fn newest(
     limit: usize,
     mut offset: u64,
 ) -> Result<Vec<Value>, Problem> {
-    let (mut tasks, mut after) = (Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut after = None;
     loop {
         let page = Paging {
             start: after,
@@ -248,6 +251,7 @@ fn newest(
             page,
         };
         let Page { items: jobs, next } = connection.ask(&question)?;
+
         for job in jobs {
             let total = job.counts.total();
             if offset >= total {
@@ -270,7 +274,8 @@ fn newest(
 }
 
 fn tasks(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (limit, offset) = (call.limit()?, call.number("offset")?);
+    let limit = call.limit()?;
+    let offset = call.number("offset")?;
     reply::json(json!({ "tasks": newest(connection, limit as usize, offset)? }))
 }
 

@@ -3,7 +3,7 @@
 use client::Connection;
 use node::Metrics;
 use node::metrics::{CONTENT_TYPE, labels};
-use wire::record::NodeRecord;
+use wire::record::{NodeRecord, StatusRecord};
 use wire::{NodeState, Role};
 
 use crate::call::Call;
@@ -12,8 +12,24 @@ use crate::reply::{self, ApiResult};
 pub const PLAIN: &str = "text/plain; charset=utf-8";
 
 pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (status, nodes) = (connection.status()?, connection.nodes()?);
+    let status = connection.status()?;
+    let nodes = connection.nodes()?;
+
     let mut metrics = Metrics::default();
+    add_status(&mut metrics, &status);
+    add_nodes(&mut metrics, &nodes);
+
+    // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get plain text.
+    let is_wanted = call
+        .header("accept")
+        .is_some_and(|types| types.contains("openmetrics-text"));
+    Ok(reply::bytes(
+        if is_wanted { CONTENT_TYPE } else { PLAIN },
+        metrics.finish(),
+    ))
+}
+
+fn add_status(metrics: &mut Metrics, status: &StatusRecord) {
     metrics.gauge("jobs_live", "Jobs that have not ended.", status.jobs_live);
     metrics.gauge(
         "jobs",
@@ -22,12 +38,14 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
     );
     metrics.gauge("chunks_running", "Running chunks.", status.chunks_running);
     metrics.gauge("chunks_waiting", "Waiting chunks.", status.chunks_waiting);
+
     metrics.gauge("files", "Stored files.", status.files);
     metrics.gauge(
         "files_short_of_copies",
         "Stored files with fewer copies than required.",
         status.files_short,
     );
+
     metrics.gauge(
         "log_index",
         "Index of the last committed log entry.",
@@ -44,14 +62,17 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
         status.epoch,
     );
     metrics.totals(&status.totals);
-    let labels = |node: &NodeRecord| labels(&[("node", &node.name), ("role", &node.role)]);
+}
+
+fn add_nodes(metrics: &mut Metrics, nodes: &[NodeRecord]) {
     let mut per_node = |name: &str, help: &str, value: &dyn Fn(&NodeRecord) -> f64| {
         metrics.gauges(
             name,
             help,
-            nodes.iter().map(|node| (labels(node), value(node))),
+            nodes.iter().map(|node| (labels_of(node), value(node))),
         );
     };
+
     per_node(
         "node_up",
         "1 if the node is connected, 0 if it is lost.",
@@ -72,15 +93,12 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
         "Chunks running on the node.",
         &|node| node.health.chunks_running as f64,
     );
+
     let workers = nodes.iter().filter(|node| node.role == Role::Worker);
-    let cpus = workers.map(|node| (labels(node), f64::from(node.cpus_milli) / 1000.0));
+    let cpus = workers.map(|node| (labels_of(node), f64::from(node.cpus_milli) / 1000.0));
     metrics.gauges("worker_cpus", "CPUs that the worker offers.", cpus);
-    // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get plain text.
-    let is_wanted = call
-        .header("accept")
-        .is_some_and(|types| types.contains("openmetrics-text"));
-    Ok(reply::bytes(
-        if is_wanted { CONTENT_TYPE } else { PLAIN },
-        metrics.finish(),
-    ))
+}
+
+fn labels_of(node: &NodeRecord) -> String {
+    labels(&[("node", &node.name), ("role", &node.role)])
 }

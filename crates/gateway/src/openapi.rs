@@ -19,7 +19,8 @@ use crate::{ledger as commands, route};
 
 /// `server` is the URL of the gateway as its users see it.
 pub fn document(server: &str) -> Value {
-    let (mut schemas, mut paths) = (Schemas::new(), Map::new());
+    let mut schemas = Schemas::new();
+    let mut paths = Map::new();
     for group in route::groups() {
         for route in group.routes {
             let methods = paths.entry(route.path).or_insert_with(|| json!({}));
@@ -95,6 +96,7 @@ impl Schemas {
         }
         let problem = json!({ "application/json": { "schema": self.of(PROBLEM) } });
         responses["default"] = json!({ "description": "The request failed", "content": problem });
+
         let mut operation = json!({
             "operationId": route.id,
             "tags": [tag],
@@ -111,6 +113,7 @@ impl Schemas {
             operation["description"] =
                 format!("A signed command with the action {name}: see encode_command.").into();
         }
+
         let (content_type, schema) = match route.body {
             BodyKind::Empty => return operation,
             BodyKind::Json(kind) => ("application/json", self.request(kind)),
@@ -158,6 +161,7 @@ impl Schemas {
             };
             json!({ "name": field.name, "in": place, "required": field.is_required, "description": field.about, "schema": schema })
         };
+
         let arguments = route
             .path_parameters()
             .filter(|_| matches!(route.body, BodyKind::Command(_)))
@@ -283,7 +287,8 @@ fn simplify(schema: &mut Schema) {
 
 /// The schema of an object. Each field has a name, a schema and a description, and is required or not.
 fn object_of<'a>(fields: impl Iterator<Item = (&'a str, Value, &'a str, bool)>) -> Value {
-    let (mut properties, mut required) = (Map::new(), Vec::new());
+    let mut properties = Map::new();
+    let mut required = Vec::new();
     for (name, mut schema, about, is_required) in fields {
         if !about.is_empty() {
             schema["description"] = about.into();
@@ -396,7 +401,8 @@ mod tests {
 
     #[test]
     fn every_operation_has_a_unique_id_a_response_and_described_parameters() {
-        let (document, mut ids) = (document("/"), BTreeSet::new());
+        let document = document("/");
+        let mut ids = BTreeSet::new();
         for route in route::all() {
             assert!(ids.insert(route.id), "{} is there twice", route.id);
             // This one is always refused.
@@ -405,6 +411,7 @@ mod tests {
                 "{}",
                 route.id
             );
+
             let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
             let parameters = operation["parameters"].as_array().expect("a list");
             assert!(
@@ -414,6 +421,7 @@ mod tests {
                 "{}",
                 route.id
             );
+
             let in_path = parameters
                 .iter()
                 .filter(|parameter| parameter["in"] == "path" && parameter["required"] == true);

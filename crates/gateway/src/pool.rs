@@ -117,7 +117,8 @@ impl Pool {
     ) -> Result<Body, Problem> {
         let permit = self.permit()?;
         let (sender, pieces) = mpsc::channel(PIECES_MAX);
-        let (cluster, runtime) = (self.cluster.clone(), self.runtime.clone());
+        let cluster = self.cluster.clone();
+        let runtime = self.runtime.clone();
         thread::spawn(move || {
             let mut writer = BodyWriter {
                 sender,
@@ -211,7 +212,8 @@ impl SharedConnections {
         let (sender, queue) = sync_channel(QUEUE_MAX);
         let queue = Arc::new(Mutex::new(queue));
         for _ in 0..connections {
-            let (cluster, queue) = (cluster.clone(), queue.clone());
+            let cluster = cluster.clone();
+            let queue = queue.clone();
             thread::spawn(move || run_queries(&cluster, &queue, timeout));
         }
         Self(sender)
@@ -239,7 +241,8 @@ fn run_queries(cluster: &Cluster, queue: &Mutex<Receiver<QueuedQuery>>, timeout:
                 .inspect_err(|error| tracing::error!("{error}"))
                 .ok();
             if let Some(connection) = &mut connection {
-                (connection.timeout, connection.query_timeout) = (timeout, READ_TIMEOUT);
+                connection.timeout = timeout;
+                connection.query_timeout = READ_TIMEOUT;
             }
         }
         // Without a connection the query is dropped, and its caller gets an error.

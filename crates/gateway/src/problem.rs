@@ -66,8 +66,11 @@ impl Problem {
         code: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) -> Self {
-        let (code, message) = (code.into(), message.into());
-        let (hint, fields, headers) = (String::new(), Map::new(), Vec::new());
+        let code = code.into();
+        let message = message.into();
+        let hint = String::new();
+        let fields = Map::new();
+        let headers = Vec::new();
         Self(Box::new(ProblemContent {
             status,
             code,

@@ -69,12 +69,14 @@ pub fn run(config: &Config) -> Result<(), Error> {
     config.proxy.as_ref().map_or(Ok(()), check_proxy)?;
     let mut cluster = Cluster::load(&config.cluster)?;
     cluster.masters = node::settings::masters(cluster.masters)?;
+
     // Fails only if a default provider is already installed.
     #[expect(
         deprecated,
         reason = "the alternative takes longer to build than this whole workspace: it is C"
     )]
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -96,45 +98,45 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
         pool.cluster().clone(),
         tokio::runtime::Handle::current(),
     );
+
     let uploads = UploadDir::new(config.upload_dir(), config.upload_size_max);
     let secret = signer::secret(pool.cluster());
-    let (tokens, access) = (
-        TokenPools::new(pool.cluster().clone()),
-        AccessControl::new(config, secret),
-    );
-    let app = app(Arc::new(Gateway {
+    let gateway = Gateway {
+        tokens: TokenPools::new(pool.cluster().clone()),
+        access: AccessControl::new(config, secret),
         pool,
-        tokens,
-        access,
         uploads,
         proxy: config.proxy.clone(),
-    }))
-    .into_make_service();
+    };
+    let app = app(Arc::new(gateway)).into_make_service();
+
     let handle = Handle::new();
-    let (mut terminate, mut interrupt) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-    );
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let stopping = handle.clone();
     tokio::spawn(async move {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
         stopping.graceful_shutdown(Some(GRACE));
     });
+
     let listener = LimitedListener::bind(config.listen)
         .await
         .map_err(|error| format!("{}: {error}", config.listen))?;
     let address = listener.address()?;
+
     let watched = cluster.clone();
     std::thread::spawn(move || log_losses_of_leader(watched));
     if let Some(url) = config.url(address) {
         std::thread::spawn(move || announce(&cluster, &url));
     }
+
     let scheme = if config.certificate.is_some() {
         "https"
     } else {
         "http"
     };
     println!("ready: {scheme}://{address}");
+
     let mut server = Server::<LimitedAddress>::from_listener(listener).handle(handle);
     server
         .http_builder()
@@ -186,30 +188,15 @@ fn log_losses_of_leader(cluster: Cluster) {
 
 fn app(gateway: Arc<Gateway>) -> Router {
     let mut paths: BTreeMap<&str, Vec<&'static Route>> = BTreeMap::new();
-    route::all().for_each(|route| paths.entry(route.path).or_default().push(route));
+    for route in route::all() {
+        paths.entry(route.path).or_default().push(route);
+    }
+
     let mut router = Router::new();
     for (path, routes) in paths {
-        let methods: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
-        let methods = methods.join(", ");
-        let other = any(move || async move {
-            Problem::new(ErrorCode::MethodNotAllowed, &methods).header(ALLOW, &methods)
-        });
-        let handlers = routes
-            .into_iter()
-            .fold(MethodRouter::new(), |handlers, route| {
-                let handler = move |State(gateway): State<Arc<Gateway>>,
-                                    parts: RawPathParams,
-                                    request: Request| async move {
-                    answer(&gateway, route, parts, request)
-                        .await
-                        .into_response()
-                };
-                let method =
-                    MethodFilter::try_from(route.method.clone()).expect("a standard method");
-                handlers.merge(on(method, handler))
-            });
-        router = router.route(path, handlers.fallback_service(other.with_state(())));
+        router = router.route(path, methods_of(routes));
     }
+
     let router = router
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
@@ -221,10 +208,34 @@ fn app(gateway: Arc<Gateway>) -> Router {
         .merge(page::routes())
         .fallback(not_found)
         .with_state(gateway.clone());
+
     // Wrap the router: a layer inside it would run too late to rewrite the path.
     Router::new()
         .fallback_service(router)
         .layer(middleware::from_fn_with_state(gateway, guard))
+}
+
+/// Serves the routes of one path, and refuses other methods.
+fn methods_of(routes: Vec<&'static Route>) -> MethodRouter<Arc<Gateway>> {
+    let methods: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
+    let methods = methods.join(", ");
+    let other = any(move || async move {
+        Problem::new(ErrorCode::MethodNotAllowed, &methods).header(ALLOW, &methods)
+    });
+
+    let mut handlers = MethodRouter::new();
+    for route in routes {
+        let handler = move |State(gateway): State<Arc<Gateway>>,
+                            parts: RawPathParams,
+                            request: Request| async move {
+            answer(&gateway, route, parts, request)
+                .await
+                .into_response()
+        };
+        let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
+        handlers = handlers.merge(on(method, handler));
+    }
+    handlers.fallback_service(other.with_state(()))
 }
 
 /// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request without it is redirected.
@@ -238,6 +249,7 @@ async fn not_found(uri: Uri) -> Problem {
     if !is_task {
         return Problem::new(ErrorCode::PathUnknown, "no such path");
     }
+
     let query = uri
         .query()
         .map(|query| format!("?{query}"))
@@ -258,6 +270,7 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
     {
         *request.uri_mut() = uri;
     }
+
     let mut response = match gateway
         .access
         .check_origin(request.headers(), request.method())
@@ -269,6 +282,7 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
+
     if let Some(proxy) = &gateway.proxy {
         proxy.add_prefix(response.headers_mut());
     }
@@ -332,7 +346,8 @@ fn with_cookie(gateway: &Gateway, headers: &HeaderMap) -> Response {
 fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response) -> Response {
     let gateway = gateway.clone();
     let checks = IntervalStream::new(tokio::time::interval(TOKEN_INTERVAL)).then(move |_| {
-        let (gateway, headers) = (gateway.clone(), headers.clone());
+        let gateway = gateway.clone();
+        let headers = headers.clone();
         async move {
             gateway
                 .access
@@ -340,6 +355,7 @@ fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response)
                 .await
         }
     });
+
     // Other errors, such as a missing leader, do not mean that the token is invalid.
     let refused = checks.filter_map(|check| {
         check
@@ -347,6 +363,7 @@ fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response)
             .filter(|problem| problem.code() == "unauthorized")
     });
     let refused = refused.map(|problem| Some(Err(axum::Error::new(problem.message().to_owned()))));
+
     response.map(|body| {
         let pieces = body
             .into_data_stream()
@@ -374,6 +391,7 @@ async fn answer(
         .access
         .check_token(&gateway.pool, &head.headers, route.scope, is_read)
         .await?;
+
     let mut call = Call {
         path: head.uri.path().to_owned(),
         parts: parts
@@ -388,6 +406,7 @@ async fn answer(
         body: route.body,
         caller,
     };
+
     // Refuse unknown parameters: a change with a mistyped one could affect more than intended.
     if let Some(name) = call
         .query
@@ -399,8 +418,14 @@ async fn answer(
             format!("unknown parameter {name}"),
         ));
     }
+
     receive_body(gateway, &mut call, body).await?;
-    let pool = gateway.tokens.of(&caller);
+    run_handler(gateway, route, call).await
+}
+
+/// Runs the handler of a route on a connection that acts for the caller.
+async fn run_handler(gateway: &Arc<Gateway>, route: &'static Route, call: Call) -> ApiResult {
+    let pool = gateway.tokens.of(&call.caller);
     match route.handler {
         // Storing a large file takes long, so it gets its own connection.
         Handler::Masters(handler) if call.file.is_some() => {
@@ -418,7 +443,8 @@ async fn answer(
                 .await
         }
         Handler::Stream(handler) => {
-            let (headers, masters) = (call.headers.clone(), pool.masters.clone());
+            let headers = call.headers.clone();
+            let masters = pool.masters.clone();
             let response = masters
                 .query(move |connection| handler(connection, &call, &pool))
                 .await?;
@@ -479,6 +505,7 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
                 return Err(problem
                     .hint("Send the file itself: curl -X POST -T FILE, or Content-Type: application/octet-stream"));
             }
+
             let key = call
                 .parts
                 .get("address")
@@ -502,6 +529,7 @@ async fn stream_events(gateway: &Arc<Gateway>, call: Call, pool: &Pool) -> ApiRe
         .header("last-event-id")
         .or(call.query.get("after").map(String::as_str));
     let last = last.and_then(|last| last.parse().ok());
+
     // Subscribe before reading the missed events, so that no event is lost in between.
     let listener = pool.feed.listen(last);
     let missed = match last {
@@ -512,6 +540,7 @@ async fn stream_events(gateway: &Arc<Gateway>, call: Call, pool: &Pool) -> ApiRe
         }
         None => Vec::new(),
     };
+
     let response = events::stream(listener, &missed).map(|body| {
         Body::from_stream(body.into_data_stream().map(move |piece| {
             let _held = &permit;

@@ -211,7 +211,8 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
         ));
     }
     let key = idempotency_key(call)?;
-    let (name, caller) = (name.unwrap_or_default(), call.caller.account.to_string());
+    let name = name.unwrap_or_default();
+    let caller = call.caller.account.to_string();
     let arguments = json!({ "repository": repository, "name": name, "idempotency_key": key, "on_behalf_of": caller });
     let created = Signer::of(connection)?
         .execute(connection, Kind::CreateTask, &arguments)
@@ -252,10 +253,12 @@ fn change(
     kind: Kind,
     mut arguments: Value,
 ) -> Result<Value, Problem> {
-    let (task, caller) = (task_row(connection, call)?, call.caller.account.to_string());
+    let task = task_row(connection, call)?;
+    let caller = call.caller.account.to_string();
     // The ledger checks the account, but cannot check the scope of the token.
     if task["owner"] != caller && call.caller.scope < Scope::Admin {
-        let (id, owner) = (&task["task_id"], task["owner"].as_str().unwrap_or_default());
+        let id = &task["task_id"];
+        let owner = task["owner"].as_str().unwrap_or_default();
         let message =
             format!("only '{owner}', or an operator with an admin token, may change task {id}");
         return Err(Problem::new(ErrorCode::NotAuthorized, message));
@@ -311,6 +314,7 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
             format!("path says {id}, body says {other}"),
         ));
     }
+
     let invalid = || {
         Problem::of_ledger(
             "times_invalid",
@@ -324,6 +328,7 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
             .filter(|times| (1..=TIMES_MAX).contains(times))
             .ok_or_else(invalid)?,
     };
+
     task_row(connection, call)?;
     let command = match call.fields.get("command") {
         Some(Value::String(line)) => shlex::split(line)
@@ -344,6 +349,7 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
         "researcher": call.researcher()?,
         "idempotency_key": idempotency_key(call)?,
     });
+
     let started = Signer::of(connection)?.execute(connection, Kind::RunTask, &arguments)?;
     let id = &started["result_id"];
     let mut response = reply::json(json!({ "result_id": id }))?;
@@ -365,20 +371,21 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
             job.parse()
                 .map_err(|_| Problem::field("job", format!("'{job}' is not a UUID")))
         });
-    let (filter, status) = (
-        ResultFilter {
-            task,
-            job: job.transpose()?,
-        },
-        call.query.get("status"),
-    );
+    let filter = ResultFilter {
+        task,
+        job: job.transpose()?,
+    };
+
+    let status = call.query.get("status");
     if let Some(status) = status.filter(|status| !STATUSES.contains(&status.as_str())) {
         return Err(Problem::new(
             ErrorCode::StateUnknown,
             format!("'{status}' is not one of {}", STATUSES.join(", ")),
         ));
     }
-    let (is_newest_first, limit) = (call.flag("last")?, limit(call)?);
+    let is_newest_first = call.flag("last")?;
+    let limit = limit(call)?;
+
     let mut next = call.query.get("after").map(|after| client::escaped(after));
     let mut results = Vec::new();
     // The masters cannot filter by status, so results are filtered here until the page is full.
@@ -398,6 +405,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
             break;
         }
     }
+
     if results.len() > limit as usize {
         results.truncate(limit as usize);
         next = results.last().map(|last| last["id"].to_string());

@@ -105,6 +105,7 @@ impl Span {
                 length: text(CONTENT_LENGTH).and_then(|length| length.parse().ok()),
             });
         };
+
         let wrong = || {
             let forms =
                 "'bytes 0-99/300' sends a part, 'bytes */300' asks how much has been received";
@@ -116,14 +117,17 @@ impl Span {
             .ok_or_else(wrong)?;
         let number = |text: &str| text.parse::<u64>().map_err(|_| wrong());
         let length = number(length)?;
+
         if part == "*" {
             return Ok(Self {
                 first: None,
                 length: Some(length),
             });
         }
+
         let (first, last) = part.split_once('-').ok_or_else(wrong)?;
-        let (first, last) = (number(first)?, number(last)?);
+        let first = number(first)?;
+        let last = number(last)?;
         if first > last || last >= length {
             return Err(wrong());
         }
@@ -151,14 +155,8 @@ impl UploadDir {
         body: Body,
     ) -> Result<ReceivedFile, Problem> {
         let span = Span::of(headers)?;
-        let too_large = || {
-            Problem::new(
-                ErrorCode::BodyTooLarge,
-                format!("limit is {} bytes", self.size_max),
-            )
-        };
         if span.length.is_some_and(|length| length > self.size_max) {
-            return Err(too_large());
+            return Err(self.too_large());
         }
         if name.is_none()
             && headers
@@ -169,6 +167,7 @@ impl UploadDir {
                 "to send a file in parts, PUT it to its UUID, or POST it with an Idempotency-Key";
             return Err(Problem::field("Content-Range", message));
         }
+
         // A client may use a key again, for the next day's file for example. The length distinguishes most such files.
         let name = name
             .zip(span.length)
@@ -181,18 +180,31 @@ impl UploadDir {
         } else if upload.received == 0 {
             upload.stored = fs::read_to_string(id).ok().and_then(|id| id.parse().ok());
         }
+
         if upload.stored.is_some() {
             upload.remove();
             let mut pieces = body.into_data_stream();
             while next_piece(&mut pieces).await?.is_some() {}
             return Ok(upload);
         }
+
         let Some(first) = span.first else {
             if upload.received == 0 {
                 upload.remove();
             }
             return Ok(upload);
         };
+        self.write_part(&mut upload, first, body).await?;
+        Ok(upload)
+    }
+
+    /// Writes the body of a request to an upload, from the offset `first`.
+    async fn write_part(
+        &self,
+        upload: &mut ReceivedFile,
+        first: u64,
+        body: Body,
+    ) -> Result<(), Problem> {
         if first > upload.received {
             let message = format!(
                 "only {} bytes have been received, but the part starts at {first}",
@@ -203,6 +215,7 @@ impl UploadDir {
                 .hint(hint)
                 .with("received", upload.received));
         }
+
         // The part may overlap with what has been received.
         let truncated = upload
             .file
@@ -210,14 +223,16 @@ impl UploadDir {
             .and_then(|()| upload.file.seek(SeekFrom::Start(first)));
         truncated.map_err(|error| self.failed(&error))?;
         upload.received = first;
-        self.make_room(span.length.map_or(1, |length| length - first))?;
+
+        self.make_room(upload.length.map_or(1, |length| length - first))?;
         let mut pieces = body.into_data_stream();
         while let Some(piece) = next_piece(&mut pieces).await? {
             upload.received += piece.len() as u64;
             if upload.received > upload.length.unwrap_or(self.size_max) {
                 upload.remove();
-                return Err(too_large());
+                return Err(self.too_large());
             }
+
             // Check again, because concurrent uploads use disk space too.
             self.make_room(1)?;
             upload
@@ -225,7 +240,14 @@ impl UploadDir {
                 .write_all(&piece)
                 .map_err(|error| self.failed(&error))?;
         }
-        Ok(upload)
+        Ok(())
+    }
+
+    fn too_large(&self) -> Problem {
+        Problem::new(
+            ErrorCode::BodyTooLarge,
+            format!("limit is {} bytes", self.size_max),
+        )
     }
 
     /// Returns the upload directory of an account. Each account has its own limit on the number of uploads.
@@ -285,6 +307,7 @@ impl UploadDir {
         let failed = |error: io::Error| self.failed(&error);
         self.make_dir().map_err(failed)?;
         self.clean(FILES_MAX - 1);
+
         let path = self
             .dir
             .join(name.map_or_else(|| NodeId::random().to_string(), str::to_owned));
@@ -303,19 +326,20 @@ impl UploadDir {
                     let is_complete = file
                         .metadata()
                         .is_ok_and(|found| Some(found.len()) == length);
-                    return Err(Problem::busy(match is_complete {
-                        true => "the whole file has been received and is being stored",
-                        false => {
-                            "another request is sending this file; if it is interrupted, it ends after 10 s"
-                        }
+                    return Err(Problem::busy(if is_complete {
+                        "the whole file has been received and is being stored"
+                    } else {
+                        "another request is sending this file; if it is interrupted, it ends after 10 s"
                     }));
                 }
                 Err(TryLockError::Error(error)) => return Err(failed(error)),
             }
+
             let found = file.metadata().map_err(failed)?;
             // Another request may have removed the file before it was locked.
             if found.nlink() > 0 {
-                let (received, has_name) = (found.len(), name.is_some());
+                let received = found.len();
+                let has_name = name.is_some();
                 return Ok(ReceivedFile {
                     file,
                     path,
@@ -445,6 +469,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let uploads = || UploadDir::new(dir.path().join("uploads"), 100);
         let send = |headers, body| receive(&uploads(), "a-1", &range(headers), body);
+
         assert_eq!(send("bytes */10", "").unwrap().received, 0);
         assert!(!send("bytes 0-3/10", "0123").unwrap().is_complete());
         let refused = send("bytes 5-9/10", "56789").unwrap_err();
@@ -452,6 +477,7 @@ mod tests {
             refused.code() == "part_missing" && refused.message().contains("only 4 bytes"),
             "{refused:?}"
         );
+
         // The next part overlaps with what has been received.
         let whole = send("bytes 2-9/10", "23456789").unwrap();
         assert!(whole.is_complete());
@@ -461,6 +487,7 @@ mod tests {
             Problem::busy("").code(),
             "another request has locked it"
         );
+
         whole.remove();
         drop(whole);
         assert_eq!(send("bytes */10", "").unwrap().received, 0);
@@ -468,6 +495,7 @@ mod tests {
             send("bytes 0-9/10", "0123456789a").unwrap_err().code(),
             "body_too_large"
         );
+
         for wrong in [
             "bytes 0-9/*",
             "bytes 9-0/10",
@@ -508,6 +536,7 @@ mod tests {
             names.sort();
             names
         };
+
         let _held = begin("a", 30);
         for (name, hours) in [("b", 25), ("c", 3), ("d", 2)] {
             drop(begin(name, hours));
@@ -520,6 +549,7 @@ mod tests {
             ["a-10", "c-10", "d-10"],
             "the oldest is in use, but counts"
         );
+
         assert_eq!(uploads.make_room(u64::MAX).unwrap_err().code(), "disk_full");
         assert_eq!(
             left(),
@@ -560,7 +590,8 @@ mod tests {
     #[test]
     fn a_directory_that_other_users_can_access_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (real, link) = (dir.path().join("real"), dir.path().join("link"));
+        let real = dir.path().join("real");
+        let link = dir.path().join("link");
         fs::create_dir(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
         for (mode, path, code) in [
