@@ -3,7 +3,7 @@
 use client::{ClientError, Cluster, Connection, JobDraft, account};
 use wire::{AccountId, ArraySpec, Duration, Role};
 
-use super::Client;
+use crate::state::Client;
 
 impl Client<'_> {
     /// Invites a user who submits a job, then revokes the key and checks that it is refused. Returns an error if a step

@@ -11,7 +11,8 @@ use ledger::{Asset, Kind, Name, Reply};
 use serde_json::{Value, json};
 use wire::Duration;
 
-use crate::{Client, HistoryLine, print_line};
+use crate::history::{HistoryLine, print_line};
+use crate::state::Client;
 
 /// The account whose work time is recorded and paid.
 const OPERATOR: &str = "operator";
@@ -48,12 +49,14 @@ impl Accounts {
             ledger,
             operator: key::load(&cluster.dir, name(OPERATOR))?,
         };
+
         let pubkey = text::hex(&action::public_key(&RESEARCHERS_KEY));
         let protocol = json!({
             "title": "Pi", "owner": RESEARCHER, "researcher": RESEARCHER, "fundaccount": RESEARCHER, "fund": FUND,
             "tokencontract": "zgtoken", "dispatcher_pay": PAY, "pay": PAY, "pay_by_hand": true,
         });
         let token = json!({ "contract": "zgtoken", "issuer": OPERATOR, "maximum_supply": FUND });
+
         for (signer, kind, arguments) in [
             (OPERATOR, Kind::CreateToken, token),
             (
@@ -124,12 +127,13 @@ fn name(text: &str) -> Name {
 
 impl Client<'_> {
     /// Records work time until the test is over.
-    pub fn count_time(&mut self) {
+    pub fn count_time(&mut self, accounts: &Accounts) {
         while !self.is_over() {
             let time = 1 + self.random_below(TIME_MAX);
             let arguments =
                 json!({ "researcher": RESEARCHER, "dispatcher": OPERATOR, "time": time });
             self.command(
+                accounts,
                 "count",
                 OPERATOR,
                 Kind::UpdateDispatcher,
@@ -140,36 +144,43 @@ impl Client<'_> {
     }
 
     /// Pays for the recorded time until the test is over.
-    pub fn pay(&mut self) {
+    pub fn pay(&mut self, accounts: &Accounts) {
         let arguments = json!({
             "owner": RESEARCHER, "funder": RESEARCHER, "researcher": RESEARCHER, "contributor": OPERATOR, "type": "dispatcher",
         });
         while !self.is_over() {
-            self.command("pay", RESEARCHER, Kind::Payout, &arguments, |returned| {
-                let paid = action::result(Kind::Payout, returned).expect("a valid result");
-                let paid: Asset = paid["quantity"]
-                    .as_str()
-                    .and_then(|text| text.parse().ok())
-                    .expect("an amount");
-                paid.amount as u64
-            });
+            self.command(
+                accounts,
+                "pay",
+                RESEARCHER,
+                Kind::Payout,
+                &arguments,
+                |returned| {
+                    let paid = action::result(Kind::Payout, returned).expect("a valid result");
+                    let paid: Asset = paid["quantity"]
+                        .as_str()
+                        .and_then(|text| text.parse().ok())
+                        .expect("an amount");
+                    paid.amount as u64
+                },
+            );
         }
     }
 
     /// Sends the same command until it is answered or the test is over.
     fn command(
         &mut self,
+        accounts: &Accounts,
         verb: &'static str,
         signer: &str,
         kind: Kind,
         arguments: &Value,
         amount: impl Fn(&[u8]) -> u64,
     ) {
-        let command = self
-            .shared
-            .accounts
+        let command = accounts
             .sign(&self.connection, signer, kind, arguments)
             .expect("valid arguments");
+
         let begun = self.shared.clock.now();
         loop {
             let is_last = self.is_over();
