@@ -1,4 +1,4 @@
-//! The value of `--cache`, and what a cached job takes from the job before it.
+//! The value of `--cache`.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -7,11 +7,12 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
-use wire::job::{JobCache, TABLE_PATH};
-use wire::{ArraySpec, DependencyKind, JobId};
+use wire::JobId;
+use wire::job::JobCache;
 
-use super::{After, Array, FutureResults, JobRequest, Referents, StoredSource, TableSources, Text};
-use crate::{ClientError, JobDraft, directory_name};
+use super::referents::Referents;
+use super::value::Text;
+use crate::{ClientError, directory_name};
 
 /// The earlier jobs whose results a job reuses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +96,7 @@ impl CacheChoice {
                     .job,
             )
         };
+
         Ok(match self {
             Self::Off => None,
             // `Connection::draft` looks them up, because that needs the arguments.
@@ -118,72 +120,5 @@ impl CacheChoice {
             JobCache { earlier, .. } if earlier.is_empty() => Self::Refresh,
             JobCache { earlier, .. } => Self::Jobs(earlier.into_iter().map(word_of).collect()),
         }
-    }
-}
-
-/// The rows of a job, as the options that give them to another one.
-#[derive(Debug, Clone)]
-pub struct ParentRows {
-    table: TableSources,
-    /// The inputs with its stored factors.
-    inputs: Vec<Text>,
-    array: ArraySpec,
-}
-
-impl ParentRows {
-    /// `None` if the job has no table.
-    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
-        if draft.spec.table.is_empty() {
-            return None;
-        }
-        let JobRequest {
-            table, mut input, ..
-        } = JobRequest::of(draft, |job| job.to_string());
-        input.retain(|word| {
-            StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH))
-        });
-        Some(Self {
-            table,
-            inputs: input,
-            array: ArraySpec {
-                running_max: None,
-                ..draft.spec.array.clone()
-            },
-        })
-    }
-
-    pub(super) fn give_to(self, request: &mut JobRequest) {
-        request.table = self.table;
-        request.input.extend(self.inputs);
-        request.array.get_or_insert(Array(self.array));
-    }
-}
-
-impl JobRequest {
-    pub fn is_cached(&self) -> bool {
-        self.cache
-            .as_ref()
-            .is_some_and(|choice| *choice != CacheChoice::Off)
-    }
-
-    /// The words for the jobs that this one follows chunk by chunk.
-    pub fn each_parents(&self) -> Vec<String> {
-        let inputs = self
-            .input
-            .iter()
-            .filter_map(FutureResults::parse)
-            .filter(|results| results.is_same_chunk);
-        let mut words: Vec<String> = inputs.map(|results| results.job.to_owned()).collect();
-        for condition in &self.after {
-            if let After::Job {
-                kind: DependencyKind::Each,
-                job,
-                ..
-            } = condition
-            {
-                words.push(job.clone());
-            }
-        }
-        words
     }
 }

@@ -57,6 +57,7 @@ impl GraphRequest {
                 });
             }
         };
+
         let shared = JobRequest::from_json(with_underscores(object)?)?;
         let mut jobs = Vec::new();
         for (position, table) in tables.into_iter().enumerate() {
@@ -69,6 +70,7 @@ impl GraphRequest {
             let place = place_of(table.get("name").and_then(Value::as_str), position);
             jobs.push(read_job(table, &shared).map_err(|error| error.at(&place))?);
         }
+
         let mut names = BTreeSet::new();
         for name in jobs.iter().filter_map(|job| job.name.as_ref()) {
             if !names.insert(&name.0) {
@@ -78,6 +80,7 @@ impl GraphRequest {
                 ));
             }
         }
+
         // A graph of one job is submitted as that job.
         if let [job] = &mut jobs[..] {
             job.name = job.name.take().or(shared.name.clone());
@@ -97,13 +100,16 @@ impl GraphRequest {
                 &[&graph.0[..], &position.to_le_bytes()].concat(),
             ))
         };
+
         let mut names = GraphNames::new();
         for (position, job) in self.job.iter().enumerate().filter(|_| self.has_list) {
             if let Some(name) = &job.name {
                 names.entry(name.to_string()).or_default().push(position);
             }
         }
-        let (mut jobs, mut needs) = (Vec::new(), Vec::new());
+
+        let mut jobs = Vec::new();
+        let mut needs = Vec::new();
         for (position, mut request) in self.job.into_iter().enumerate() {
             let place = place_of(
                 request.name.as_ref().map(Text::to_string).as_deref(),
@@ -125,6 +131,7 @@ impl GraphRequest {
             );
             jobs.push(Some(GraphJob { place, request }));
         }
+
         let order = in_order(&needs).map_err(|waiting| {
             let places: Vec<&str> = waiting
                 .iter()
@@ -204,6 +211,7 @@ fn replace_names(
             format!("several jobs are named '{word}': give each its own name"),
         )),
     };
+
     for condition in &mut job.after {
         if let After::Job { job: word, .. } = condition
             && let Some(id) = select(word)?
@@ -216,6 +224,7 @@ fn replace_names(
             *word = id.into();
         }
     }
+
     for input in job.input.iter_mut().chain(&mut job.software) {
         let Some(results) = FutureResults::parse(input) else {
             continue;
@@ -247,6 +256,7 @@ fn in_order(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
                 order.push(position);
             }
         }
+
         if order.len() == before {
             return Err((0..needs.len())
                 .filter(|position| !is_placed[*position])

@@ -4,7 +4,8 @@ use content::PathPattern;
 use wire::job::{Dependency, IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultInput, STDIN_PATH};
 use wire::{DependencyKind, FileAddress, JobId};
 
-use super::{JobRequest, ParentJob, Referents, Text};
+use super::referents::{ParentJob, Referents};
+use super::value::Text;
 use crate::{ClientError, JobDraft, Staged, array_text, split_job};
 
 const EXECUTABLE: &[u8] = b"executable:";
@@ -39,6 +40,7 @@ impl StoredSource {
             .or(plain)
             .unwrap_or(&word.0)
             .splitn(2 + usize::from(timed.is_some()), |byte| *byte == b':');
+
         let modified_ns = if timed.is_some() {
             Some(str::from_utf8(parts.next()?).ok()?.parse().ok()?)
         } else {
@@ -51,6 +53,7 @@ impl StoredSource {
             Some(path) => path.to_vec(),
             None => address.file.to_string().into_bytes(),
         };
+
         Some(Self {
             address,
             path,
@@ -83,24 +86,8 @@ impl StoredSource {
     }
 }
 
-fn address_of(word: &Text) -> Option<FileAddress> {
+pub(super) fn address_of(word: &Text) -> Option<FileAddress> {
     str::from_utf8(&word.0).ok()?.parse().ok()
-}
-
-/// The stored files that a request names, and the words for the jobs whose results it uses.
-pub(super) fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) {
-    let single = [&request.program_file, &request.image, &request.stdin];
-    let mut files: Vec<FileAddress> = single
-        .into_iter()
-        .flatten()
-        .filter_map(address_of)
-        .collect();
-    let mut jobs: Vec<String> = request.uses.iter().map(Text::to_string).collect();
-    for word in &request.input {
-        files.extend(StoredSource::parse(word).map(|source| source.address));
-        jobs.extend(FutureResults::parse(word).map(|results| results.job.to_owned()));
-    }
-    (files, jobs)
 }
 
 impl Sources {
@@ -112,6 +99,7 @@ impl Sources {
             );
         }
         let listed = draft.spec.inputs.uses.clone();
+
         if let Some(word) = &self.program_file {
             let staged = single_file("program_file", word, referents)?;
             draft.spec.inputs.program = Some(push(draft, staged, PROGRAM_PATH.to_vec(), true));
@@ -126,6 +114,7 @@ impl Sources {
             }
             draft.spec.inputs.image = Some(push(draft, staged, IMAGE_PATH.to_vec(), false));
         }
+
         for word in &self.input {
             if let Some(results) = FutureResults::parse(word) {
                 let parent = referents.job("input", results.job)?;
@@ -141,6 +130,7 @@ impl Sources {
             );
             draft.spec.inputs.files[position as usize].modified_ns = source.modified_ns;
         }
+
         if let Some(word) = &self.stdin {
             let staged = single_file("stdin", word, referents)?;
             draft.spec.inputs.stdin = Some(push(draft, staged, STDIN_PATH.to_vec(), false));
@@ -158,6 +148,7 @@ impl Sources {
             stdin: None,
             uses,
         };
+
         for (position, (file, input)) in (0..).zip(draft.inputs.iter().zip(&inputs.files)) {
             let address = FileAddress {
                 file: *file,
@@ -192,6 +183,7 @@ impl Sources {
                 }
             }
         }
+
         for ResultInput {
             job,
             is_same_chunk,
@@ -311,14 +303,17 @@ impl<'a> FutureResults<'a> {
         };
         let colon = word[start..].rfind(':').map(|at| start + at);
         let (text, target) = colon.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])));
+
         let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
         let merged = chunks.strip_suffix(MERGED).filter(|_| start == 0);
         let (job, chunk) = match chunks.strip_suffix(".%{CHUNK}") {
             Some(job) => (job, Some("%{CHUNK}")),
             None => merged.map_or_else(|| split_job(chunks), |job| (job, None)),
         };
+
         let path = path.trim_end_matches('/');
-        let (is_same_chunk, is_partial) = (chunk == Some("%{CHUNK}"), chunk == Some("finished"));
+        let is_same_chunk = chunk == Some("%{CHUNK}");
+        let is_partial = chunk == Some("finished");
         Some(Self {
             word,
             job,
@@ -354,6 +349,7 @@ impl<'a> FutureResults<'a> {
                 "use all results, or wait for the job with after",
             ));
         }
+
         let input = self.input(parent)?;
         if self.is_same_chunk && parent.array.positions(&spec.array).len() < spec.array.count() {
             let chunks = array_text(&parent.array);
@@ -365,6 +361,7 @@ impl<'a> FutureResults<'a> {
                 ),
             ));
         }
+
         // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
         // may have failed. A printed request already has the dependencies of its job.
         let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
@@ -376,6 +373,7 @@ impl<'a> FutureResults<'a> {
             };
             spec.start.after.push(Dependency::on(kind, job));
         }
+
         add_used(spec, job);
         spec.inputs.results.push(input);
         Ok(())
@@ -403,6 +401,7 @@ impl<'a> FutureResults<'a> {
                 "the names of the results are not known yet. Give them a directory, e.g. job:JOB:results",
             );
         }
+
         let directory = match self
             .chunk
             .filter(|_| !self.is_same_chunk && !self.is_partial)
@@ -426,6 +425,7 @@ impl<'a> FutureResults<'a> {
             .into_iter()
             .chain(Some(self.path).filter(|path| !path.is_empty()));
         let path = parts.collect::<Vec<&str>>().join("/").into_bytes();
+
         let own_name = match self.path.rsplit('/').next() {
             Some("") | None => parent.directory.clone(),
             Some(last) => last.as_bytes().to_vec(),
@@ -442,6 +442,7 @@ impl<'a> FutureResults<'a> {
                 "the name of an input cannot contain ':'. End the option with another name",
             );
         }
+
         Ok(ResultInput {
             job: parent.job,
             is_same_chunk: self.is_same_chunk,

@@ -11,6 +11,7 @@ impl JobRequest {
     pub fn from_json(mut object: Map<String, Value>) -> Result<Self, ClientError> {
         object.retain(|_, value| !value.is_null());
         let short_forms = take_short_forms(&mut object)?;
+
         let known = Self::default().fields();
         if let Some(field) = object.keys().find(|field| !known.contains_key(*field)) {
             return Err(ClientError::UnknownField {
@@ -23,6 +24,7 @@ impl JobRequest {
                 "it is empty; omit it to submit without a key",
             ));
         }
+
         let mut request: Self = serde_path_to_error::deserialize(Value::Object(object))
             .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))?;
         request.table.0.extend(short_forms);
@@ -54,6 +56,7 @@ impl JobRequest {
         base.table
             .0
             .retain(|source| !self.table.0.iter().any(|own| own.collides_with(source)));
+
         // These options say the same in two ways, so this request's way replaces both.
         if !self.command.is_empty() || self.shell.is_some() {
             base.command.clear();
@@ -63,6 +66,7 @@ impl JobRequest {
             base.env.retain(|variable| variable.name != own.name);
             base.chunk_env.retain(|variable| variable.name != own.name);
         }
+
         let mut merged = base.to_json();
         for (name, own) in self.to_json() {
             let is_repeatable = name != "command";

@@ -1,117 +1,20 @@
 //! Looks up the files, jobs and times that a request refers to.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use ledger::Name;
-use wire::job::{Dependency, JobSpec, is_url};
+use wire::job::{JobSpec, is_url};
 use wire::query::{ListCachedJobs, Paging};
-use wire::record::JobRecord;
-use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, WallTime};
+use wire::{FileAddress, JobId};
 
-use super::input::named_in;
-use super::{After, CacheChoice, FutureResults, JobRequest, ParentRows, StoredSource};
-use crate::{ClientError, Connection, InputSource, JobDraft, Staged, directory_name, directory_of};
-
-/// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know what it will select.
-const LAST: &str = "last";
+use super::input::address_of;
+use super::referents::{LAST, ParentJob, ParentRows, Referents};
+use super::spec::payment;
+use super::{After, CacheChoice, FutureResults, JobRequest, StoredSource, Text};
+use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};
 
 /// The path at which the jobs of a protocol find its `datadir`.
 pub const DATADIR_PATH: &str = "datadir";
-
-/// What the words of requests stand for.
-#[derive(Debug, Default)]
-pub struct Referents {
-    pub now: WallTime,
-    /// The account that submits. It is looked up only if it matters.
-    pub sender: AccountId,
-    /// Files that are stored, or will be before the job is submitted.
-    pub files: BTreeMap<FileAddress, Staged>,
-    /// The job that each word selects, or the jobs of its graph.
-    pub jobs: BTreeMap<String, Vec<ParentJob>>,
-    /// The sender's unfinished jobs with the name of the request.
-    pub namesakes: Vec<JobId>,
-    /// The rows of the jobs that were built so far, if they have a table.
-    pub rows: BTreeMap<JobId, Option<ParentRows>>,
-}
-
-/// A job that another one waits for, or whose results it uses.
-#[derive(Debug, Clone)]
-pub struct ParentJob {
-    pub job: JobId,
-    /// The name of the directory for its results.
-    pub directory: Vec<u8>,
-    pub array: ArraySpec,
-    pub has_ended: bool,
-}
-
-impl ParentJob {
-    fn of(job: &JobRecord) -> Self {
-        Self {
-            job: job.job,
-            directory: directory_of(job),
-            array: job.array.clone(),
-            has_ended: job.state.is_terminal(),
-        }
-    }
-}
-
-impl Referents {
-    pub(super) fn selected(&self, field: &str, word: &str) -> Result<&[ParentJob], ClientError> {
-        match self.jobs.get(word) {
-            _ if word == LAST => Err(ClientError::local_form(
-                field,
-                "the job 'last'",
-                "use its number or its name",
-            )),
-            Some(jobs) => Ok(jobs),
-            None => Err(ClientError::NotFound(format!("no job '{word}'"))),
-        }
-    }
-
-    /// The single job that a word selects.
-    pub fn job(&self, field: &str, word: &str) -> Result<&ParentJob, ClientError> {
-        match self.selected(field, word)? {
-            [job] => Ok(job),
-            _ => Err(ClientError::field(
-                field,
-                format!("'{word}' is a graph: use one of its jobs"),
-            )),
-        }
-    }
-
-    /// A job that waits for a graph waits for all its jobs.
-    pub fn dependencies(&self, after: &[After]) -> Result<Vec<Dependency>, ClientError> {
-        let mut dependencies = Vec::new();
-        for condition in after {
-            let (kind, jobs, chunk) = match condition {
-                After::Singleton => (DependencyKind::Any, self.namesakes.clone(), None),
-                After::Job {
-                    kind: kind @ (DependencyKind::Ok | DependencyKind::Any),
-                    job,
-                    chunk: None,
-                } => (
-                    *kind,
-                    self.selected("after", job)?
-                        .iter()
-                        .map(|parent| parent.job)
-                        .collect(),
-                    None,
-                ),
-                After::Job { kind, job, chunk } => {
-                    (*kind, vec![self.job("after", job)?.job], *chunk)
-                }
-            };
-            for job in jobs {
-                let dependency = Dependency { kind, job, chunk };
-                if !dependencies.contains(&dependency) {
-                    dependencies.push(dependency);
-                }
-            }
-        }
-        Ok(dependencies)
-    }
-}
 
 impl Connection {
     /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a graph can use it.
@@ -124,11 +27,13 @@ impl Connection {
         self.look_up(request, referents)?;
         let mut draft = request.to_draft(referents)?;
         self.find_earlier_jobs(&mut draft.spec)?;
+
         draft.job = self.new_job_id(request.idempotency_key.as_deref())?;
         if request.idempotency_key.is_some() {
             self.keep_first_times(&mut draft, request.after.contains(&After::Singleton))?;
         }
         draft.check()?;
+
         let directory = directory_name(&draft.spec.name).unwrap_or_else(|| b"results".to_vec());
         let parent = ParentJob {
             job: draft.job,
@@ -157,12 +62,14 @@ impl Connection {
                 }
             }
         }
+
         if let Some(project) = request.project.filter(|_| request.researcher.is_none())
             && (request.protocol.is_some() || self.fund_of(project.0)?.is_some())
         {
             request.researcher = Some(project);
         }
-        let is_datadir = |word: &super::Text| {
+
+        let is_datadir = |word: &Text| {
             let stored = StoredSource::parse(word).map(|source| source.path);
             stored.is_some_and(|path| path == DATADIR_PATH.as_bytes())
                 || FutureResults::parse(word)
@@ -201,13 +108,15 @@ impl Connection {
         if request.protocol.is_none() && request.researcher.is_none() {
             return Ok(None);
         }
+
         let referents = Referents {
             sender: self.own_account()?,
             ..Referents::default()
         };
-        let Some(payment) = super::payment(request.researcher, request.protocol, &referents) else {
+        let Some(payment) = payment(request.researcher, request.protocol, &referents) else {
             return Ok(None);
         };
+
         let researcher = Name::of(payment.researcher);
         let of_project = if payment.protocol.is_none() {
             self.fund_of(payment.researcher)?
@@ -219,6 +128,7 @@ impl Connection {
             // The masters refuse the job, and say why.
             found => found.unwrap_or_default(),
         };
+
         // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's own, or else the only one.
         let owner = payment.protocol.map_or(researcher, Name::of).to_string();
         let first = protocols.first().filter(|_| payment.protocol.is_none());
@@ -229,6 +139,7 @@ impl Connection {
         let Some(protocol) = found else {
             return Ok(None);
         };
+
         let is_input = |text: &&str| is_url(text.as_bytes()) || text.parse::<FileAddress>().is_ok();
         Ok(protocol["datadir"]
             .as_str()
@@ -239,7 +150,8 @@ impl Connection {
     /// Names the jobs whose results a cached job reuses, unless its owner has chosen them.
     pub(crate) fn find_earlier_jobs(&mut self, spec: &mut JobSpec) -> Result<(), ClientError> {
         if let Some(cache) = spec.cache.as_mut().filter(|cache| !cache.is_chosen) {
-            let (name, arguments) = (spec.name.clone(), spec.command.arguments.clone());
+            let name = spec.name.clone();
+            let arguments = spec.command.arguments.clone();
             let found = self.ask(&ListCachedJobs {
                 name,
                 arguments,
@@ -260,12 +172,14 @@ impl Connection {
         if request.protocol.is_some() && request.researcher.is_none() {
             referents.sender = self.own_account()?;
         }
+
         for condition in &request.after {
             match condition {
                 After::Singleton => referents.namesakes = self.namesakes(request)?,
                 After::Job { job, .. } => self.look_up_job(job, referents)?,
             }
         }
+
         let (files, mut jobs) = named_in(request);
         if let Some(CacheChoice::Jobs(words)) = &request.cache {
             jobs.extend(words.iter().cloned());
@@ -305,4 +219,20 @@ impl Connection {
             .filter(|other| other.num_jobs.is_none() && other.name == name.0);
         Ok(same.map(|other| other.job).collect())
     }
+}
+
+/// The stored files that a request names, and the words for the jobs whose results it uses.
+fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) {
+    let single = [&request.program_file, &request.image, &request.stdin];
+    let mut files: Vec<FileAddress> = single
+        .into_iter()
+        .flatten()
+        .filter_map(address_of)
+        .collect();
+    let mut jobs: Vec<String> = request.uses.iter().map(Text::to_string).collect();
+    for word in &request.input {
+        files.extend(StoredSource::parse(word).map(|source| source.address));
+        jobs.extend(FutureResults::parse(word).map(|results| results.job.to_owned()));
+    }
+    (files, jobs)
 }

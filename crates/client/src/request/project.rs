@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::job::{ChunkInput, JobMount, MountKind, Project, SystemPython};
 
-use super::Text;
+use super::value::Text;
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(default, deny_unknown_fields)]
@@ -76,6 +76,7 @@ impl From<ProjectRequest> for Project {
             interpreters,
             object_columns,
         } = request;
+
         let mount = |mount| match mount {
             MountRequest::Software(Text(path)) => JobMount {
                 path,
@@ -102,6 +103,7 @@ impl From<ProjectRequest> for Project {
             path: path.0,
             version,
         };
+
         Self {
             folder: folder.map(|path| path.0),
             mounts: mounts.into_iter().map(mount).collect(),
@@ -140,6 +142,7 @@ impl From<Project> for ProjectRequest {
             path: Text(path),
             version,
         };
+
         Self {
             folder: folder.map(Text),
             mounts: mounts.into_iter().map(mount).collect(),

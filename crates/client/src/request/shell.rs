@@ -56,6 +56,7 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
     let mut open: Vec<Construct> = Vec::new();
     // The words that end the here-documents which begin after this line.
     let mut documents: Vec<Vec<u8>> = Vec::new();
+
     while places.len() < script.len() {
         let (before, rest) = script.split_at(places.len());
         let place = open.iter().rev().find_map(|construct| construct.name());
@@ -64,6 +65,7 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
         let begins_word = before
             .last()
             .is_none_or(|byte| b" \t\n;&|()".contains(byte));
+
         let mut begin = |construct, length| {
             open.push(construct);
             (length, place)
@@ -101,22 +103,9 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
             }
             (_, [b'<', b'<', b'<', ..]) => (3, place),
             (_, [b'<', b'<', word @ ..]) if reads_words => {
-                let skipped = word
-                    .iter()
-                    .take_while(|byte| b"- \t".contains(byte))
-                    .count();
-                let length = word[skipped..]
-                    .iter()
-                    .take_while(|byte| !b" \t\n;&|<>()".contains(byte))
-                    .count();
-                documents.push(
-                    word[skipped..][..length]
-                        .iter()
-                        .copied()
-                        .filter(|byte| !b"'\"\\".contains(byte))
-                        .collect(),
-                );
-                (2 + skipped + length, Some("in a here-document"))
+                let (length, end) = document_end(word);
+                documents.push(end);
+                (2 + length, Some("in a here-document"))
             }
             (_, [b'\n', lines @ ..]) if reads_words => (
                 1 + documents_length(lines, std::mem::take(&mut documents)),
@@ -127,6 +116,22 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
         places.extend(std::iter::repeat_n(place, length));
     }
     places
+}
+
+/// Reads the word after `<<`. Returns the bytes that it takes, and the line that ends the document.
+fn document_end(word: &[u8]) -> (usize, Vec<u8>) {
+    let skipped = word
+        .iter()
+        .take_while(|byte| b"- \t".contains(byte))
+        .count();
+    let length = word[skipped..]
+        .iter()
+        .take_while(|byte| !b" \t\n;&|<>()".contains(byte))
+        .count();
+
+    let mut end = word[skipped..][..length].to_vec();
+    end.retain(|byte| !b"'\"\\".contains(byte));
+    (skipped + length, end)
 }
 
 fn line_length(text: &[u8]) -> usize {

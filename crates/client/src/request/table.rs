@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use wire::job::{FILE_COLUMN, FactorRows, JobTable, LINE_COLUMN, TableFactor, replace};
 
-use super::Text;
+use super::value::Text;
 use crate::ClientError;
 
 /// The heading of the options that make a table.
@@ -125,6 +125,7 @@ pub(super) fn take_short_forms(
         if flag.is_none() && key != "entries" {
             continue;
         }
+
         let value = object.shift_remove(&key).expect("it is a key");
         let words: Vec<Text> =
             super::value::list(value).map_err(|error| ClientError::field(&key, error))?;

@@ -1,0 +1,67 @@
+//! A cached job inherits the table of the job that it follows chunk by chunk.
+
+use wire::job::TABLE_PATH;
+use wire::{ArraySpec, DependencyKind};
+
+use super::{After, Array, CacheChoice, FutureResults, JobRequest, ParentRows, StoredSource};
+use crate::JobDraft;
+
+impl ParentRows {
+    /// `None` if the job has no table.
+    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
+        if draft.spec.table.is_empty() {
+            return None;
+        }
+        let JobRequest {
+            table, mut input, ..
+        } = JobRequest::of(draft, |job| job.to_string());
+        input.retain(|word| {
+            StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH))
+        });
+
+        Some(Self {
+            table,
+            inputs: input,
+            array: ArraySpec {
+                running_max: None,
+                ..draft.spec.array.clone()
+            },
+        })
+    }
+
+    pub(super) fn give_to(self, request: &mut JobRequest) {
+        request.table = self.table;
+        request.input.extend(self.inputs);
+        request.array.get_or_insert(Array(self.array));
+    }
+}
+
+impl JobRequest {
+    pub fn is_cached(&self) -> bool {
+        self.cache
+            .as_ref()
+            .is_some_and(|choice| *choice != CacheChoice::Off)
+    }
+
+    /// The words for the jobs that this one follows chunk by chunk.
+    pub fn each_parents(&self) -> Vec<String> {
+        let inputs = self
+            .input
+            .iter()
+            .filter_map(FutureResults::parse)
+            .filter(|results| results.is_same_chunk);
+        let mut words: Vec<String> = inputs.map(|results| results.job.to_owned()).collect();
+
+        for condition in &self.after {
+            if let After::Job {
+                kind: DependencyKind::Each,
+                job,
+                ..
+            } = condition
+            {
+                words.push(job.clone());
+            }
+        }
+        words
+    }
+}

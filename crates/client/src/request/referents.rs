@@ -1,0 +1,117 @@
+//! The files, jobs and times that the words of a request stand for.
+
+use std::collections::BTreeMap;
+
+use wire::job::Dependency;
+use wire::record::JobRecord;
+use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, WallTime};
+
+use super::table::TableSources;
+use super::value::{After, Text};
+use crate::{ClientError, Staged, directory_of};
+
+/// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know what it will select.
+pub(super) const LAST: &str = "last";
+
+/// What the words of requests stand for.
+#[derive(Debug, Default)]
+pub struct Referents {
+    pub now: WallTime,
+    /// The account that submits. It is looked up only if it matters.
+    pub sender: AccountId,
+    /// Files that are stored, or will be before the job is submitted.
+    pub files: BTreeMap<FileAddress, Staged>,
+    /// The job that each word selects, or the jobs of its graph.
+    pub jobs: BTreeMap<String, Vec<ParentJob>>,
+    /// The sender's unfinished jobs with the name of the request.
+    pub namesakes: Vec<JobId>,
+    /// The rows of the jobs that were built so far, if they have a table.
+    pub rows: BTreeMap<JobId, Option<ParentRows>>,
+}
+
+/// A job that another one waits for, or whose results it uses.
+#[derive(Debug, Clone)]
+pub struct ParentJob {
+    pub job: JobId,
+    /// The name of the directory for its results.
+    pub directory: Vec<u8>,
+    pub array: ArraySpec,
+    pub has_ended: bool,
+}
+
+impl ParentJob {
+    pub(super) fn of(job: &JobRecord) -> Self {
+        Self {
+            job: job.job,
+            directory: directory_of(job),
+            array: job.array.clone(),
+            has_ended: job.state.is_terminal(),
+        }
+    }
+}
+
+/// The rows of a job, as the options that give them to another one.
+#[derive(Debug, Clone)]
+pub struct ParentRows {
+    pub(super) table: TableSources,
+    /// The inputs with its stored factors.
+    pub(super) inputs: Vec<Text>,
+    pub(super) array: ArraySpec,
+}
+
+impl Referents {
+    pub(super) fn selected(&self, field: &str, word: &str) -> Result<&[ParentJob], ClientError> {
+        match self.jobs.get(word) {
+            _ if word == LAST => Err(ClientError::local_form(
+                field,
+                "the job 'last'",
+                "use its number or its name",
+            )),
+            Some(jobs) => Ok(jobs),
+            None => Err(ClientError::NotFound(format!("no job '{word}'"))),
+        }
+    }
+
+    /// The single job that a word selects.
+    pub fn job(&self, field: &str, word: &str) -> Result<&ParentJob, ClientError> {
+        match self.selected(field, word)? {
+            [job] => Ok(job),
+            _ => Err(ClientError::field(
+                field,
+                format!("'{word}' is a graph: use one of its jobs"),
+            )),
+        }
+    }
+
+    /// A job that waits for a graph waits for all its jobs.
+    pub fn dependencies(&self, after: &[After]) -> Result<Vec<Dependency>, ClientError> {
+        let mut dependencies = Vec::new();
+        for condition in after {
+            let (kind, jobs, chunk) = match condition {
+                After::Singleton => (DependencyKind::Any, self.namesakes.clone(), None),
+                After::Job {
+                    kind: kind @ (DependencyKind::Ok | DependencyKind::Any),
+                    job,
+                    chunk: None,
+                } => (
+                    *kind,
+                    self.selected("after", job)?
+                        .iter()
+                        .map(|parent| parent.job)
+                        .collect(),
+                    None,
+                ),
+                After::Job { kind, job, chunk } => {
+                    (*kind, vec![self.job("after", job)?.job], *chunk)
+                }
+            };
+            for job in jobs {
+                let dependency = Dependency { kind, job, chunk };
+                if !dependencies.contains(&dependency) {
+                    dependencies.push(dependency);
+                }
+            }
+        }
+        Ok(dependencies)
+    }
+}

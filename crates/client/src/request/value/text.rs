@@ -1,0 +1,127 @@
+//! Values that may contain any bytes: arguments, paths, variables and programs.
+
+use std::ffi::{OsStr, OsString};
+use std::fmt::{self, Display, Formatter};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+use std::str::FromStr;
+
+use ledger::action::text::{base64, from_base64};
+use wire::job::Variables;
+
+use crate::ClientError;
+
+/// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed by their base64: no
+/// argument, name or path can contain a NUL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Text(pub Vec<u8>);
+
+impl Text {
+    pub fn as_os_str(&self) -> &OsStr {
+        OsStr::from_bytes(&self.0)
+    }
+
+    pub fn as_path(&self) -> &Path {
+        Path::new(self.as_os_str())
+    }
+
+    /// True if this text is not empty and occurs in `word`.
+    pub fn is_in(&self, word: &[u8]) -> bool {
+        !self.0.is_empty() && word.windows(self.0.len()).any(|window| window == self.0)
+    }
+}
+
+impl<T: Into<OsString>> From<T> for Text {
+    fn from(word: T) -> Self {
+        Self(word.into().into_vec())
+    }
+}
+
+/// For messages: bytes that are not UTF-8 are replaced.
+impl Display for Text {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(&self.0))
+    }
+}
+
+/// `NAME=VALUE`, or `NAME` for a variable that `zg` copies from its environment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Variable {
+    pub name: Text,
+    pub value: Option<Text>,
+}
+
+impl<T: Into<OsString>> From<T> for Variable {
+    fn from(word: T) -> Self {
+        let bytes = word.into().into_vec();
+        match bytes.iter().position(|byte| *byte == b'=') {
+            Some(at) => Self {
+                name: Text(bytes[..at].to_vec()),
+                value: Some(Text(bytes[at + 1..].to_vec())),
+            },
+            None => Self {
+                name: Text(bytes),
+                value: None,
+            },
+        }
+    }
+}
+
+impl Variable {
+    /// Of two variables with the same name, the later one counts.
+    pub(crate) fn collect(field: &str, list: Vec<Self>) -> Result<Variables, ClientError> {
+        let mut variables = Variables::new();
+        for Self { name, value } in list {
+            if name.0.is_empty() {
+                return Err(ClientError::field(
+                    field,
+                    "a variable has no name; use NAME=VALUE",
+                ));
+            }
+            let local = || {
+                ClientError::local_form(field, format!("the value of ${name}"), "give the value")
+            };
+            let value = value.ok_or_else(local)?;
+            variables.insert(name.0, value.0);
+        }
+        Ok(variables)
+    }
+
+    pub(crate) fn list(variables: Variables) -> Vec<Self> {
+        variables
+            .into_iter()
+            .map(|(name, value)| Self {
+                name: Text(name),
+                value: Some(Text(value)),
+            })
+            .collect()
+    }
+}
+
+/// The content of a program. One that is not UTF-8 is written as `base64:`, followed by its bytes in base64.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProgramBytes(pub Vec<u8>);
+
+const BASE64: &str = "base64:";
+
+impl FromStr for ProgramBytes {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.strip_prefix(BASE64) {
+            Some(encoded) => from_base64(encoded)
+                .map(Self)
+                .ok_or("invalid base64 after the prefix 'base64:'"),
+            None => Ok(Self(text.into())),
+        }
+    }
+}
+
+impl Display for ProgramBytes {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match str::from_utf8(&self.0) {
+            Ok(text) if !text.starts_with(BASE64) => f.write_str(text),
+            Ok(_) | Err(_) => write!(f, "{BASE64}{}", base64(&self.0)),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Values that are single words with a syntax of their own: patterns, tags, masks and accounts.
+
+use std::fmt::{self, Display, Formatter};
+use std::str::FromStr;
+
+use content::PathPattern;
+use wire::AccountId;
+
+use super::text::Text;
+use crate::ParseError;
+
+/// A pattern that can match a file in the working directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutputPattern(String);
+
+impl OutputPattern {
+    pub(crate) fn unchecked(pattern: Vec<u8>) -> Self {
+        Self(Text(pattern).to_string())
+    }
+
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.0.into_bytes()
+    }
+}
+
+impl FromStr for OutputPattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let inside = "use a path in the working directory, e.g. '*.txt'";
+        if text.is_empty() {
+            return Err(format!("the pattern is empty; {inside}"));
+        }
+        if text.starts_with('/') || text.split('/').any(|component| component == "..") {
+            return Err(format!("'{text}' leaves the working directory; {inside}"));
+        }
+        PathPattern::new(text).map_err(|error| error.to_string())?;
+        Ok(Self(text.into()))
+    }
+}
+
+impl Display for OutputPattern {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A note on a job: `KEY=VALUE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tag {
+    pub key: String,
+    pub value: String,
+}
+
+impl FromStr for Tag {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a tag",
+            examples: "run=first",
+        };
+        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
+        Ok(Self {
+            key: key.into(),
+            value: value.into(),
+        })
+    }
+}
+
+impl Display for Tag {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.key, self.value)
+    }
+}
+
+/// A file mode creation mask, in octal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Umask(pub u32);
+
+impl FromStr for Umask {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError {
+            value: text.into(),
+            what: "a umask",
+            examples: "022 or 077",
+        };
+        u32::from_str_radix(text, 8)
+            .ok()
+            .filter(|mask| *mask <= 0o777)
+            .map(Self)
+            .ok_or_else(wrong)
+    }
+}
+
+impl Display for Umask {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:03o}", self.0)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccountName(pub AccountId);
+
+impl FromStr for AccountName {
+    type Err = wire::UserNameError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
+impl Display for AccountName {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
