@@ -11,7 +11,7 @@ use wire::record::JobRecord;
 use wire::tree::Tree;
 use wire::{ArraySpec, EntryKind, Hash};
 
-use super::ResultEntry;
+use super::listing::ResultEntry;
 use crate::index::FileStamp;
 use crate::{Connection, HashIndex, LoadedTable, SentChunkFiles, command_hash, row_hash};
 
@@ -37,10 +37,8 @@ pub struct Destination {
 impl Destination {
     /// `directory` must be canonical.
     pub fn open(directory: &Path, is_forced: bool) -> Self {
-        let (written, added) = (
-            HashIndex::of_written(directory),
-            HashIndex::of_added(directory),
-        );
+        let written = HashIndex::of_written(directory);
+        let added = HashIndex::of_added(directory);
         let (inner, command, rows, folder, chunk_files) = Default::default();
         Self {
             is_forced,
@@ -67,6 +65,7 @@ impl Destination {
             };
             command_hash(command.arguments[skipped..].iter().map(Vec::as_slice))
         });
+
         let cached = draft.as_ref().filter(|draft| draft.spec.cache.is_some());
         self.rows =
             cached.and_then(|draft| Some((connection.load_table(draft).ok()?, job.array.clone())));
@@ -89,6 +88,7 @@ impl Destination {
                 "a directory with this name exists",
             ));
         }
+
         let written = self.written.peek(FileStamp::of_file(&found));
         let sent = self
             .sent(result)
@@ -107,6 +107,7 @@ impl Destination {
         if local == Some(hash_of(result)) && found.is_symlink() == is_link {
             return Ok(true);
         }
+
         let was_added = || {
             self.added
                 .maker_of(&self.directory.join(as_path(&result.path)), &found)
@@ -138,6 +139,7 @@ impl Destination {
             .as_ref()
             .filter(is_own)
             .map(|files| &files.tree);
+
         let places = [
             (own, key.as_os_str().as_encoded_bytes()),
             (self.folder.as_ref(), name),

@@ -1,0 +1,267 @@
+//! Lists the selected results of a job, page by page.
+
+use wire::record::{ChunkRecord, JobRecord};
+use wire::result::OutputEntry;
+use wire::{ChunkState, EntryKind, FileAddress};
+
+use super::selector::{Match, ResultSelector};
+use crate::{ClientError, Connection};
+
+/// Number of chunks whose outputs are listed in one page.
+const CHUNKS_PER_PAGE: u32 = 1_000;
+
+/// A file, directory or symlink in the results of a job.
+#[derive(Debug, Clone)]
+pub struct ResultEntry {
+    /// Relative path in the selected directory.
+    pub path: Vec<u8>,
+    pub entry: OutputEntry,
+    /// The stored bytes of a file, without its holes. `None` if there are none.
+    pub place: Option<FileAddress>,
+    /// True if the pattern selects this path itself, and not only a directory above it.
+    pub is_match: bool,
+    /// Index of the chunk that has made it.
+    pub chunk: u32,
+}
+
+/// Which files to list for a chunk that has not finished.
+#[derive(Debug, Clone, Copy)]
+pub enum RemainsChoice {
+    Nothing,
+    /// If a single chunk is selected, the files of this attempt. `None` = its last attempt.
+    Attempt(Option<u32>),
+}
+
+/// The selected results of a job, a few chunks at a time.
+#[derive(Debug)]
+pub struct ResultPages<'a> {
+    job: &'a JobRecord,
+    selector: &'a ResultSelector,
+    remains: RemainsChoice,
+    is_single: bool,
+    /// Index of the next chunk.
+    next: u32,
+    /// Number of selected chunks that have not finished.
+    pub unfinished: u64,
+    /// Why the outputs of some chunks cannot be listed.
+    pub damaged: Vec<String>,
+}
+
+impl<'a> ResultPages<'a> {
+    /// Starts a listing. Fails with the chunk's number if a single chunk is selected and the job does not have it.
+    pub fn new(
+        job: &'a JobRecord,
+        selector: &'a ResultSelector,
+        remains: RemainsChoice,
+    ) -> Result<Self, u64> {
+        let single = selector.single();
+        let next = match single {
+            Some(number) => job.array.index(number).ok_or(number)?,
+            None => 0,
+        };
+        let is_single = single.is_some() || job.counts.total() == 1;
+        Ok(Self {
+            job,
+            selector,
+            remains,
+            is_single,
+            next,
+            unfinished: 0,
+            damaged: Vec::new(),
+        })
+    }
+
+    /// True if a single chunk is selected, or the job has only one.
+    pub fn is_single(&self) -> bool {
+        self.is_single
+    }
+
+    /// The next results, in the order of the chunks. `None` at the end.
+    pub fn next(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Option<Vec<ResultEntry>>, ClientError> {
+        let total = self.job.counts.total();
+        let is_single = self.is_single;
+        if u64::from(self.next) >= total {
+            return Ok(None);
+        }
+
+        let chunks = connection.chunks_from(
+            self.job.job,
+            self.next,
+            if is_single { 1 } else { CHUNKS_PER_PAGE },
+        )?;
+        let last = chunks
+            .last()
+            .map(|chunk| chunk.chunk)
+            .filter(|_| !is_single);
+        self.next = last.map_or(total as u32, |last| last + 1);
+
+        let mut runs: Vec<ChunkRecord> = Vec::new();
+        for chunk in chunks {
+            if !self
+                .selector
+                .chunks
+                .includes(self.job.array.number(chunk.chunk), chunk.state)
+            {
+                continue;
+            }
+
+            let is_finished = chunk.state == ChunkState::Finished;
+            self.unfinished += u64::from(!is_finished);
+            runs.extend(match self.remains {
+                RemainsChoice::Attempt(attempt) if is_single => {
+                    connection.attempt_of(self.job.job, &chunk, attempt)?
+                }
+                _ => Some(chunk).filter(|_| is_finished),
+            });
+        }
+
+        let mut found = Vec::new();
+        for (run, outputs) in runs.iter().zip(connection.outputs_of(&runs)?) {
+            match outputs {
+                Ok(outputs) => self.add(run, &outputs, &mut found),
+                Err(error) => {
+                    let number = self.job.array.number(run.chunk);
+                    self.damaged
+                        .push(format!("{}.{number}: {error}", self.job.number));
+                }
+            }
+        }
+        Ok(Some(found))
+    }
+
+    fn add(&self, run: &ChunkRecord, outputs: &[OutputEntry], found: &mut Vec<ResultEntry>) {
+        let Some(bundle) = run.result.and_then(|result| result.bundle) else {
+            return;
+        };
+        let chunk = run.chunk;
+        let directory = self.job.array.directory(chunk).unwrap_or_default();
+        let has_directory = self.selector.single().is_none() && !directory.is_empty();
+        let full = |name: &[u8]| {
+            if has_directory {
+                [directory.as_bytes(), b"/", name].concat()
+            } else {
+                name.to_vec()
+            }
+        };
+
+        let outputs: Vec<(&OutputEntry, Option<FileAddress>)> = bundle.places(outputs).collect();
+        for (entry, place) in &outputs {
+            let Some(how) = self.selector.select(&entry.name, &directory) else {
+                continue;
+            };
+            let is_match = how == Match::Itself;
+            let target = if is_match {
+                follow(entry, &outputs)
+            } else {
+                None
+            };
+            let Some((target, place)) = target else {
+                let path = full(&entry.name);
+                found.push(ResultEntry {
+                    path,
+                    entry: (*entry).clone(),
+                    place: *place,
+                    is_match,
+                    chunk,
+                });
+                continue;
+            };
+
+            // A link that is selected by name is replaced by its target.
+            let named = OutputEntry {
+                name: entry.name.clone(),
+                ..target.clone()
+            };
+            found.push(ResultEntry {
+                path: full(&entry.name),
+                entry: named,
+                place,
+                is_match,
+                chunk,
+            });
+
+            if target.kind != EntryKind::Directory {
+                continue;
+            }
+            let below = [&target.name[..], b"/"].concat();
+            for (inner, place) in &outputs {
+                let Some(rest) = inner.name.strip_prefix(&below[..]) else {
+                    continue;
+                };
+                let name = [&entry.name[..], b"/", rest].concat();
+                found.push(ResultEntry {
+                    path: full(&name),
+                    entry: OutputEntry {
+                        name,
+                        ..(*inner).clone()
+                    },
+                    place: *place,
+                    is_match: false,
+                    chunk,
+                });
+            }
+        }
+    }
+}
+
+/// Resolves a symlink among the outputs of its chunk. `None` if `link` is not a symlink or leads to none of them.
+fn follow<'a>(
+    link: &OutputEntry,
+    outputs: &[(&'a OutputEntry, Option<FileAddress>)],
+) -> Option<(&'a OutputEntry, Option<FileAddress>)> {
+    const LINKS_MAX: usize = 16;
+    let mut name = link.name.clone();
+    let mut target = link.target.clone();
+    if link.kind != EntryKind::Symlink {
+        return None;
+    }
+
+    for _ in 0..LINKS_MAX {
+        let mut names: Vec<&[u8]> = name.split(|byte| *byte == b'/').collect();
+        names.pop();
+        for word in target.split(|byte| *byte == b'/') {
+            match word {
+                b"" | b"." => {}
+                b".." => _ = names.pop()?,
+                word => names.push(word),
+            }
+        }
+
+        let next = names.join(&b'/');
+        let (entry, place) = outputs.iter().find(|(entry, _)| entry.name == next)?;
+        if entry.kind != EntryKind::Symlink {
+            return Some((entry, *place));
+        }
+        name = next;
+        target = entry.target.clone();
+    }
+    None
+}
+
+/// The default name of the directory for the results of a job with this name. `None` if it is empty or would be a
+/// hidden one, such as `.ssh`.
+pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
+    if matches!(name, [] | [b'.', ..]) {
+        return None;
+    }
+    // A name may contain anything.
+    Some(
+        name.iter()
+            .map(|byte| {
+                if matches!(byte, b'/' | b':' | 0) {
+                    b'_'
+                } else {
+                    *byte
+                }
+            })
+            .collect(),
+    )
+}
+
+/// Like `directory_name`, with `job-NUMBER` for a job whose name is unsuitable.
+pub fn directory_of(job: &JobRecord) -> Vec<u8> {
+    directory_name(&job.name).unwrap_or_else(|| format!("job-{}", job.number).into_bytes())
+}
