@@ -8,7 +8,8 @@ use crate::{ClientError, Connection};
 impl Connection {
     /// Returns a backup with everything that was acknowledged before this call. It contains secret keys.
     pub fn read_backup(&mut self) -> Result<Vec<u8>, ClientError> {
-        let (number, mut bytes) = (self.next_request(), Vec::new());
+        let number = self.next_request();
+        let mut bytes = Vec::new();
         loop {
             let part = self.ask(&ReadBackup {
                 number,

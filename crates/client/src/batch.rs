@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 use content::{Put, PutAction, PutContent, PutError, Source, upload_number};
 use node::Frames;
 use wire::record::StoredFile;
-use wire::{ErrorCode, FileClass, FileId, FixedPart, Hash, NodeId, RecordFile, ToClient, Writer};
+use wire::{
+    ErrorCode, FileClass, FileId, FixedPart, Hash, Instant, NodeId, PeerId, RecordFile, ToClient,
+    Writer,
+};
 
 use crate::error::put_failed;
 use crate::storage::STORAGE_SILENCE_MAX;
@@ -75,6 +78,15 @@ struct OpenPut {
     put: Put,
 }
 
+/// The outcome of one turn of receiving from a storage node.
+#[derive(Default)]
+struct PutReplies {
+    /// Time of the last message or other sign of progress.
+    received_at: Option<Instant>,
+    /// The node's refusal, if its disk is full.
+    no_room: Option<PutError>,
+}
+
 impl Connection {
     fn recorded(&mut self, files: &[Staged]) -> Result<Vec<Recorded>, ClientError> {
         let ids: Vec<_> = files.iter().map(|staged| staged.file).collect();
@@ -110,11 +122,13 @@ impl Connection {
         // A long list of parts takes several messages. An earlier client may have sent only some of them, so such a
         // tree is always recorded again.
         let is_long = parts.len() > PARTS_PER_MESSAGE;
+
         while is_new.len() < files.len() {
             let begin = is_new.len();
             let batch = &files[begin..begin + batch_length(&files[begin..])];
             let recorded = self.recorded(batch)?;
             is_new.extend(recorded.iter().map(|recorded| *recorded == Recorded::No));
+
             // A file that nothing refers to is uploaded again. That transfers no content, but keeps the file from being
             // deleted.
             let is_kept = |at: &usize| {
@@ -130,6 +144,7 @@ impl Connection {
                     missing.push(at);
                 }
             }
+
             let stored = self.put_each(files, &missing, trust, &mut source)?;
             for parts in parts
                 .chunks(PARTS_PER_MESSAGE)
@@ -171,6 +186,7 @@ impl Connection {
         if wanted.is_empty() {
             return Ok(stored);
         }
+
         let mut storage = self.storage()?;
         let mut wanted = wanted.iter().copied().peekable();
         let mut open: Vec<OpenPut> = Vec::new();
@@ -183,112 +199,154 @@ impl Connection {
                 && has_room(&open, files, at)
             {
                 wanted.next();
-                let (staged, source) = (&files[at], source(at)?);
-                let content = PutContent {
-                    hash: staged.hash,
-                    length: staged.length,
-                    class: class_of(staged),
-                    is_checked: trust == Trust::Nothing,
-                    is_copy: false,
-                };
-                open.push(OpenPut {
-                    at,
-                    source,
-                    content,
-                    put: self.new_put(content),
-                });
+                open.push(self.open_put(at, &files[at], source(at)?, trust));
             }
             let Some(first) = open.first() else {
                 return Ok(stored);
             };
+
             let now = self.clock.now();
-            let mut deadline = received_at + self.timeout;
+            let deadline = received_at + self.timeout;
             if now >= deadline {
                 return Err(self.silent_storage("store", files[first.at].file));
             }
             if now.since(silent_since) >= STORAGE_SILENCE_MAX {
                 storage = self.next_storage(&BTreeSet::new())?.unwrap_or(storage);
                 silent_since = self.clock.now();
-                open.iter_mut()
-                    .for_each(|upload| upload.put = self.new_put(upload.content));
+                self.restart_puts(&mut open);
             }
-            deadline = deadline.min(silent_since + STORAGE_SILENCE_MAX);
-            for upload in &mut open {
-                for action in upload.put.actions(now) {
-                    let frames = match action {
-                        PutAction::Send { frame } => Frames::from(frame),
-                        PutAction::SendBlock {
-                            frame,
-                            offset,
-                            length,
-                        } => [
-                            frame,
-                            upload.source.read(offset, length).map_err(put_failed)?,
-                        ]
-                        .into(),
-                    };
-                    // If the queue is full, the frame is lost and sent again later.
-                    let _ = self.endpoint.send(storage, frames);
-                }
-                deadline = upload
-                    .put
-                    .next_deadline()
-                    .map_or(deadline, |at| at.min(deadline));
+
+            let deadline = deadline.min(silent_since + STORAGE_SILENCE_MAX);
+            let resend_at = self.send_puts(storage, &mut open, now)?;
+            self.endpoint
+                .wait(Some(resend_at.map_or(deadline, |at| at.min(deadline))));
+
+            let replies = self.receive_put_replies(storage, &mut open)?;
+            if let Some(at) = replies.received_at {
+                received_at = at;
+                silent_since = at;
             }
-            self.endpoint.wait(Some(deadline));
-            if self.endpoint.moving().contains(&storage) {
-                received_at = self.clock.now();
-                silent_since = received_at;
-                open.iter_mut()
-                    .for_each(|upload| upload.put.on_moving(received_at));
-            }
-            let mut no_room = None;
-            for frames in self.messages_from(storage) {
-                received_at = self.clock.now();
-                silent_since = received_at;
-                let Ok(message) = ToClient::decode(&frames[0]) else {
-                    continue;
-                };
-                // Each upload ignores the messages for others.
-                for upload in &mut open {
-                    match upload.put.receive(&message, received_at) {
-                        Err(
-                            error @ PutError::Refused {
-                                code: ErrorCode::DiskFull,
-                                ..
-                            },
-                        ) => no_room = Some(error),
-                        received => received.map_err(put_failed)?,
-                    }
-                }
-            }
-            if let Some(error) = no_room {
+            if let Some(error) = replies.no_room {
                 full.extend(self.storage_node);
                 storage = self.next_storage(&full)?.ok_or_else(|| put_failed(error))?;
-                open.iter_mut()
-                    .for_each(|upload| upload.put = self.new_put(upload.content));
+                self.restart_puts(&mut open);
                 continue;
             }
-            let held = open.iter().map(|upload| upload.put.held()).sum();
-            self.report_progress(
-                held,
-                Some(open.iter().map(|upload| upload.content.length).sum()),
-            );
-            for upload in open.extract_if(.., |upload| upload.put.receipts().is_some()) {
-                let staged = &files[upload.at];
-                let receipts = upload.put.receipts().unwrap_or_default().to_vec();
-                let (file, hash, length, class) =
-                    (staged.file, staged.hash, staged.length, class_of(staged));
-                stored.push(StoredFile {
-                    file,
-                    hash,
-                    length,
-                    class,
-                    receipts,
-                });
-                self.add_transferred(length);
+
+            stored.extend(self.finish_puts(files, &mut open));
+        }
+    }
+
+    fn open_put(&self, at: usize, staged: &Staged, source: Source, trust: Trust) -> OpenPut {
+        let content = PutContent {
+            hash: staged.hash,
+            length: staged.length,
+            class: class_of(staged),
+            is_checked: trust == Trust::Nothing,
+            is_copy: false,
+        };
+        OpenPut {
+            at,
+            source,
+            content,
+            put: self.new_put(content),
+        }
+    }
+
+    /// Begins the uploads again, for another storage node.
+    fn restart_puts(&self, open: &mut [OpenPut]) {
+        for upload in open {
+            upload.put = self.new_put(upload.content);
+        }
+    }
+
+    /// Sends the frames that are due. Returns the earliest deadline of the uploads.
+    fn send_puts(
+        &mut self,
+        storage: PeerId,
+        open: &mut [OpenPut],
+        now: Instant,
+    ) -> Result<Option<Instant>, ClientError> {
+        for upload in open.iter_mut() {
+            for action in upload.put.actions(now) {
+                let frames = match action {
+                    PutAction::Send { frame } => Frames::from(frame),
+                    PutAction::SendBlock {
+                        frame,
+                        offset,
+                        length,
+                    } => [
+                        frame,
+                        upload.source.read(offset, length).map_err(put_failed)?,
+                    ]
+                    .into(),
+                };
+                // If the queue is full, the frame is lost and sent again later.
+                let _ = self.endpoint.send(storage, frames);
             }
         }
+
+        let deadlines = open.iter().filter_map(|upload| upload.put.next_deadline());
+        Ok(deadlines.min())
+    }
+
+    /// Passes the messages of a storage node to the uploads.
+    fn receive_put_replies(
+        &mut self,
+        storage: PeerId,
+        open: &mut [OpenPut],
+    ) -> Result<PutReplies, ClientError> {
+        let mut replies = PutReplies::default();
+        if self.endpoint.moving().contains(&storage) {
+            let now = self.clock.now();
+            replies.received_at = Some(now);
+            for upload in open.iter_mut() {
+                upload.put.on_moving(now);
+            }
+        }
+
+        for frames in self.messages_from(storage) {
+            let now = self.clock.now();
+            replies.received_at = Some(now);
+            let Ok(message) = ToClient::decode(&frames[0]) else {
+                continue;
+            };
+
+            // Each upload ignores the messages for others.
+            for upload in open.iter_mut() {
+                match upload.put.receive(&message, now) {
+                    Err(
+                        error @ PutError::Refused {
+                            code: ErrorCode::DiskFull,
+                            ..
+                        },
+                    ) => replies.no_room = Some(error),
+                    received => received.map_err(put_failed)?,
+                }
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Reports the progress, removes the completed uploads, and returns their receipts.
+    fn finish_puts(&mut self, files: &[Staged], open: &mut Vec<OpenPut>) -> Vec<StoredFile> {
+        let held = open.iter().map(|upload| upload.put.held()).sum();
+        let total = open.iter().map(|upload| upload.content.length).sum();
+        self.report_progress(held, Some(total));
+
+        let mut stored = Vec::new();
+        for upload in open.extract_if(.., |upload| upload.put.receipts().is_some()) {
+            let staged = &files[upload.at];
+            stored.push(StoredFile {
+                file: staged.file,
+                hash: staged.hash,
+                length: staged.length,
+                class: class_of(staged),
+                receipts: upload.put.receipts().unwrap_or_default().to_vec(),
+            });
+            self.add_transferred(staged.length);
+        }
+        stored
     }
 
     /// Creates an upload. Its number depends only on the content, so another process can continue an interrupted
@@ -299,17 +357,16 @@ impl Connection {
 
     /// Records stored files with the masters. `parts` are the files that a tree lists.
     fn record_each(&mut self, stored: &[StoredFile], parts: &[FileId]) -> Result<(), ClientError> {
-        let bodies: Vec<Writer> = stored
-            .iter()
-            .map(|file| {
-                let mut body = Writer::new();
-                file.encode(&mut body);
-                parts.iter().for_each(|part| {
-                    body.plain(part);
-                });
-                body
-            })
-            .collect();
+        let mut bodies = Vec::with_capacity(stored.len());
+        for file in stored {
+            let mut body = Writer::new();
+            file.encode(&mut body);
+            for part in parts {
+                body.plain(part);
+            }
+            bodies.push(body);
+        }
+
         let sender = self.cluster.node;
         let build = |at: usize, request| {
             RecordFile {

@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_segment_is_read_only_for_missing_chunks() {
-        let (asked, segment) = (ChunkRange::new(10, 20), ChunkRange::new(0, 16));
+        let asked = ChunkRange::new(10, 20);
+        let segment = ChunkRange::new(0, 16);
         let known = chunks(ChunkRange::new(16, 14));
         assert_eq!(
             missing_range(segment, asked, &known),

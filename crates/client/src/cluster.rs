@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use node::Certificate;
@@ -16,6 +16,8 @@ use serde::Deserialize;
 use wire::{ClientKey, NodeId, Role};
 
 use crate::ClientError;
+use crate::dev_notes::running_dev;
+pub use crate::dev_notes::{forget_running, note_running, notes_dir};
 use crate::key::Secret;
 use crate::known_clusters::KnownClusters;
 
@@ -50,6 +52,7 @@ impl Cluster {
             path: dir.to_owned(),
             why,
         };
+
         match fs::metadata(dir) {
             Ok(found) if !found.is_dir() => return Err(broken("not a directory".into())),
             Ok(_) => {}
@@ -58,6 +61,7 @@ impl Cluster {
             }
             Err(error) => return Err(broken(format!("cannot read it: {error}"))),
         }
+
         let path = dir.join("cluster.toml");
         match fs::File::open(&path) {
             Ok(_) => {}
@@ -71,6 +75,7 @@ impl Cluster {
         if file.masters.is_empty() {
             return Err(broken("cluster.toml lists no masters".into()));
         }
+
         let path = dir.join(node::directory::CLIENT_CERTIFICATE);
         let certificate = Certificate::load(&path).map_err(|error| broken(error.to_string()))?;
         if certificate.secret.is_none() {
@@ -85,6 +90,7 @@ impl Cluster {
         let node = certificate
             .node()
             .ok_or_else(|| broken(format!("{} has no node ID", path.display())))?;
+
         Ok(Self {
             dir: dir.to_owned(),
             masters: file.masters,
@@ -155,6 +161,7 @@ impl Cluster {
         let path = self.dir.join("cluster.toml");
         let read =
             |path: &Path| node::settings::load(path).map_err(|error| broken(error.to_string()));
+
         let ClusterFile { masters: before } = read(&path)?;
         let mut masters = before.clone();
         change(&mut masters);
@@ -166,6 +173,7 @@ impl Cluster {
                 "cannot remove the last master from cluster.toml".into(),
             ));
         }
+
         let text = masters_line(&masters);
         let fresh = self
             .dir
@@ -205,6 +213,7 @@ impl Cluster {
             };
             return Ok(named().unwrap_or(dir));
         }
+
         known
             .and_then(|known| known.chosen())
             .or_else(running_dev)
@@ -226,104 +235,10 @@ fn write_like(like: &Path, fresh: &Path, text: &str) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// Returns the directory in which each running `zg dev` of this user leaves a note: a file that is named after the
-/// process ID and contains the path of the cluster directory.
-pub fn notes_dir() -> PathBuf {
-    let user = rustix::process::getuid().as_raw();
-    match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
-        Some(dir) => PathBuf::from(dir).join("ziggurat"),
-        None => PathBuf::from(format!("/tmp/ziggurat-{user}")),
-    }
-}
-
-/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` is the directory from `notes_dir`.
-pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
-    match fs::DirBuilder::new().mode(0o700).create(notes) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            return Err(std::io::Error::new(
-                error.kind(),
-                format!("{}: {error}", notes.display()),
-            ));
-        }
-        _ => {}
-    }
-    if !is_ours(notes) {
-        return Err(std::io::Error::other(format!(
-            "{} belongs to another user",
-            notes.display()
-        )));
-    }
-    // Remove the notes that killed processes have left behind.
-    for (pid, note) in noted(notes) {
-        if !runs(pid) {
-            let _ = fs::remove_file(note);
-        }
-    }
-    let fresh = notes.join(format!("{pid}.new"));
-    fs::write(&fresh, dir.as_os_str().as_encoded_bytes())?;
-    fs::rename(&fresh, notes.join(pid.to_string()))
-}
-
-/// Removes the note of `pid`.
-pub fn forget_running(notes: &Path, pid: u32) -> std::io::Result<()> {
-    let is_gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
-    fs::remove_file(notes.join(pid.to_string()))
-        .or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })?;
-    match fs::remove_dir(notes) {
-        // There may be notes of other clusters.
-        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty || is_gone(&error) => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// The cluster directory of this user's newest `zg dev` that is still running.
-pub fn running_dev() -> Option<PathBuf> {
-    running_dir(&notes_dir())
-}
-
-/// The cluster directory of the newest `zg dev` that is still running.
-fn running_dir(notes: &Path) -> Option<PathBuf> {
-    // In /tmp, another user could have created the notes to redirect this client.
-    if !is_ours(notes) {
-        return None;
-    }
-    let mut running: Vec<PathBuf> = noted(notes)
-        .into_iter()
-        .filter(|(pid, _)| runs(*pid))
-        .map(|(_, note)| note)
-        .collect();
-    running.sort_by_key(|note| fs::metadata(note).and_then(|note| note.modified()).ok());
-    let dirs = running
-        .iter()
-        .rev()
-        .filter_map(|note| fs::read_to_string(note).ok())
-        .map(PathBuf::from);
-    dirs.into_iter()
-        .find(|dir| dir.join("cluster.toml").exists())
-}
-
-/// The process ID and path of each note.
-fn noted(notes: &Path) -> Vec<(u32, PathBuf)> {
-    let entries = fs::read_dir(notes).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
-        .collect()
-}
-
-fn runs(pid: u32) -> bool {
-    let pid = i32::try_from(pid)
-        .ok()
-        .and_then(rustix::process::Pid::from_raw);
-    pid.is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok())
-}
-
-fn is_ours(dir: &Path) -> bool {
-    let user = rustix::process::getuid().as_raw();
-    fs::symlink_metadata(dir).is_ok_and(|dir| dir.is_dir() && dir.uid() == user)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     fn a_cluster(dir: &Path) -> Certificate {
@@ -373,6 +288,7 @@ mod tests {
                 .map(|master| (master.endpoint, master.key))
                 .collect()
         };
+
         let second = Certificate::new().public;
         cluster.add_master("tcp://127.0.0.1:2", second).unwrap();
         assert_eq!(
@@ -394,6 +310,7 @@ mod tests {
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o640
         );
+
         let before = fs::metadata(&path).unwrap().ino();
         cluster.add_master("tcp://127.0.0.1:2", second).unwrap();
         cluster.remove_master(Certificate::new().public).unwrap();
@@ -402,6 +319,7 @@ mod tests {
             before,
             "an unchanged file is not rewritten"
         );
+
         cluster.remove_master(first).unwrap();
         assert_eq!(endpoints(), [("tcp://127.0.0.1:2".into(), second)]);
 
@@ -425,53 +343,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_running_cluster_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
-        let [older, newer] = ["older", "newer"].map(|name| folder.path().join(name));
-        for dir in [&older, &newer] {
-            fs::create_dir(dir).unwrap();
-            fs::write(dir.join("cluster.toml"), "").unwrap();
-        }
-        // Two processes that live while this test does, and one that has ended.
-        let (one, other) = (std::process::id(), std::os::unix::process::parent_id());
-        let mut ended = std::process::Command::new("true").spawn().unwrap();
-        ended.wait().unwrap();
-        assert_eq!(running_dir(&notes), None);
-        note_running(&notes, one, &older).unwrap();
-        let note = fs::File::options()
-            .write(true)
-            .open(notes.join(one.to_string()))
-            .unwrap();
-        note.set_modified(std::time::UNIX_EPOCH).unwrap();
-        note_running(&notes, other, &newer).unwrap();
-        assert_eq!(running_dir(&notes), Some(newer.clone()));
-        forget_running(&notes, other).unwrap();
-        assert_eq!(running_dir(&notes), Some(older.clone()));
-
-        note_running(&notes, ended.id(), &newer).unwrap();
-        assert_eq!(
-            running_dir(&notes),
-            Some(older),
-            "the cluster of an ended process is not found"
-        );
-        note_running(&notes, one, &newer).unwrap();
-        assert!(
-            !notes.join(ended.id().to_string()).exists(),
-            "the note of an ended process is removed"
-        );
-        forget_running(&notes, one).unwrap();
-        assert!(!notes.exists());
-        forget_running(&notes, one).unwrap();
-    }
-
-    #[test]
     fn errors_name_the_directory_and_the_reason() {
         let error = |dir: &Path| Cluster::load(dir).unwrap_err().to_string();
         assert!(error(Path::new("/nowhere/at all")).contains("/nowhere/at all: does not exist"));
         let dir = tempfile::tempdir().unwrap();
         assert!(error(dir.path()).contains("no cluster.toml"));
-        let (file, looped) = (dir.path().join("file"), dir.path().join("looped"));
+        let file = dir.path().join("file");
+        let looped = dir.path().join("looped");
         fs::write(&file, "").unwrap();
         assert!(error(&file).contains("file: not a directory"));
         // Use a symlink loop, because file permissions would not stop root.

@@ -145,6 +145,7 @@ impl Connection {
                 })?;
                 return Ok(Some(staged));
             }
+
             if self.clock.now() >= deadline {
                 return Ok(None);
             }
@@ -172,7 +173,8 @@ impl ComposeTree for ClientComposer<'_> {
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), ClientError> {
         let result = &self.results[position];
         if result.entry.length > STORED_AGAIN_SIZE_MAX {
-            let (path, gib) = (bytes_text(&result.path), result.entry.length >> 30);
+            let path = bytes_text(&result.path);
+            let gib = result.entry.length >> 30;
             let what = format!(
                 "'{path}' is damaged or has holes, and is too large ({gib} GiB) to be stored again; exclude it"
             );

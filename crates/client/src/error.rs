@@ -1,6 +1,6 @@
 //! The errors of the client library. Errors that a caller handles differently are different variants.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use content::PutError;
 use node::quantity::ParseError;
@@ -111,6 +111,21 @@ impl ClientError {
             field: field.into(),
             why: why.to_string(),
         }
+    }
+
+    pub(crate) fn not_storable(path: &Path, why: String) -> Self {
+        Self::NotStorable {
+            path: path.to_owned(),
+            why,
+        }
+    }
+
+    /// A file has changed between the walk of its directory and its upload.
+    pub(crate) fn changed(path: &Path) -> Self {
+        Self::not_storable(
+            path,
+            "the content changed while it was read; try again".into(),
+        )
     }
 
     /// A field has a value that `zg` would have replaced.

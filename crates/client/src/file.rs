@@ -208,6 +208,7 @@ impl Connection {
         };
         let bundles: Vec<Bundle> = chunks.iter().filter_map(bundle).collect();
         let outputs = |index: Option<OutputIndex>| index.map_or(Vec::new(), |index| index.outputs);
+
         let mut lists = Vec::with_capacity(bundles.len());
         match self.output_indexes(&bundles) {
             Ok(indexes) => lists.extend(indexes.into_iter().map(|index| Ok(outputs(index)))),
@@ -225,6 +226,7 @@ impl Connection {
                 }
             }
         }
+
         let mut lists = lists.into_iter();
         let list = |chunk| {
             bundle(chunk)
@@ -244,6 +246,7 @@ impl Connection {
             .filter(|at| bundles[*at].index_length > 0)
             .collect();
         order.sort_by_key(|at| (bundles[*at].file, bundles[*at].offset));
+
         let mut rest = &order[..];
         while let Some(first) = rest.first().map(|at| &bundles[*at]) {
             if first.index_length > OUTPUT_INDEX_SIZE_MAX {
@@ -253,6 +256,7 @@ impl Connection {
                 );
                 return Err(ClientError::Protocol(what));
             }
+
             let end = |bundle: &Bundle| bundle.offset.saturating_add(bundle.index_length);
             let is_near = |at: &usize| {
                 let bundle = &bundles[*at];
@@ -260,6 +264,7 @@ impl Connection {
                     && end(bundle) <= end(first).max(first.offset + READ_TOGETHER_MAX)
             };
             let (near, after) = rest.split_at(rest.iter().take_while(|at| is_near(at)).count());
+
             let length = near.iter().map(|at| end(&bundles[*at])).max().unwrap_or(0) - first.offset;
             let piece = Some((first.offset, length));
             let mut bytes = Vec::new();
@@ -272,6 +277,7 @@ impl Connection {
                 },
                 &mut bytes,
             )?;
+
             for at in near {
                 let bundle = &bundles[*at];
                 let begin = (bundle.offset - first.offset) as usize;

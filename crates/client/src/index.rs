@@ -120,9 +120,10 @@ impl HashIndex {
         }
         self.peek(FileStamp::of_file(found)).or_else(|| {
             self.peek(FileStamp::of_place(path, None))?;
-            let content = match found.is_file() {
-                true => hash_file(fs::File::open(path).ok()?).ok()?.0,
-                false => hash_bytes(fs::read_link(path).ok()?.as_os_str().as_bytes()),
+            let content = if found.is_file() {
+                hash_file(fs::File::open(path).ok()?).ok()?.0
+            } else {
+                hash_bytes(fs::read_link(path).ok()?.as_os_str().as_bytes())
             };
             self.peek(FileStamp::of_place(path, Some(content)))
         })

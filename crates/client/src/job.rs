@@ -105,6 +105,7 @@ impl JobDraft {
             additions: &[],
         };
         self.spec.check(&body, self.chunk_count()?)?;
+
         let size = size_of::<wire::layout::SubmitJob>()
             + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
         if size > limit::SUBMIT_SIZE_MAX {
@@ -145,6 +146,7 @@ impl Connection {
         if !has_begin && !is_singleton && draft.spec.cache.is_none() {
             return Ok(());
         }
+
         let first = match self.job_by_id(draft.job) {
             Err(ClientError::Refused {
                 code: ErrorCode::UnknownJob,
@@ -154,6 +156,7 @@ impl Connection {
             }
             record => self.as_submitted(&record?)?.spec,
         };
+
         if let Some((cache, first)) = draft.spec.cache.as_mut().zip(first.cache)
             && !cache.is_chosen
         {
@@ -171,11 +174,14 @@ impl Connection {
     /// Fails if no connected or planned worker can run a chunk of one of these jobs.
     /// The masters check this again.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
-        let (nodes, owner, now) = (self.nodes()?, self.own_account()?, self.clock.wall());
+        let nodes = self.nodes()?;
+        let owner = self.own_account()?;
+        let now = self.clock.wall();
         let workers = nodes
             .iter()
             .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
         let workers: Vec<_> = workers.map(|node| (node, node.kind())).collect();
+
         let uses_pools = drafts
             .iter()
             .any(|draft| !draft.spec.requirements.named.is_empty());
@@ -188,6 +194,7 @@ impl Connection {
             .into_iter()
             .map(|(name, (size, _))| (name, size))
             .collect();
+
         // Only the masters know which workers of other accounts a paid job may use.
         let is_checked =
             |draft: &&JobDraft| !draft.spec.start.waits_for_workers && draft.spec.payment.is_none();
@@ -203,6 +210,7 @@ impl Connection {
             if demand.refusal(connected()).is_none() {
                 continue;
             }
+
             let planned: Vec<_> = self
                 .allocators(None)?
                 .into_iter()
@@ -295,6 +303,7 @@ impl Connection {
                 frame
             }
         };
+
         let Message::SubmitJob(fixed, body) = Message::decode(&frame)? else {
             return Err(ClientError::Protocol(
                 "unexpected message in the definition of a job".into(),

@@ -137,6 +137,7 @@ impl Connection {
                 .count();
             let (batch, behind) = rest.split_at_mut(count.max(1));
             rest = behind;
+
             let ids: Vec<FileId> = batch.iter().map(|file| file.record.file).collect();
             let length: u64 = batch.iter().map(|file| file.record.length).sum();
             let timeout = CHECK_TIMEOUT + Duration::from_secs(length / CHECK_RATE);
@@ -144,6 +145,7 @@ impl Connection {
             let Some(are_right) = self.have(storage, &ids, true, timeout)? else {
                 return Ok(false);
             };
+
             for (file, is_right) in batch.iter_mut().zip(are_right) {
                 file.right += u32::from(is_right);
                 self.add_transferred(if is_right { file.record.length } else { 0 });

@@ -66,8 +66,10 @@ fn create(path: &Path) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(folder)?;
+
     let mut secret = Secret::default();
     File::open("/dev/urandom")?.read_exact(&mut secret)?;
+
     let fresh = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::options()
         .write(true)
@@ -77,6 +79,7 @@ fn create(path: &Path) -> io::Result<()> {
         .open(&fresh)?;
     writeln!(file, "{}", hex(&secret))?;
     file.sync_all()?;
+
     // Unlike a rename, a link never replaces a key that another process has created in the meantime.
     let linked = fs::hard_link(&fresh, path);
     fs::remove_file(&fresh)?;
@@ -87,6 +90,7 @@ fn create(path: &Path) -> io::Result<()> {
             Err(error)
         }
     })?;
+
     [
         folder,
         folder

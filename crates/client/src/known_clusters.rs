@@ -7,6 +7,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use crate::dev_notes::running_dev;
+
 /// The name that stands for the running `zg dev`.
 pub const DEV: &str = "dev";
 
@@ -30,7 +32,7 @@ impl KnownClusters {
     /// The directory of the cluster with this name.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         match name {
-            DEV => crate::cluster::running_dev(),
+            DEV => running_dev(),
             _ => Some(self.path_of(name))
                 .filter(|dir| !name.contains('/') && dir.join("cluster.toml").exists()),
         }

@@ -44,7 +44,8 @@ impl Connection {
 
     /// Switches the masters to a build that all have installed. They restart after this returns.
     pub fn switch_build(&mut self, build: &wire::BuildName) -> Result<(), ClientError> {
-        let (sender, body) = (self.cluster.node, build.as_str().as_bytes());
+        let sender = self.cluster.node;
+        let body = build.as_str().as_bytes();
         self.commit(|request| {
             wire::SwitchBuild {
                 request,

@@ -218,6 +218,7 @@ impl Connection {
             let Some((read, bytes)) = self.read_running(cursor)? else {
                 return self.read_ended(cursor, to);
             };
+
             let attempt = read.attempt;
             let run = RunIdentity {
                 worker: read.worker_uuid,
@@ -227,6 +228,7 @@ impl Connection {
             if !cursor.set_run(run) || !cursor.set_length(read.length) {
                 continue;
             }
+
             if cursor.is_truncated() {
                 return Ok(ReadOutcome::Changed { rerun: None });
             }
@@ -340,6 +342,7 @@ impl Connection {
             | ChunkState::Canceled
             | ChunkState::Aborted => {}
         }
+
         // A canceled chunk has no result, but its last run may have left output.
         let run = self.attempt_of(cursor.job, &chunk, None)?;
         let Some(ChunkRecord {
@@ -351,6 +354,7 @@ impl Connection {
         else {
             return Ok(ReadOutcome::Ended(Box::new(chunk)));
         };
+
         cursor.set_run(RunIdentity {
             worker,
             attempt,
@@ -364,6 +368,7 @@ impl Connection {
                 .and_then(|address| address.piece)
                 .map_or(0, |(_, length)| length),
         );
+
         let mut writer = CursorWriter {
             cursor,
             to,
@@ -377,6 +382,7 @@ impl Connection {
                 self.read_to(address, &mut writer)?;
             }
         }
+
         // `repeated` remains if this run wrote less than the one before.
         if writer.differs || writer.cursor.repeated.is_some() {
             return Ok(ReadOutcome::Changed {

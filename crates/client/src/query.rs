@@ -12,7 +12,8 @@ use crate::{ClientError, Connection, JobSelector};
 impl Connection {
     /// Sends a query to the masters. The answer includes everything that this connection has changed or seen.
     pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
-        let (sender, index) = (self.cluster.node, self.index);
+        let sender = self.cluster.node;
+        let index = self.index;
         let timeout = self.timeout.min(self.query_timeout);
         let frame =
             self.request_within(timeout, |request| question.frame(sender, request, index))?;
@@ -218,7 +219,8 @@ impl Connection {
         &mut self,
         files: &[FileId],
     ) -> Result<Vec<Option<FileRecord>>, ClientError> {
-        let (sender, index) = (self.cluster.node, self.index);
+        let sender = self.cluster.node;
+        let index = self.index;
         let answers = self.request_each(files.len(), |at, request| {
             GetFile { file: files[at] }.frame(sender, request, index)
         });

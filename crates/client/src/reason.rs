@@ -1,15 +1,14 @@
-//! Why the chunks of a job wait, and why they failed.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Why the chunks of a job wait.
 
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::explanation::{Explanation, Obstacle, PausedWorker};
-use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
+use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{
-    Cause, ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeId,
-    NodeState, OutputStream, Record, Role, ToClient,
+    ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
+    Record, Role, ToClient,
 };
 
+pub use crate::failure::{FailureGroup, cause, cause_text};
 use crate::quantity::age_text;
 use crate::usage::{hours, hours_text};
 use crate::{ClientError, Connection};
@@ -39,12 +38,11 @@ impl WaitReason {
         let Some(queue) = &self.queue else {
             return Vec::new();
         };
+
         let mut lines = Vec::new();
         if matches!(self.code, "priority" | "reserved") {
-            let (share, weight) = (
-                queue.share as f64 / 1e7,
-                wire::resources::thousandths_text(queue.weight),
-            );
+            let share = queue.share as f64 / 1e7;
+            let weight = wire::resources::thousandths_text(queue.weight);
             lines.push(match (queue.accounts_ahead, queue.jobs_ahead) {
                 (0, 0) => "place in line: first".into(),
                 (accounts, jobs) => format!(
@@ -55,46 +53,40 @@ impl WaitReason {
                 "share: the account holds {share:.1} % of the cluster, with weight {weight}"
             ));
         }
-        lines.extend(
-            queue
-                .kept_worker
-                .as_ref()
-                .map(|name| format!("worker kept for it: {name}")),
-        );
-        lines.extend(
-            queue
-                .room_in_ms
-                .map(|ms| format!("room: in {} at the latest, by time limits", age_text(ms))),
-        );
-        lines.extend(queue.paused_workers.iter().map(|PausedWorker { name, failures, is_suspect }| {
-            let suspect = if *is_suspect { "; it is suspect, because other jobs fail there too" } else { "" };
-            format!("worker {name} has failed {failures} chunks and finished none, so it gets one at a time{suspect}")
-        }));
-        lines.extend(queue.unreadable_on.iter().map(|name| {
-            format!(
-                "worker {name} cannot decode the job: install the masters' release there, then zg node restart {name}"
-            )
-        }));
+
+        if let Some(name) = &queue.kept_worker {
+            lines.push(format!("worker kept for it: {name}"));
+        }
+        if let Some(time) = queue.room_in_ms.map(age_text) {
+            lines.push(format!("room: in {time} at the latest, by time limits"));
+        }
+
+        for PausedWorker {
+            name,
+            failures,
+            is_suspect,
+        } in &queue.paused_workers
+        {
+            let suspect = if *is_suspect {
+                "; it is suspect, because other jobs fail there too"
+            } else {
+                ""
+            };
+            lines.push(format!(
+                "worker {name} has failed {failures} chunks and finished none, so it gets one at \
+                 a time{suspect}"
+            ));
+        }
+        for name in &queue.unreadable_on {
+            lines.push(format!(
+                "worker {name} cannot decode the job: install the masters' release there, then \
+                 zg node restart {name}"
+            ));
+        }
         lines
     }
 }
 
-/// Failed chunks with the same cause.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FailureGroup {
-    /// For example `exit 4`, `signal 9` or `timeout`.
-    pub cause: String,
-    pub count: u64,
-    /// The number of one of these chunks in the job's array, and the last line of its standard error.
-    pub example: (u64, String),
-    /// The name of the worker on which all of them ran, if several did and other workers have finished chunks.
-    pub only_worker: Option<String>,
-}
-
-/// Number of bytes at the end of a stream that are searched for each of its last lines.
-const LAST_LINE_SIZE_MAX: u64 = 1024;
-/// Maximum number of failure groups for which an example is read.
-const EXAMPLES_MAX: usize = 10;
 /// If more chunks than this are waiting, they are not checked for pending retries.
 const RETRIES_SHOWN_MAX: u64 = 1_000;
 
@@ -111,7 +103,9 @@ impl Connection {
         if job.state.is_terminal() || job.counts.waiting == job.blocked {
             return Ok(None);
         }
-        let (status, nodes) = (self.status()?, self.nodes()?);
+
+        let status = self.status()?;
+        let nodes = self.nodes()?;
         if let Some(reason) = reason_of_nodes(job, &nodes, &status) {
             let planned = if reason.code == "no_worker" {
                 self.allocation_reason(job)?
@@ -120,12 +114,14 @@ impl Connection {
             };
             return Ok(Some(planned.unwrap_or(reason)));
         }
+
         let Some(queue) = self.ask_primary(job.job)? else {
             return Ok(Some(WaitReason::new(
                 "unknown",
                 "the primary load balancer does not answer. See: zg status",
             )));
         };
+
         let mut reason = reason_of_obstacle(job, &queue.obstacle);
         match queue.obstacle {
             Obstacle::None => reason = self.retry_reason(job)?.unwrap_or(reason),
@@ -151,6 +147,7 @@ impl Connection {
         else {
             return Ok(None);
         };
+
         let AllocatorPlan {
             system,
             queued,
@@ -173,11 +170,9 @@ impl Connection {
 
     /// Asks the primary load balancer why a job waits. `None` if it does not answer in time.
     fn ask_primary(&mut self, job: JobId) -> Result<Option<Explanation>, ClientError> {
-        let (sender, end, timeout) = (
-            self.cluster.node,
-            self.clock.now() + EXPLAIN_TIMEOUT,
-            self.query_timeout,
-        );
+        let sender = self.cluster.node;
+        let end = self.clock.now() + EXPLAIN_TIMEOUT;
+        let timeout = self.query_timeout;
         let frame = self.request_until(Some(end), EXPLAIN_INTERVAL, timeout, |request| {
             ExplainJob {
                 request,
@@ -202,6 +197,7 @@ impl Connection {
         if job.counts.waiting > RETRIES_SHOWN_MAX || job.counts.running > 0 {
             return Ok(None);
         }
+
         let mut chunks = self.chunks(job.job)?;
         chunks.retain(|chunk| chunk.state == ChunkState::Waiting);
         let Some(first) = chunks
@@ -210,7 +206,9 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let (count, number) = (chunks.len(), job.array.number(first.chunk));
+
+        let count = chunks.len();
+        let number = job.array.number(first.chunk);
         let logs = format!(
             "zg job logs {}.{number} --attempt {}",
             job.number,
@@ -219,134 +217,51 @@ impl Connection {
         let text = format!("{count} chunks have failed and are waiting to be retried. See: {logs}");
         Ok(Some(WaitReason::new("retry", text)))
     }
-
-    /// The failed chunks by cause, the most frequent one first.
-    pub fn failures(&mut self, job: &JobRecord) -> Result<Vec<FailureGroup>, ClientError> {
-        let chunks = if job.counts.failed > 0 {
-            self.chunks(job.job)?
-        } else {
-            Vec::new()
-        };
-        let mut groups = BTreeMap::<String, Vec<&ChunkRecord>>::new();
-        for chunk in chunks
-            .iter()
-            .filter(|chunk| chunk.state == ChunkState::Failed)
-        {
-            groups.entry(cause_text(chunk)).or_default().push(chunk);
-        }
-        let mut groups: Vec<(String, Vec<&ChunkRecord>)> = groups.into_iter().collect();
-        groups.sort_by_key(|(_, failed)| std::cmp::Reverse(failed.len()));
-        let finished_on: BTreeSet<NodeId> = chunks
-            .iter()
-            .filter(|chunk| chunk.state == ChunkState::Finished)
-            .filter_map(|chunk| chunk.node)
-            .collect();
-        let mut failures = Vec::new();
-        for (position, (cause, failed)) in groups.into_iter().enumerate() {
-            let (chunk, count) = (failed[0], failed.len() as u64);
-            let is_alone = |node: &NodeId| {
-                !finished_on.contains(node) && failed.iter().all(|it| it.node == Some(*node))
-            };
-            let only_worker = match chunk
-                .node
-                .filter(|node| count > 1 && !finished_on.is_empty() && is_alone(node))
-            {
-                Some(id) => self
-                    .nodes()?
-                    .into_iter()
-                    .find(|node| node.node == id)
-                    .map(|node| node.name),
-                None => None,
-            };
-            let line = if position < EXAMPLES_MAX {
-                self.last_lines(chunk, OutputStream::Error, 1).concat()
-            } else {
-                String::new()
-            };
-            failures.push(FailureGroup {
-                cause,
-                count,
-                example: (job.array.number(chunk.chunk), line),
-                only_worker,
-            });
-        }
-        Ok(failures)
-    }
-
-    /// The last lines that a chunk has written to a stream; none if storage does not answer.
-    pub fn last_lines(
-        &mut self,
-        chunk: &ChunkRecord,
-        stream: OutputStream,
-        count: usize,
-    ) -> Vec<String> {
-        let bundle = chunk.result.as_ref().and_then(|result| result.bundle);
-        let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) else {
-            return Vec::new();
-        };
-        let length = address.piece.map_or(0, |(_, length)| length);
-        let end = address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64));
-        let bytes = end
-            .and_then(|end| self.read_bytes(end).ok())
-            .unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        // A progress bar overwrites its line.
-        let shown = |line: &str| {
-            line.rsplit('\r')
-                .find(|part| !part.is_empty())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
-        lines[lines.len().saturating_sub(count)..].to_vec()
-    }
-}
-
-/// Why a chunk failed, such as `exit 4`.
-pub fn cause_text(chunk: &ChunkRecord) -> String {
-    let result = chunk.result.as_ref();
-    let number = result.and_then(|result| result.exit_code.or(result.signal));
-    match (cause(chunk).unwrap_or("unknown"), number) {
-        (cause @ ("exit" | "signal"), Some(number)) => format!("{cause} {number}"),
-        (cause, _) => cause.to_owned(),
-    }
 }
 
 /// Returns why a job is waiting or was aborted, if the job's own record shows the reason.
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
-    let reason = |code, text: String| Some(WaitReason::new(code, text));
-    let JobRecord {
-        number,
-        counts,
-        control,
-        ..
-    } = job;
-    if let Some(unmet) = job.unmet.filter(|_| job.state.is_terminal()) {
+    if job.state.is_terminal() {
+        abort_reason(job)
+    } else if job.counts.waiting == 0 {
+        None
+    } else {
+        start_reason(job)
+            .or_else(|| budget_reason(job))
+            .or_else(|| fund_reason(job))
+            .or_else(|| cap_reason(job))
+    }
+}
+
+/// Returns why chunks of an ended job were aborted.
+fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
+    let aborted = job.counts.aborted;
+    if let Some(unmet) = job.unmet {
         let needs_success = job.after.iter().any(|after| {
             after.job == unmet && matches!(after.kind, DependencyKind::Ok | DependencyKind::Each)
         });
-        let text = match needs_success {
-            true => format!(
-                "it needs job {unmet}, which did not finish (aborted chunks: {}). See: zg job explain {unmet}",
-                counts.aborted
-            ),
-            false => format!(
-                "job {unmet} did not meet the --after condition (aborted chunks: {})",
-                counts.aborted
-            ),
+        let text = if needs_success {
+            format!(
+                "it needs job {unmet}, which did not finish (aborted chunks: {aborted}). See: \
+                 zg job explain {unmet}"
+            )
+        } else {
+            format!("job {unmet} did not meet the --after condition (aborted chunks: {aborted})")
         };
-        return reason("dependency", text);
+        return Some(WaitReason::new("dependency", text));
     }
-    if job.state == JobState::Aborted && counts.failed > 0 {
-        let (aborted, failed) = (counts.aborted, counts.failed);
-        return reason(
-            "max_fails",
-            format!("{aborted} chunks were aborted, because {failed} failed: see --max-fails"),
-        );
+
+    let failed = job.counts.failed;
+    if job.state == JobState::Aborted && failed > 0 {
+        let text =
+            format!("{aborted} chunks were aborted, because {failed} failed: see --max-fails");
+        return Some(WaitReason::new("max_fails", text));
     }
-    if job.state.is_terminal() || counts.waiting == 0 {
-        return None;
-    }
+    None
+}
+
+/// Returns a reason if the job's own options keep it from starting.
+fn start_reason(job: &JobRecord) -> Option<WaitReason> {
     if !job.copies.is_empty() && job.over_budget.is_none() {
         let copies: Vec<String> = job.copies.iter().map(u64::to_string).collect();
         let text = format!(
@@ -354,75 +269,74 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
             copies.join(", "),
             copies[0]
         );
-        return reason("copies", text);
+        return Some(WaitReason::new("copies", text));
     }
-    if control.is_held {
-        return reason(
-            "held",
-            format!("it is held; to start it: zg job release {number}"),
-        );
+
+    if job.control.is_held {
+        let text = format!("it is held; to start it: zg job release {}", job.number);
+        return Some(WaitReason::new("held", text));
     }
-    if let Some(begin_at) = control.begin_at {
-        return reason("begin", format!("it begins at {}", begin_at.rfc3339()));
+    if let Some(begin_at) = job.control.begin_at {
+        let text = format!("it begins at {}", begin_at.rfc3339());
+        return Some(WaitReason::new("begin", text));
     }
-    if job.blocked == counts.waiting {
+
+    if job.blocked == job.counts.waiting {
         let jobs: Vec<String> = job.waits_for.iter().map(u64::to_string).collect();
         let word = if jobs.len() == 1 { "job" } else { "jobs" };
-        return reason(
-            "dependency",
-            format!("it waits for {word} {}", jobs.join(", ")),
-        );
-    }
-    if let Some(record) = job.over_budget {
-        let [used, limit] =
-            [record.used_us, record.budget.limit_us].map(|time| hours_text(hours(time)));
-        let (holder, unit, period) = (record.holder, record.unit, record.budget.period);
-        let remedy = "An operator can raise it: zg budget set";
-        return reason(
-            "budget",
-            format!(
-                "the budget of {holder} is used up: {used} of {limit} {unit} per {period}. {remedy}"
-            ),
-        );
-    }
-    if let Some(covered) = job
-        .covered
-        .filter(|covered| counts.running >= (*covered).into())
-    {
-        let payer = job.payer.unwrap_or(job.owner);
-        let reach = if covered == 0 {
-            "no chunk".into()
-        } else {
-            format!("only {covered} chunks")
-        };
-        let (fund, command) = match job.project {
-            Some(project) => (
-                format!("project {project}"),
-                format!("zg project fund {project} AMOUNT"),
-            ),
-            None => (
-                format!("{payer}'s protocol"),
-                format!("zg ledger protocol fund AMOUNT --owner {payer}"),
-            ),
-        };
-        let text = format!(
-            "the fund of {fund} covers the next minute of {reach}. To add money: {command}"
-        );
-        return reason("fund", text);
-    }
-    if control
-        .running_max
-        .is_some_and(|max| counts.running >= max.into())
-    {
-        return reason(
-            "cap",
-            format!(
-                "{} chunks are running, which is the job's limit",
-                counts.running
-            ),
-        );
+        let text = format!("it waits for {word} {}", jobs.join(", "));
+        return Some(WaitReason::new("dependency", text));
     }
     None
+}
+
+fn budget_reason(job: &JobRecord) -> Option<WaitReason> {
+    let record = job.over_budget?;
+    let used = hours_text(hours(record.used_us));
+    let limit = hours_text(hours(record.budget.limit_us));
+    let text = format!(
+        "the budget of {} is used up: {used} of {limit} {} per {}. An operator can raise it: \
+         zg budget set",
+        record.holder, record.unit, record.budget.period
+    );
+    Some(WaitReason::new("budget", text))
+}
+
+fn fund_reason(job: &JobRecord) -> Option<WaitReason> {
+    let covered = job.covered?;
+    if job.counts.running < u64::from(covered) {
+        return None;
+    }
+
+    let payer = job.payer.unwrap_or(job.owner);
+    let reach = if covered == 0 {
+        "no chunk".into()
+    } else {
+        format!("only {covered} chunks")
+    };
+    let (fund, command) = match job.project {
+        Some(project) => (
+            format!("project {project}"),
+            format!("zg project fund {project} AMOUNT"),
+        ),
+        None => (
+            format!("{payer}'s protocol"),
+            format!("zg ledger protocol fund AMOUNT --owner {payer}"),
+        ),
+    };
+
+    let text =
+        format!("the fund of {fund} covers the next minute of {reach}. To add money: {command}");
+    Some(WaitReason::new("fund", text))
+}
+
+fn cap_reason(job: &JobRecord) -> Option<WaitReason> {
+    let running = job.counts.running;
+    if running < u64::from(job.control.running_max?) {
+        return None;
+    }
+    let text = format!("{running} chunks are running, which is the job's limit");
+    Some(WaitReason::new("cap", text))
 }
 
 /// Returns why nothing can start, if the state of the nodes shows it.
@@ -440,6 +354,7 @@ fn reason_of_nodes(
             .collect::<Vec<_>>()
             .join(", ")
     };
+
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
     if status.primary.is_none()
         || nodes
@@ -451,17 +366,20 @@ fn reason_of_nodes(
             "no load balancer is primary; another one takes over within seconds",
         ));
     }
+
     if in_state(NodeState::Up).next().is_none() {
         let draining: Vec<&NodeRecord> = in_state(NodeState::Draining).collect();
-        let text = match draining.is_empty() {
-            true => "no worker is connected. See: zg node list".to_owned(),
-            false => format!(
+        let text = if draining.is_empty() {
+            "no worker is connected. See: zg node list".to_owned()
+        } else {
+            format!(
                 "all workers are draining ({}); to use one again: zg node undrain NAME",
                 names(&draining)
-            ),
+            )
         };
         return Some(WaitReason::new("no_worker", text));
     }
+
     let up: Vec<&NodeRecord> = in_state(NodeState::Up)
         .filter(|node| node.serves(job.owner))
         .collect();
@@ -477,6 +395,7 @@ fn reason_of_nodes(
             format!("the disks of all workers are full: {}", names(&up)),
         ));
     }
+
     let mut storage = nodes
         .iter()
         .filter(|node| node.role == Role::Storage)
@@ -487,70 +406,51 @@ fn reason_of_nodes(
 
 /// Puts the answer of the primary load balancer into words.
 fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
-    let reason = |code, text: String| WaitReason::new(code, text);
     match obstacle {
-        Obstacle::None => reason("priority", "it will start in a moment".into()),
-        Obstacle::TakeOver => reason(
+        Obstacle::None => WaitReason::new("priority", "it will start in a moment"),
+        Obstacle::TakeOver => WaitReason::new(
             "unknown",
-            "a load balancer is taking over, which takes some seconds".into(),
+            "a load balancer is taking over, which takes some seconds",
         ),
-        Obstacle::NoWorker { why } => reason("resources", format!("{why}. See: zg node list")),
-        Obstacle::RunningMax => reason(
+        Obstacle::NoWorker { why } => {
+            WaitReason::new("resources", format!("{why}. See: zg node list"))
+        }
+        Obstacle::RunningMax => WaitReason::new(
             "cap",
-            "as many chunks are running as the job's limit allows".into(),
+            "as many chunks are running as the job's limit allows",
         ),
         Obstacle::Limit { kind, held, limit } => {
-            let (owner, held, limit) = (job.owner, kind.text(*held), kind.text(*limit));
-            reason(
+            let owner = job.owner;
+            let held = kind.text(*held);
+            let limit = kind.text(*limit);
+            WaitReason::new(
                 "limit",
                 format!("the limit '{kind}' of {owner} is {limit}, and its chunks hold {held}"),
             )
         }
-        Obstacle::Pool { name, held, size } => reason(
+        Obstacle::Pool { name, held, size } => WaitReason::new(
             "pool",
             format!("chunks hold {held} of the {size} in the pool '{name}'"),
         ),
-        Obstacle::Scarce { resource } => reason(
+        Obstacle::Scarce { resource } => WaitReason::new(
             "priority",
             format!("the workers are busy; they lack free {resource}"),
         ),
-        Obstacle::Kept { worker } => reason(
+        Obstacle::Kept { worker } => WaitReason::new(
             "reserved",
             format!(
                 "{worker} has room, but is kept for an earlier job; a short --time-limit may fit"
             ),
         ),
-        Obstacle::Paused => reason(
+        Obstacle::Paused => WaitReason::new(
             "paused",
-            "the workers with room have only failed its chunks".into(),
+            "the workers with room have only failed its chunks",
         ),
-    }
-}
-
-/// Why a chunk failed, if it did.
-pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
-    let reported = chunk
-        .result
-        .as_ref()
-        .map_or(Cause::None, |result| result.cause);
-    match (chunk.state, reported) {
-        // A lost worker reports no cause.
-        (ChunkState::Failed, Cause::None) => Some(Cause::WorkerLost.word()),
-        (ChunkState::Failed, cause) => Some(cause.word()),
-        (
-            ChunkState::Waiting
-            | ChunkState::Running
-            | ChunkState::Finished
-            | ChunkState::Canceled
-            | ChunkState::Aborted,
-            _,
-        ) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use wire::job::JobControl;
     use wire::record::ChunkCounts;
@@ -669,6 +569,7 @@ mod tests {
                 "w3",
             ),
         ];
+
         for (job, nodes, code, part) in cases {
             let reason = logged_reason(&job)
                 .or_else(|| reason_of_nodes(&job, nodes, &with_primary()))
@@ -678,6 +579,7 @@ mod tests {
                 "{reason:?}"
             );
         }
+
         let ended = JobRecord {
             state: JobState::Aborted,
             unmet: Some(3),
@@ -718,6 +620,7 @@ mod tests {
             full: vec![worker.node],
             ..with_primary()
         };
+
         for (node, status, code, part) in [
             (
                 other(9, Role::LoadBalancer, NodeState::Lost),

@@ -36,9 +36,11 @@ impl Connection {
         signal: u8,
         target: SignalTarget,
     ) -> Result<usize, ClientError> {
-        let (sender, timeout) = (self.cluster.node, self.query_timeout);
+        let sender = self.cluster.node;
+        let timeout = self.query_timeout;
         let nonce = self.clock.wall().0 ^ u64::from(std::process::id()) << 40;
         let target = target as u8;
+
         let mut count = 0;
         for ChunkRecord { chunk, attempt, .. } in self.running_among(job, chunks)? {
             let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
@@ -76,12 +78,14 @@ impl Connection {
             .filter(|chunk| !chunk.state.is_terminal())
             .cloned()
             .collect();
+
         let deadline = self.clock.now() + START_TIMEOUT;
         while open.iter().any(|chunk| chunk.state == ChunkState::Waiting)
             && self.clock.now() < deadline
         {
             std::thread::sleep(START_INTERVAL);
-            let (first, last) = (open[0].chunk, open[open.len() - 1].chunk);
+            let first = open[0].chunk;
+            let last = open[open.len() - 1].chunk;
             let mut current = if first == last {
                 self.chunks_from(job, first, 1)?
             } else {
@@ -93,13 +97,15 @@ impl Connection {
             });
             open = current;
         }
+
         open.retain(|chunk| chunk.state == ChunkState::Running);
         Ok(open)
     }
 
     /// Returns false if the attempt is not running.
     fn requeue_attempt(&mut self, job: JobId, chunk: &ChunkRecord) -> Result<bool, ClientError> {
-        let (sender, timeout) = (self.cluster.node, self.query_timeout);
+        let sender = self.cluster.node;
+        let timeout = self.query_timeout;
         let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
             let ChunkRecord { chunk, attempt, .. } = *chunk;
             RequeueChunk {

@@ -7,17 +7,21 @@ use wire::change::JobStep;
 use wire::limit::RESULTS_MAX;
 use wire::record::JobRecord;
 use wire::segment::Segment;
-use wire::{AdoptResults, ChunkRange, ChunkSet, ChunkState, FixedPart, JobId};
+use wire::{AdoptResults, ArraySpec, ChunkRange, ChunkSet, ChunkState, FixedPart};
 
-use crate::{ClientError, Connection, GraphDraft, JobDraft, Submitted, array_text};
+use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption, Submitted, array_text};
 
-/// A new job, and the earlier one whose results it takes over.
-#[derive(Debug, Clone)]
-pub struct Resumption {
-    pub job: JobId,
-    pub earlier: JobRecord,
-    /// The chunks that run; `None` = all that have not finished. The other unfinished ones are canceled.
-    pub only: Option<ChunkSet>,
+/// Why a job cannot take over the results of an earlier one.
+#[derive(Debug, thiserror::Error)]
+pub enum NotResumable {
+    #[error("it has not ended. Wait for it, or stop it: zg job cancel {number}")]
+    NotEnded { number: u64 },
+    #[error("it belongs to another account")]
+    OtherOwner,
+    #[error("results that are compared cannot be taken over")]
+    Redundant,
+    #[error("it has chunks {}, not {}", array_text(.earlier), array_text(.new))]
+    OtherChunks { earlier: ArraySpec, new: ArraySpec },
 }
 
 impl Connection {
@@ -26,22 +30,19 @@ impl Connection {
         &mut self,
         earlier: &JobRecord,
         draft: &JobDraft,
-    ) -> Result<Result<(), String>, ClientError> {
+    ) -> Result<Result<(), NotResumable>, ClientError> {
         let number = earlier.number;
         Ok(if !earlier.state.is_terminal() {
-            Err(format!(
-                "it has not ended. Wait for it, or stop it: zg job cancel {number}"
-            ))
+            Err(NotResumable::NotEnded { number })
         } else if earlier.owner != self.own_account()? {
-            Err("it belongs to another account".into())
+            Err(NotResumable::OtherOwner)
         } else if draft.spec.redundancy.is_some() {
-            Err("results that are compared cannot be taken over".into())
+            Err(NotResumable::Redundant)
         } else if earlier.array.parts != draft.spec.array.parts {
-            Err(format!(
-                "it has chunks {}, not {}",
-                array_text(&earlier.array),
-                array_text(&draft.spec.array)
-            ))
+            Err(NotResumable::OtherChunks {
+                earlier: earlier.array.clone(),
+                new: draft.spec.array.clone(),
+            })
         } else {
             Ok(())
         })
@@ -55,6 +56,7 @@ impl Connection {
             job.spec.start.is_held = true;
         }
         let submitted = self.submit_jobs(&held)?;
+
         if let Err(error) = draft
             .resumed
             .iter()
@@ -71,6 +73,7 @@ impl Connection {
             let _ = self.cancel_each(&all);
             return Err(error);
         }
+
         for job in draft
             .jobs
             .iter()
@@ -82,8 +85,11 @@ impl Connection {
     }
 
     fn adopt(&mut self, resumed: &Resumption) -> Result<(), ClientError> {
-        let (sender, earlier) = (self.cluster.node, &resumed.earlier);
-        let (mut next, mut skipped) = (0, ChunkSet::new());
+        let sender = self.cluster.node;
+        let earlier = &resumed.earlier;
+
+        let mut next = 0;
+        let mut skipped = ChunkSet::new();
         while u64::from(next) < earlier.counts.total() {
             let records = self.chunks_from(earlier.job, next, RESULTS_MAX as u32)?;
             let missing = || {
@@ -93,6 +99,7 @@ impl Connection {
                 ))
             };
             next = records.last().ok_or_else(missing)?.chunk + 1;
+
             for record in records
                 .iter()
                 .filter(|record| record.state != ChunkState::Finished)
@@ -105,6 +112,7 @@ impl Connection {
                     skipped.insert(ChunkRange::one(record.chunk));
                 }
             }
+
             let body = Segment {
                 job: earlier.job,
                 records,
@@ -120,12 +128,8 @@ impl Connection {
                 .frame(sender, &body)
             })?;
         }
-        self.cancel_each(
-            &skipped
-                .ranges()
-                .map(|range| (resumed.job, range))
-                .collect::<Vec<_>>(),
-        )
-        .map(drop)
+
+        let skipped: Vec<_> = skipped.ranges().map(|range| (resumed.job, range)).collect();
+        self.cancel_each(&skipped).map(drop)
     }
 }

@@ -106,6 +106,7 @@ impl FromStr for ChunkSelector {
             what: "a valid chunk",
             examples,
         };
+
         let (job, chunks) = split_job(text);
         let Ok(JobSelector::One(job)) = job.parse() else {
             return Err(wrong());
@@ -124,6 +125,7 @@ impl FromStr for ChunkSelector {
                 state: Some(state),
             });
         }
+
         let list = match chunks.strip_prefix('[') {
             Some(inside) => inside.strip_suffix(']').ok_or_else(wrong)?,
             None => chunks,

@@ -111,7 +111,8 @@ impl Connection {
         length: usize,
     ) -> Result<(Vec<u8>, SessionState), ClientError> {
         let length = length.min(OUTPUT_READ_SIZE_MAX) as u32;
-        let (sender, timeout) = (self.cluster.node, self.query_timeout);
+        let sender = self.cluster.node;
+        let timeout = self.query_timeout;
         let step = session.step(stream, length);
         let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
             session.frame(sender, request, &step)
@@ -122,6 +123,7 @@ impl Connection {
                 "unexpected message in answer to a session".into(),
             ));
         };
+
         if !read.is_found {
             let state = if session.has_started {
                 SessionState::Lost
@@ -130,6 +132,7 @@ impl Connection {
             };
             return Ok((Vec::new(), state));
         }
+
         let taken = read
             .taken
             .saturating_sub(session.taken)
@@ -139,6 +142,7 @@ impl Connection {
         session.received[position(stream)] += output.len() as u64;
         // If the command could not start, keep sending it: the request for standard error is answered with the reason.
         session.has_started |= !read.has_ended;
+
         let state = if read.has_ended {
             SessionState::Ended(read.exit_code)
         } else {
@@ -149,7 +153,8 @@ impl Connection {
 
     /// Ends the command. If no master answers soon, the worker ends it after a minute.
     pub fn end_session(&mut self, session: &Session) {
-        let (sender, end) = (self.cluster.node, self.clock.now() + REPEAT_INTERVAL);
+        let sender = self.cluster.node;
+        let end = self.clock.now() + REPEAT_INTERVAL;
         let step = SessionStep {
             is_last: true,
             ..session.step(OutputStream::Output, 0)

@@ -187,6 +187,7 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
             .map(|(entry, place)| output(&entry.name, entry, place))
             .collect()
     });
+
     ChunkJson {
         chunk: array.number(chunk.chunk),
         state: chunk.state.word(),
@@ -395,6 +396,7 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         ahead_s: *seconds,
     };
     let clocks = status.clocks_wrong.iter().map(clock).collect();
+
     ClusterStatusJson {
         leader: node_id(status.leader),
         term: status.term,
@@ -506,6 +508,7 @@ mod tests {
             ..JobRecord::new(JobId([1; 16]), 7, counts)
         };
         let value = json!(job(&record));
+
         let documented = [
             "id",
             "number",
@@ -527,6 +530,7 @@ mod tests {
             (&Value::Null, &Value::Null)
         );
         assert_eq!(value["submitted_at"], "1970-01-01T00:00:01.000000Z");
+
         assert_eq!(
             json!(job(&JobRecord {
                 state: JobState::Failed,
@@ -588,6 +592,7 @@ mod tests {
             &record,
             Some(&outputs)
         ));
+
         let documented = "chunk state cause attempt exit_code reused signal node executor sandbox cpu_us max_rss_bytes load \
                           started_at finished_at stdout stderr outputs";
         assert_eq!(keys(&value).join(" "), documented);
@@ -645,6 +650,7 @@ mod tests {
             ..NodeRecord::new(NodeId([3; 16]), Role::LoadBalancer)
         };
         let value = json!(node(&record));
+
         let documented = [
             "id",
             "role",
@@ -661,6 +667,7 @@ mod tests {
             (&json!("loadbalancer"), &json!("up"))
         );
         assert_eq!(value["sandbox"], Value::Null);
+
         let worker = NodeRecord {
             role: Role::Worker,
             sandbox: SandboxLevel::Full,

@@ -111,6 +111,7 @@ impl Connection {
             ..HaveRequest::DEFAULT
         };
         let frame = fixed.frame(self.cluster.node, &body);
+
         let mut send_at = self.clock.now();
         let deadline = send_at + timeout;
         loop {
@@ -124,6 +125,7 @@ impl Connection {
                 let _ = self.endpoint.send(storage, frame.clone());
                 send_at = deadline;
             }
+
             self.endpoint.wait(Some(send_at));
             for frames in self.messages_from(storage) {
                 match ToClient::decode(&frames[0]) {
@@ -248,6 +250,7 @@ impl Connection {
             if let Some(taken) = take(download, now) {
                 return Ok(taken);
             }
+
             if now.since(received_at) >= self.timeout {
                 return Err(self.silent_storage("read", download.address.file));
             }

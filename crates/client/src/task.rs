@@ -184,6 +184,7 @@ impl Connection {
             Err(ClientError::NoStorage { .. }) => return Ok(vec![None; chunks.len()]),
             indexes => indexes?.into_iter(),
         };
+
         let digest = |chunk: &ChunkRecord| {
             let result = Some(chunk).filter(finished)?.result?;
             let index = result.bundle.and_then(|_| indexes.next().flatten());
@@ -193,6 +194,7 @@ impl Connection {
                 (None, Some(bundle)) if bundle.stdout_length > 0 => return None,
                 (None, _) => content::hash_bytes(b""),
             };
+
             let content = |output: &OutputEntry| match output.kind {
                 EntryKind::File => Some(output.hash.0),
                 EntryKind::Symlink => Some(content::hash_bytes(&output.target).0),
@@ -356,7 +358,8 @@ fn duration(start: Option<u64>, end: Option<u64>) -> Option<u64> {
 }
 
 fn result_json(run: &Value, progress: &Progress) -> Value {
-    let (start, end) = (seconds(progress.started_us), seconds(progress.ended_us));
+    let start = seconds(progress.started_us);
+    let end = seconds(progress.ended_us);
     let counts = STATUSES
         .iter()
         .zip(progress.counts)
@@ -394,6 +397,7 @@ fn detail_json(
         ChunkState::Canceled if has_started => 5,
         ChunkState::Canceled | ChunkState::Aborted => 4,
     };
+
     let result = chunk.result.as_ref();
     let exit_code = result.and_then(|result| {
         result
@@ -406,10 +410,9 @@ fn detail_json(
         (3, Some(cause)) => Some(cause.word().to_owned()),
         _ => None,
     };
-    let (start, end) = (
-        seconds(chunk.started_at.map_or(0, |at| at.0)),
-        seconds(chunk.finished_at.map_or(0, |at| at.0)),
-    );
+
+    let start = seconds(chunk.started_at.map_or(0, |at| at.0));
+    let end = seconds(chunk.finished_at.map_or(0, |at| at.0));
     json!({
         "id": id,
         "result_id": run["result_id"],
@@ -458,6 +461,7 @@ mod tests {
         ] {
             assert_eq!(status(counts), expected, "{counts:?}");
         }
+
         let progress = Progress {
             counts: [0, 0, 2, 1, 0, 0],
             started_us: 10_000_000,

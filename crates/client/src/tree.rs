@@ -39,8 +39,10 @@ impl LocalTree {
     pub fn read(root: &Path, set: &FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
         let (bytes, contents) = pack::pack(set, index, node::Clock::new().wall())?;
         index.save();
+
         let hash = hash_bytes(&bytes);
-        let tree = Tree::decode(bytes).map_err(|error| not_storable(root, error.to_string()))?;
+        let tree = Tree::decode(bytes)
+            .map_err(|error| ClientError::not_storable(root, error.to_string()))?;
         Ok(Self {
             root: root.to_owned(),
             tree,
@@ -78,12 +80,13 @@ impl Connection {
     /// Stores the files of a directory that are not stored yet. Returns false if the tree was stored already.
     pub fn put_tree(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
         let staged = tree.staged();
-        self.begin_transfer(tree.stored_length());
         let parts: Vec<Staged> = tree
             .contents
             .iter()
             .map(|content| whole(content.hash, content.length))
             .collect();
+
+        self.begin_transfer(tree.stored_length());
         let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.contents[at].source()));
         let stored = stored.and_then(|_| {
             // Store the tree last, so that a stored tree implies that all its files are stored.
@@ -93,6 +96,7 @@ impl Connection {
             })
         });
         self.end_transfer();
+
         stored.map(|is_new| is_new[0]).map_err(|error| match error {
             ClientError::Refused {
                 code: wire::ErrorCode::HashMismatch,
@@ -100,7 +104,7 @@ impl Connection {
             } => {
                 // A file may have changed without getting another time.
                 let _ = tree.index.as_ref().map(std::fs::remove_file);
-                changed(&tree.root)
+                ClientError::changed(&tree.root)
             }
             other => other,
         })
@@ -122,6 +126,7 @@ impl Connection {
         let total = tree.files().iter().map(|file| file.length.get()).sum();
         let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
         let directory = created.map_err(|error| ClientError::local(root.display(), error))?;
+
         self.begin_transfer(total);
         let written = write_tree(
             tree,
@@ -167,6 +172,7 @@ impl WriteTree for EntryFetcher<'_> {
         let mut to = to
             .create_file(0o600)
             .map_err(|error| self.failed(path, error))?;
+
         if entry.length() == file.length.get() {
             self.fetch(file, &mut to)?;
         } else {
@@ -193,20 +199,6 @@ impl WriteTree for EntryFetcher<'_> {
     fn failed(&self, path: &Path, error: io::Error) -> ReadError {
         ClientError::local(path.display(), error).into()
     }
-}
-
-fn not_storable(path: &Path, why: String) -> ClientError {
-    ClientError::NotStorable {
-        path: path.to_owned(),
-        why,
-    }
-}
-
-fn changed(path: &Path) -> ClientError {
-    not_storable(
-        path,
-        "the content changed while it was read; try again".into(),
-    )
 }
 
 #[cfg(test)]

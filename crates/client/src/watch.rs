@@ -38,6 +38,7 @@ impl Connection {
             }
             .frame(sender, &[])
         })?;
+
         let mut change = Change {
             index: after,
             ..Change::default()
@@ -50,6 +51,7 @@ impl Connection {
                 "unexpected message in answer to a watch".into(),
             ));
         };
+
         change.index = batch.index.max(after);
         // Only the first part of a large answer is read. The caller queries the state instead.
         change.is_gap = batch.is_snapshot || batch.parts > 1;
@@ -89,6 +91,7 @@ impl Connection {
             if record.state.is_terminal() {
                 return Ok(record);
             }
+
             // A job with many chunks changes all the time, so its record is read at most once per second.
             let query_at = self.clock.now() + QUERY_INTERVAL;
             let mut after = self.index;

@@ -127,6 +127,7 @@ fn referents() -> Referents {
         now: WallTime(1_795_513_666_000_001),
         ..Referents::default()
     };
+
     let file: FileId = FILE.parse().unwrap();
     for piece in [None, Some((1, 2)), Some((0, 1))] {
         let staged = Staged {
@@ -140,6 +141,7 @@ fn referents() -> Referents {
         };
         referents.files.insert(FileAddress { file, piece }, staged);
     }
+
     for number in 1..=2 {
         let array = ArraySpec::parse("0-9").unwrap();
         let parent = ParentJob {

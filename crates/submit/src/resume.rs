@@ -34,7 +34,9 @@ pub fn resumption(
     if let Some(why) = table::difference(&connection.load_table(&definition)?, table)? {
         return Err(refused(why).hint("Use the same table, or name another job with --resume=JOB"));
     }
-    connection.can_resume(&earlier, draft)?.map_err(refused)?;
+    connection
+        .can_resume(&earlier, draft)?
+        .map_err(|why| refused(why.to_string()))?;
     // The newest job may be the next step of the work, with the same table.
     if word.is_empty() && definition.spec.command.arguments != draft.spec.command.arguments {
         let hint = format!("To keep its results anyway, write --resume={number}");

@@ -13,7 +13,6 @@ use content::{Hasher, Source, SourcePart, hash_bytes};
 use wire::tree::{EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
 use wire::{Hash, WallTime};
 
-use super::changed;
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
 use crate::ClientError;
 use crate::error::put_failed;
@@ -67,16 +66,16 @@ pub(super) fn pack(
     index: &mut HashIndex,
     now: WallTime,
 ) -> Result<(Vec<u8>, Vec<JoinedContent>), ClientError> {
-    let (contents, positions, files, open) = Default::default();
     let mut packing = Packing {
         index,
         begun_at: now,
-        contents,
-        positions,
-        files,
-        open,
+        contents: Vec::new(),
+        positions: BTreeMap::new(),
+        files: BTreeMap::new(),
+        open: Vec::new(),
         open_length: 0,
     };
+
     packing.add_directory(&set.root, &mut Vec::new())?;
     packing.close()?;
     Ok((packing.write(&set.root), packing.contents))
@@ -107,6 +106,7 @@ impl<'a> Packing<'a> {
             self.files.insert(file, (hash_bytes(b""), None));
             return Ok(());
         }
+
         if file.length > PACKED_SIZE_MAX {
             let mut content = JoinedContent {
                 hash: Hash::NIL,
@@ -118,15 +118,18 @@ impl<'a> Packing<'a> {
                 .find(file.stamp)
                 .map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
             self.remember(file, content.hash);
-            let (hash, position) = (content.hash, self.store(content));
+            let hash = content.hash;
+            let position = self.store(content);
             self.files.insert(file, (hash, Some((position, 0))));
             return Ok(());
         }
+
         if self.open_length + file.length > PACK_SIZE_MAX {
             self.close()?;
         }
         self.open.push(file);
         self.open_length += file.length;
+
         // Each byte ends a pack with the same probability.
         let dice = u64::from_le_bytes(
             *hash_bytes(path)
@@ -148,6 +151,7 @@ impl<'a> Packing<'a> {
         if files.is_empty() {
             return Ok(());
         }
+
         let known: Option<Vec<Hash>> = files
             .iter()
             .map(|file| self.index.find(file.stamp))
@@ -155,6 +159,7 @@ impl<'a> Packing<'a> {
         let known =
             known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
         let (hash, hashes) = known.map_or_else(|| self.read_pack(&files), Ok)?;
+
         let mut pack = JoinedContent {
             hash,
             length: 0,
@@ -168,6 +173,7 @@ impl<'a> Packing<'a> {
                 pack.length - file.length
             });
         }
+
         let position = self.store(pack);
         for (file, hash) in files.into_iter().zip(hashes) {
             self.files
@@ -178,11 +184,9 @@ impl<'a> Packing<'a> {
 
     /// Returns the hash of the pack of these files, and their own.
     fn read_pack(&mut self, files: &[&SetFile]) -> Result<(Hash, Vec<Hash>), ClientError> {
-        let (mut pack, mut hashes, mut seen) = (
-            Hasher::default(),
-            Vec::new(),
-            std::collections::BTreeSet::new(),
-        );
+        let mut pack = Hasher::default();
+        let mut hashes = Vec::new();
+        let mut seen = std::collections::BTreeSet::new();
         let mut bytes = Vec::new();
         for file in files {
             bytes.clear();
@@ -192,8 +196,9 @@ impl<'a> Packing<'a> {
             if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64
                 != file.length
             {
-                return Err(changed(&file.path));
+                return Err(ClientError::changed(&file.path));
             }
+
             let hash = hash_bytes(&bytes);
             if seen.insert(hash) {
                 pack.update(&bytes);
@@ -201,6 +206,7 @@ impl<'a> Packing<'a> {
             self.remember(file, hash);
             hashes.push(hash);
         }
+
         self.index.insert(stamp_of_pack(&hashes), pack.finish());
         Ok((pack.finish(), hashes))
     }
@@ -228,6 +234,7 @@ impl<'a> Packing<'a> {
         for content in &self.contents {
             to.add_stored(content.hash, content.length);
         }
+
         let mut open = VecDeque::from([(root, 0)]);
         while let Some((directory, at)) = open.pop_front() {
             to.open_directory(at);
@@ -237,7 +244,7 @@ impl<'a> Packing<'a> {
                         open.push_back((inner, to.add_directory(name, inner.modified, inner.mode)))
                     }
                     SetEntry::Link { target, modified } => {
-                        drop(to.add_symlink(name, *modified, target))
+                        to.add_symlink(name, *modified, target);
                     }
                     SetEntry::File(file) => {
                         let (hash, place) = self.files[&std::ptr::from_ref(file)];

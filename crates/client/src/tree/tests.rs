@@ -39,7 +39,8 @@ fn read(path: &Path, rules: &WalkRules<'_>) -> LocalTree {
 
 /// The files and links of a tree, in the notation of `a_directory`.
 fn listed(local: &LocalTree) -> String {
-    let (tree, mut found) = (local.tree(), Vec::new());
+    let tree = local.tree();
+    let mut found = Vec::new();
     let mut open = vec![(0, String::new())];
     while let Some((directory, prefix)) = open.pop() {
         for at in tree.children(&tree.entries()[directory]) {
@@ -65,6 +66,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
     for name in ["large", "b/large"] {
         fs::write(dir.path().join(name), vec![1; PACKED_SIZE_MAX as usize + 1]).unwrap();
     }
+
     let local = read(dir.path(), &WalkRules::default());
     let tree = local.tree();
     let at = |path: &str| &tree.entries()[tree.find_path(path.as_bytes()).unwrap()];
@@ -83,6 +85,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
         content::entry_time(at("a").modified()),
         dir.path().join("a").metadata().unwrap().modified().unwrap()
     );
+
     for content in &local.contents {
         assert_eq!(content.source().hash().unwrap(), content.hash);
     }
@@ -90,6 +93,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
         read(dir.path(), &WalkRules::default()).staged(),
         local.staged()
     );
+
     let part = Tree::decode(tree.subtree(tree.find_path(b"b").unwrap())).unwrap();
     assert_eq!(
         (part.entries().len(), part.length()),
@@ -110,6 +114,7 @@ fn ignore_files_count_from_the_top_of_the_repository_down() {
         listed(&read(&dir.path().join("p"), &rules)),
         ".zgignore b keep.o s/.gitignore"
     );
+
     let ignored: BTreeSet<PathBuf> = set_of(&dir.path().join("p"), &rules)
         .1
         .ignored
@@ -121,6 +126,7 @@ fn ignore_files_count_from_the_top_of_the_repository_down() {
             .map(|name| dir.path().join("p").join(name))
             .into()
     );
+
     let rules = WalkRules {
         ignore_files: &[ZG_IGNORE],
         exclude: &["*.o".into(), "/s".into()],
@@ -143,6 +149,7 @@ fn links_that_leave_the_directory_are_followed_or_named() {
     let expected =
         "in>s/x none>../none null>/dev/null out/back out/y out/z>y s/abs>./../s/x s/x up>..";
     assert_eq!(listed(&read(&dir.path().join("p"), &rules)), expected);
+
     let leaving: BTreeSet<PathBuf> = set_of(&dir.path().join("p"), &rules)
         .1
         .leaving
@@ -154,6 +161,7 @@ fn links_that_leave_the_directory_are_followed_or_named() {
             .map(|name| dir.path().join("p").join(name))
             .into()
     );
+
     assert_eq!(
         listed(&read(&dir.path().join("q"), &WalkRules::default())),
         "back>../p/s/x y z>y"
@@ -203,17 +211,20 @@ fn one_more_file_changes_at_most_two_packs_and_unchanged_files_are_not_read() {
             .collect())
     };
     let walk = || set_of(dir.path(), &WalkRules::default()).0;
+
     let mut before = packs(&walk(), u64::MAX).unwrap();
     assert!(
         (5..=25).contains(&before.len()) && before.iter().all(|pack| pack.1 <= PACK_SIZE_MAX),
         "{before:?}"
     );
+
     for number in (0..600).step_by(40) {
         write(format!("{number:04}+"));
         let after = packs(&walk(), u64::MAX).unwrap();
         assert!((1..=2).contains(&after.difference(&before).count()));
         before = after;
     }
+
     let unchanged = walk();
     write("recent".into());
     let with_recent = walk();

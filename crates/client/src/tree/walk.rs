@@ -14,7 +14,6 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use wire::job::is_of_system;
 use wire::tree::{DEPTH_MAX, ENTRIES_MAX, EntryTime};
 
-use super::not_storable;
 use crate::ClientError;
 use crate::index::FileStamp;
 
@@ -143,19 +142,27 @@ impl FileSet {
             size: 0,
             count: 0,
         };
-        let entry = match metadata.is_dir() {
-            true => SetEntry::Directory(walk.top(source, &metadata)?),
-            false => file_entry(source, &metadata)?,
+        let entry = if metadata.is_dir() {
+            SetEntry::Directory(walk.top(source, &metadata)?)
+        } else {
+            file_entry(source, &metadata)?
         };
+        if walk.report.is_too_large {
+            return Ok(walk.report);
+        }
+
         match (entry, to.file_name()) {
-            _ if walk.report.is_too_large => {}
-            (entry, Some(name)) => drop(
-                self.parent_of(to, source)
-                    .children
-                    .insert(name.as_bytes().to_vec(), entry),
-            ),
+            (entry, Some(name)) => {
+                let parent = self.parent_of(to, source);
+                parent.children.insert(name.as_bytes().to_vec(), entry);
+            }
             (SetEntry::Directory(root), None) => self.root = root,
-            (_, None) => return Err(not_storable(source, "a file needs a name".into())),
+            (_, None) => {
+                return Err(ClientError::not_storable(
+                    source,
+                    "a file needs a name".into(),
+                ));
+            }
         }
         Ok(walk.report)
     }
@@ -173,6 +180,7 @@ impl FileSet {
                 let metadata = original.and_then(|path| path.metadata().ok());
                 SetEntry::Directory(metadata.as_ref().map(SetDirectory::of).unwrap_or_default())
             };
+
             let entry = at
                 .children
                 .entry(name.as_bytes().to_vec())
@@ -263,6 +271,7 @@ impl Walk<'_> {
         if self.rules.ignore_files.contains(&GIT_IGNORE) {
             self.read_outer_ignore_files(&path)?;
         }
+
         let mut exclude = GitignoreBuilder::new(&path);
         let failed =
             |pattern: &str, error| ClientError::local(format_args!("pattern '{pattern}'"), error);
@@ -272,6 +281,7 @@ impl Walk<'_> {
                 .map_err(|error| failed(pattern, error))?;
         }
         let exclude = exclude.build().map_err(|error| failed("", error))?;
+
         self.list(
             Listed {
                 path: &path,
@@ -299,6 +309,7 @@ impl Walk<'_> {
             }
             self.ignores.extend(own.build());
         }
+
         let top = repository
             .or_else(|| top_with("pyproject.toml"))
             .or_else(|| top_with("setup.py"))
@@ -338,11 +349,12 @@ impl Walk<'_> {
     ) -> Result<SetDirectory, ClientError> {
         let failed = |error: io::Error| ClientError::local(at.path.display(), error);
         if self.open.len() >= DEPTH_MAX {
-            return Err(not_storable(
+            return Err(ClientError::not_storable(
                 at.path,
                 format!("more than {DEPTH_MAX} nested directories"),
             ));
         }
+
         let entries: Vec<fs::DirEntry> = fs::read_dir(at.real)
             .and_then(Iterator::collect)
             .map_err(failed)?;
@@ -351,6 +363,7 @@ impl Walk<'_> {
             entries.iter().any(|entry| entry.file_name() == name)
         })?;
         self.open.push(at.real.to_owned());
+
         let mut directory = SetDirectory::of(metadata);
         for entry in entries {
             let name = entry.file_name();
@@ -366,6 +379,7 @@ impl Walk<'_> {
                 break;
             }
         }
+
         self.open.pop();
         self.ignores.truncate(outer_ignores);
         Ok(directory)
@@ -379,9 +393,11 @@ impl Walk<'_> {
         own: &Metadata,
         exclude: &Gitignore,
     ) -> Result<Option<SetEntry>, ClientError> {
-        let (path, mut real) = (parent.path.join(name), parent.real.join(name));
+        let path = parent.path.join(name);
+        let mut real = parent.real.join(name);
         let target = own.is_symlink().then(|| real.metadata().ok()).flatten();
         let metadata = target.as_ref().unwrap_or(own);
+
         let matches = [exclude].into_iter().chain(self.ignores.iter().rev());
         let decided = matches
             .map(|patterns| patterns.matched(&path, metadata.is_dir()))
@@ -393,6 +409,7 @@ impl Walk<'_> {
         if self.rules.skips.is_some_and(|skips| skips(&path, metadata)) {
             return Ok(None);
         }
+
         if own.is_symlink() {
             if let Some(target) = self.kept_target(parent, &path, &real)? {
                 return Ok(Some(SetEntry::Link {
@@ -404,23 +421,14 @@ impl Walk<'_> {
                 .canonicalize()
                 .map_err(|error| ClientError::local(path.display(), error))?;
         }
+
         if self.rules.is_lenient && !is_readable(&real, metadata) {
             self.report.unfit.push(path);
             return Ok(None);
         }
-        self.count += 1;
-        if self.count > ENTRIES_MAX {
-            return Err(not_storable(
-                &self.open[0],
-                format!("more than {ENTRIES_MAX} entries"),
-            ));
-        }
-        self.size += if metadata.is_dir() {
-            ENTRY_SIZE_MIN
-        } else {
-            metadata.len().max(ENTRY_SIZE_MIN)
-        };
-        self.report.is_too_large = self.rules.size_max.is_some_and(|max| self.size > max);
+
+        self.count_entry(metadata)?;
+
         if !metadata.is_dir() {
             return file_entry(&real, metadata).map(Some);
         }
@@ -429,15 +437,31 @@ impl Walk<'_> {
         } else {
             parent.boundary
         };
-        Ok(Some(SetEntry::Directory(self.list(
-            Listed {
-                path: &path,
-                real: &real,
-                boundary,
-            },
-            metadata,
-            exclude,
-        )?)))
+        let at = Listed {
+            path: &path,
+            real: &real,
+            boundary,
+        };
+        Ok(Some(SetEntry::Directory(self.list(at, metadata, exclude)?)))
+    }
+
+    /// Counts an entry towards the limits on the number and the size of entries.
+    fn count_entry(&mut self, metadata: &Metadata) -> Result<(), ClientError> {
+        self.count += 1;
+        if self.count > ENTRIES_MAX {
+            return Err(ClientError::not_storable(
+                &self.open[0],
+                format!("more than {ENTRIES_MAX} entries"),
+            ));
+        }
+
+        self.size += if metadata.is_dir() {
+            ENTRY_SIZE_MIN
+        } else {
+            metadata.len().max(ENTRY_SIZE_MIN)
+        };
+        self.report.is_too_large = self.rules.size_max.is_some_and(|max| self.size > max);
+        Ok(())
     }
 
     /// The target that a link has in the tree; `None` if the link is followed.
@@ -454,12 +478,14 @@ impl Walk<'_> {
             LinkRule::Follow => return Ok(None),
             LinkRule::FollowLeaving(kept) => kept,
         };
+
         let depth = parent.real.components().count() - parent.boundary.components().count();
         if stays_within(&target, depth)
             || kept.iter().any(|directory| target.starts_with(directory))
         {
             return Ok(Some(target));
         }
+
         let real = link.canonicalize().ok();
         if let Some(inner) = real
             .as_ref()
@@ -468,6 +494,7 @@ impl Walk<'_> {
             let up: PathBuf = std::iter::repeat_n("..", depth).collect();
             return Ok(Some(Path::new(".").join(up).join(inner)));
         }
+
         let target = match real {
             Some(real) if kept.iter().any(|directory| real.starts_with(directory)) => {
                 return Ok(Some(real));
@@ -513,16 +540,19 @@ fn is_readable(path: &Path, metadata: &Metadata) -> bool {
 fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError> {
     let kind = metadata.file_type();
     if !kind.is_file() {
-        let what = match () {
-            () if kind.is_socket() => "a socket",
-            () if kind.is_fifo() => "a pipe",
-            () => "a device",
+        let what = if kind.is_socket() {
+            "a socket"
+        } else if kind.is_fifo() {
+            "a pipe"
+        } else {
+            "a device"
         };
-        return Err(not_storable(
+        return Err(ClientError::not_storable(
             path,
             format!("{what}; only files, directories and symlinks can be stored"),
         ));
     }
+
     Ok(SetEntry::File(SetFile {
         path: path.to_owned(),
         length: metadata.len(),

@@ -1,0 +1,282 @@
+//! Runs chunks of a job again, together with the jobs that were aborted because of them.
+
+use wire::job::{Dependency, ResultInput};
+use wire::record::JobRecord;
+use wire::{ChunkRange, DependencyKind, JobState, bytes_text, limit};
+
+use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption};
+
+/// The chunks of a job to run again.
+#[derive(Debug, Clone, Copy)]
+pub enum Rerun<'a> {
+    All,
+    /// These chunks, as a job of their own.
+    Only(&'a [u32]),
+    /// These chunks, none of which has finished. If possible, the new job has the results of the finished ones too.
+    Repair(&'a [u32]),
+}
+
+/// A job to rerun, and the draft that replaces it.
+struct Replacement {
+    old: JobRecord,
+    new: JobDraft,
+}
+
+impl Connection {
+    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs that were
+    /// aborted because of it. The new jobs have the same dependencies on each other as the old ones.
+    pub fn again(
+        &mut self,
+        job: &JobRecord,
+        rerun: Rerun<'_>,
+        with_dependents: bool,
+    ) -> Result<GraphDraft, ClientError> {
+        let mut first = self.definition(job)?;
+        let mut resumed = Vec::new();
+        match rerun {
+            Rerun::All => {}
+            Rerun::Repair(chunks) if self.can_resume(job, &first)?.is_ok() => {
+                let only = Some(chunks.iter().copied().map(ChunkRange::one).collect());
+                resumed.push(Resumption {
+                    job: first.job,
+                    earlier: job.clone(),
+                    only,
+                });
+            }
+            Rerun::Only(chunks) | Rerun::Repair(chunks) => first.retain(chunks),
+        }
+        first.start_at_once();
+        self.wait_for_results(&mut first, job)?;
+
+        let mut jobs = vec![Replacement {
+            old: job.clone(),
+            new: first,
+        }];
+        let others = if with_dependents {
+            self.jobs_of(true, true)?
+        } else {
+            Vec::new()
+        };
+        for dependent in others {
+            let is_next = dependent.number > job.number
+                && jobs
+                    .iter()
+                    .any(|job| Some(job.old.number) == dependent.unmet);
+            if !is_next {
+                continue;
+            }
+
+            let draft = self.dependent_again(&dependent, &jobs)?;
+            if !resumed.is_empty() && self.can_resume(&dependent, &draft)?.is_ok() {
+                resumed.push(Resumption {
+                    job: draft.job,
+                    earlier: dependent.clone(),
+                    only: None,
+                });
+            }
+            jobs.push(Replacement {
+                old: dependent,
+                new: draft,
+            });
+        }
+
+        let mut drafts: Vec<JobDraft> = jobs.into_iter().map(|job| job.new).collect();
+        for draft in &mut drafts {
+            self.find_earlier_jobs(&mut draft.spec)?;
+        }
+        Ok(GraphDraft {
+            resumed,
+            ..GraphDraft::new(job.name.clone(), drafts)
+        })
+    }
+
+    /// Builds the replacement of a job that was aborted because of one of `jobs`.
+    fn dependent_again(
+        &mut self,
+        dependent: &JobRecord,
+        jobs: &[Replacement],
+    ) -> Result<JobDraft, ClientError> {
+        let mut draft = self.definition(dependent)?;
+        renew_dependencies(&mut draft, jobs)?;
+        renew_results(&mut draft, jobs)?;
+
+        // It also has to wait for the results of jobs that do not run again.
+        let mut rest = JobDraft::new(Vec::new());
+        rest.spec.array = draft.spec.array.clone();
+        for result in &draft.spec.inputs.results {
+            let is_rerun = jobs
+                .iter()
+                .any(|job| [job.old.job, job.new.job].contains(&result.job));
+            if !is_rerun {
+                rest.spec.inputs.results.push(result.clone());
+            }
+        }
+        self.wait_for_results(&mut rest, dependent)?;
+        draft.spec.start.after.extend(rest.spec.start.after);
+        Ok(draft)
+    }
+
+    /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never exist.
+    fn wait_for_results(
+        &mut self,
+        draft: &mut JobDraft,
+        old: &JobRecord,
+    ) -> Result<(), ClientError> {
+        for result in draft.spec.inputs.results.clone() {
+            let parent = self.job_by_id(result.job)?;
+            let is_same = result.is_same_chunk && parent.array.parts == draft.spec.array.parts;
+            let kind = if is_same {
+                DependencyKind::Each
+            } else {
+                DependencyKind::Ok
+            };
+            let is_known = draft
+                .spec
+                .start
+                .after
+                .iter()
+                .any(|after| after.is_on(parent.job));
+            if !parent.state.is_terminal() && !is_known {
+                draft
+                    .spec
+                    .start
+                    .after
+                    .push(Dependency::on(kind, parent.job));
+            }
+
+            let needs_all = !result.is_same_chunk && result.path.is_empty();
+            if parent.state.is_terminal() && parent.state != JobState::Finished && needs_all {
+                let number = parent.number;
+                let own = old.number;
+                return Err(ClientError::Request(format!(
+                    "job {own} needs all results of job {number}, which did not finish. Run both again: zg job resubmit \
+                     {number}.failed --with-dependents"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a job wait only for the replacements of its parents.
+fn renew_dependencies(draft: &mut JobDraft, jobs: &[Replacement]) -> Result<(), ClientError> {
+    let after = std::mem::take(&mut draft.spec.start.after);
+    draft.start_at_once();
+
+    for mut dependency in after {
+        let Some(Replacement { new: parent, .. }) =
+            jobs.iter().find(|job| job.old.job == dependency.job)
+        else {
+            continue;
+        };
+        if dependency
+            .chunk
+            .is_some_and(|number| parent.spec.array.index(number).is_none())
+        {
+            // That chunk has finished, and does not run again.
+            continue;
+        }
+
+        dependency.job = parent.job;
+        if dependency.kind == DependencyKind::Each {
+            let array = &draft.spec.array;
+            let numbers = (0..parent.chunk_count()?).map(|chunk| parent.spec.array.number(chunk));
+            let same: Vec<u32> = numbers.filter_map(|number| array.index(number)).collect();
+            draft.retain(&same);
+        }
+        draft.spec.start.after.push(dependency);
+    }
+    Ok(())
+}
+
+/// Makes a job read the results of the replacements of its parents.
+fn renew_results(draft: &mut JobDraft, jobs: &[Replacement]) -> Result<(), ClientError> {
+    let inputs = &mut draft.spec.inputs;
+    for result in std::mem::take(&mut inputs.results) {
+        match jobs.iter().find(|job| job.old.job == result.job) {
+            Some(Replacement { old, new }) => {
+                inputs.uses.push(new.job);
+                inputs.results.extend(renewed(&result, old, new)?);
+            }
+            None => inputs.results.push(result),
+        }
+    }
+    Ok(())
+}
+
+/// Rewrites an input for a job that is rerun: rerun chunks supply their new results, and the others their old ones.
+fn renewed(
+    result: &ResultInput,
+    old: &JobRecord,
+    new: &JobDraft,
+) -> Result<Vec<ResultInput>, ClientError> {
+    let before = &old.array;
+    let after = &new.spec.array;
+    if result.is_same_chunk || before.directory(0).is_none() || before.parts == after.parts {
+        return Ok(vec![ResultInput {
+            job: new.job,
+            ..result.clone()
+        }]);
+    }
+
+    // For a chunk of the old job: the job that now supplies its results, its directory in that job, and its old
+    // directory.
+    let place = |chunk: u32| {
+        let directory = before.directory(chunk).unwrap_or_default();
+        match after.index(before.number(chunk)) {
+            Some(again) => (
+                new.job,
+                after.directory(again).unwrap_or_default(),
+                directory,
+            ),
+            None => (old.job, directory.clone(), directory),
+        }
+    };
+
+    if result.is_merged {
+        let number = old.number;
+        return Err(ClientError::Request(format!(
+            "merged results come from one job. Rerun the whole job: zg job resubmit {number} --with-dependents"
+        )));
+    }
+
+    if !result.path.is_empty() {
+        let path = bytes_text(&result.path);
+        let (chunk, rest) = path
+            .split_once('/')
+            .map_or((&path[..], None), |(chunk, rest)| (chunk, Some(rest)));
+        let chunk = chunk.parse().ok().and_then(|number| before.index(number));
+        let Some((job, directory, _)) = chunk.map(place) else {
+            return Ok(vec![result.clone()]);
+        };
+        let path = [Some(&directory[..]), rest]
+            .into_iter()
+            .flatten()
+            .filter(|part| !part.is_empty());
+        return Ok(vec![ResultInput {
+            job,
+            path: path.collect::<Vec<_>>().join("/").into_bytes(),
+            ..result.clone()
+        }]);
+    }
+
+    let count = old.counts.total();
+    if count > limit::INPUTS_MAX as u64 {
+        let number = old.number;
+        return Err(ClientError::Request(format!(
+            "job {number} has too many chunks to combine old and new results. Rerun the whole job: zg job resubmit \
+             {number} --with-dependents"
+        )));
+    }
+    let each = (0..count as u32).map(place).map(|(job, path, name)| {
+        let to = [&result.to[..], b"/", name.as_bytes()].concat();
+        ResultInput {
+            job,
+            path: path.into_bytes(),
+            to,
+            is_same_chunk: false,
+            is_merged: false,
+        }
+    });
+    Ok(each.collect())
+}
