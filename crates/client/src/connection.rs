@@ -9,6 +9,8 @@
 //!
 //! The last known leader is first in `cluster.toml`. Connections to the others are opened only if it fails.
 
+mod resend;
+
 use std::collections::BTreeMap;
 
 use node::settings::Server;
@@ -21,26 +23,13 @@ use wire::{
 };
 
 use crate::{ClientError, Cluster};
+pub use resend::Pacing;
+use resend::Resend;
 
 /// Time until a request fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time until a query fails. It is shorter, because a query changes nothing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time until an unanswered request is sent again. It grows each time, up to `RESEND_INTERVAL_MAX`.
-const RESEND_INTERVAL: Duration = Duration::from_secs(1);
-const RESEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// Initial pause after a master has refused a request because it is busy or starting, or after all masters have refused
-/// it because there is no leader.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-/// Longest pause during an election, which takes about half a second.
-const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Time without an answer before other masters are probed. `CONNECT_TIMEOUT` applies if the master is not connected.
-const SILENCE_MAX: Duration = Duration::from_millis(400);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Interval between these probes. An election may not be over at the first one.
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum probes for one request. After that, the request is sent to another master anyway.
-const PROBES_MAX: usize = 10;
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 const MESSAGES_PER_TURN_MAX: usize = 64;
 
@@ -67,6 +56,7 @@ pub struct Connection {
     pub timeout: Duration,
     /// Time until a query fails, at most `timeout`. Default: 10 s.
     pub query_timeout: Duration,
+    pub pacing: Pacing,
     pub on_waiting: Option<OnWaiting>,
     pub on_progress: Option<OnProgress>,
     /// During a transfer of several files: the size of the completed files and the size of all files, in bytes.
@@ -94,21 +84,6 @@ pub struct Connection {
     stop: Option<Stop>,
 }
 
-/// When to send a request again, and the state of its last transmission.
-struct Resend {
-    at: Instant,
-    interval: Duration,
-    sent_at: Instant,
-    /// Time without an answer from a connected master before the others are probed for the leader.
-    silence_max: Duration,
-    /// True if the current master has answered the last transmission, or has not been sent the request yet.
-    is_answered: bool,
-    /// The request number shared by all leader probes while the current master is silent.
-    probe: u64,
-    probe_count: usize,
-    probe_at: Instant,
-}
-
 impl Connection {
     /// Starts to connect to the first master of `cluster`. Succeeds even if the cluster is down.
     pub fn open(cluster: Cluster) -> Result<Self, ClientError> {
@@ -116,11 +91,13 @@ impl Connection {
             path: cluster.dir.clone(),
             why: error.to_string(),
         };
+
         // Several clients may use one certificate at the same time. Random numbers distinguish them.
         let (upper, lower) = NodeId::random().halves();
         let boot = BootNonce::new(1, upper as u32);
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
         let mut endpoint = Endpoint::open(config).map_err(failed)?;
+
         let mut connections = Vec::new();
         for Server {
             endpoint: address,
@@ -137,6 +114,7 @@ impl Connection {
                 },
             ));
         }
+
         let masters = Masters::new(connections);
         let Some(first) = masters.target() else {
             return Err(ClientError::Cluster {
@@ -145,11 +123,13 @@ impl Connection {
             });
         };
         endpoint.need(first).map_err(failed)?;
+
         Ok(Self {
             cluster,
             clock: Clock::new(),
             timeout: TIMEOUT,
             query_timeout: QUERY_TIMEOUT,
+            pacing: Pacing::default(),
             on_waiting: None,
             on_progress: None,
             transfer: None,
@@ -222,7 +202,7 @@ impl Connection {
         timeout: Duration,
         build: impl FnOnce(u64) -> Vec<u8>,
     ) -> Result<Frame, ClientError> {
-        let answer = self.request_until(None, RESEND_INTERVAL, timeout, build)?;
+        let answer = self.request_until(None, self.pacing.resend_interval, timeout, build)?;
         Ok(answer.expect("without `end` there is an answer or an error"))
     }
 
@@ -241,23 +221,9 @@ impl Connection {
         // A single lost message is not worth a report.
         let mut report_at = Some(start + interval * 3 / 2);
         let mut refused = None;
-        let mut refusals = 0;
-        let mut pause = REFUSED_PAUSE;
-        let mut resend = Resend {
-            at: start,
-            interval,
-            sent_at: start,
-            // Callers pass a long interval for requests that masters answer late on purpose, such as watches.
-            silence_max: if interval > RESEND_INTERVAL {
-                interval
-            } else {
-                SILENCE_MAX
-            },
-            is_answered: true,
-            probe: self.next_request(),
-            probe_count: 0,
-            probe_at: start,
-        };
+        let probe = self.next_request();
+        let mut resend = Resend::new(self.pacing, interval, start);
+
         loop {
             self.check_signals()?;
             let now = self.clock.now();
@@ -265,78 +231,58 @@ impl Connection {
                 return Ok(None);
             }
             if now >= deadline {
-                let (endpoints, waited, dir) =
-                    (self.endpoints(), now.since(start), self.cluster.dir.clone());
-                return Err(refused.unwrap_or(ClientError::NoMaster {
-                    endpoints,
-                    waited,
-                    dir,
+                return Err(refused.unwrap_or_else(|| ClientError::NoMaster {
+                    endpoints: self.endpoints(),
+                    waited: now.since(start),
+                    dir: self.cluster.dir.clone(),
                 }));
             }
+
             if now >= resend.at {
-                if !resend.is_answered {
-                    self.masters.try_next();
-                }
-                // If the queue is full, the frame is lost and sent again later.
-                let _ = self.endpoint.send(self.target(), frame.clone());
-                self.schedule(&mut resend, now);
-                (resend.sent_at, resend.is_answered) = (now, false);
+                self.transmit(&frame, &mut resend, now);
             }
-            let probe_at = self.probe_leader(&mut resend, now);
-            if report_at.is_some_and(|at| now >= at) {
-                report_at = None;
-                let why = match &refused {
-                    Some(refusal) => format!("waiting for the cluster: {refusal}"),
-                    None => format!("waiting for a master at {}", self.endpoints()),
-                };
-                self.on_waiting
-                    .iter_mut()
-                    .for_each(|on_waiting| on_waiting(&why));
+            let probe_at = self.probe_leader(probe, &mut resend, now);
+            if report_at.take_if(|at| now >= *at).is_some() {
+                self.report_waiting(refused.as_ref());
             }
-            self.endpoint.wait(
-                [Some(deadline), Some(resend.at), report_at, probe_at, end]
-                    .into_iter()
-                    .flatten()
-                    .min(),
-            );
-            for (from, frame) in self.answers_to(request, resend.probe) {
+
+            let timers = [Some(deadline), Some(resend.at), report_at, probe_at, end];
+            self.endpoint.wait(timers.into_iter().flatten().min());
+
+            for (from, frame) in self.answers_to(request, probe) {
                 let answer = ToClient::decode(&frame)?;
-                if answer.request() == resend.probe {
+                if answer.request() == probe {
                     self.on_probe_answer(from, &answer, &mut resend);
-                    continue;
-                }
-                match answer {
-                    ToClient::Error(error, detail) => {
-                        let code = ErrorCode::from_number(error.code);
-                        let detail = wire::bytes_text(detail);
-                        refused = Some(self.on_refusal(code, detail)?);
-                        resend.is_answered = true;
-                        // The interval grows only while masters are silent.
-                        resend.interval = interval;
-                        resend.at = self.clock.now();
-                        refusals += 1;
-                        let is_short =
-                            matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotReady));
-                        // After a redirect, ask the next master at once. Pause only after as many refusals as there are
-                        // masters.
-                        if code != Some(ErrorCode::NotLeader)
-                            || refusals % self.masters.peers().count() == 0
-                        {
-                            resend.at = resend.at + pause;
-                            pause = (pause * 2).min(if is_short {
-                                ELECTION_PAUSE_MAX
-                            } else {
-                                RESEND_INTERVAL
-                            });
-                        }
-                    }
-                    answer => {
-                        self.note_position(&answer);
-                        self.note_leader(from);
-                        return Ok(Some(frame));
-                    }
+                } else if let ToClient::Error(error, detail) = answer {
+                    let code = ErrorCode::from_number(error.code);
+                    refused = Some(self.on_refusal(code, wire::bytes_text(detail))?);
+                    resend.on_refusal(code, self.masters.peers().count(), self.clock.now());
+                } else {
+                    self.note_position(&answer);
+                    self.note_leader(from);
+                    return Ok(Some(frame));
                 }
             }
+        }
+    }
+
+    /// Sends a request to the presumed leader, or to the next master if that one was silent.
+    fn transmit(&mut self, frame: &[u8], resend: &mut Resend, now: Instant) {
+        if !resend.is_answered {
+            self.masters.try_next();
+        }
+        // If the queue is full, the frame is lost and sent again later.
+        let _ = self.endpoint.send(self.target(), frame.to_vec());
+        resend.on_sent(now, self.next_jitter());
+    }
+
+    fn report_waiting(&mut self, refused: Option<&ClientError>) {
+        let why = match refused {
+            Some(refusal) => format!("waiting for the cluster: {refusal}"),
+            None => format!("waiting for a master at {}", self.endpoints()),
+        };
+        if let Some(on_waiting) = &mut self.on_waiting {
+            on_waiting(&why);
         }
     }
 
@@ -368,6 +314,7 @@ impl Connection {
         if count == 1 {
             return Ok(vec![self.commit(|request| build(0, request))?]);
         }
+
         let mut changed = Vec::with_capacity(count);
         for (at, answer) in self.request_each(count, &build).into_iter().enumerate() {
             changed.push(match answer.as_deref().map(ToClient::decode) {
@@ -399,7 +346,8 @@ impl Connection {
                 // If the queue is full, the request stays unanswered.
                 let _ = self.endpoint.send(self.target(), build(at, request));
             }
-            let mut deadline = self.clock.now() + RESEND_INTERVAL;
+
+            let mut deadline = self.clock.now() + self.pacing.resend_interval;
             while !waiting.is_empty() && self.clock.now() < deadline {
                 self.endpoint.wait(Some(deadline));
                 self.endpoint
@@ -410,10 +358,11 @@ impl Connection {
                         let request = ToClient::decode(&frame).ok().map(|answer| answer.request());
                         if let Some(at) = request.and_then(|request| waiting.remove(&request)) {
                             answers[at] = Some(frame);
-                            deadline = self.clock.now() + RESEND_INTERVAL;
+                            deadline = self.clock.now() + self.pacing.resend_interval;
                         }
                     });
             }
+
             if waiting.len() == end - begin {
                 // The master is silent. `request` finds another one.
                 break;
@@ -423,34 +372,28 @@ impl Connection {
     }
 
     /// Probes another master for the leader if the current one is silent or not connected. Returns when to call this
-    /// again.
-    fn probe_leader(&mut self, resend: &mut Resend, now: Instant) -> Option<Instant> {
+    /// again. `probe` is the number that all probes of one request share.
+    fn probe_leader(&mut self, probe: u64, resend: &mut Resend, now: Instant) -> Option<Instant> {
         let others: Vec<PeerId> = self.masters.others().collect();
-        if resend.is_answered || others.is_empty() || resend.probe_count == PROBES_MAX {
+        if others.is_empty() {
             return None;
         }
-        let silence_max = if self.endpoint.is_connected(self.target()) {
-            resend.silence_max
-        } else {
-            CONNECT_TIMEOUT
-        };
-        let due = resend.probe_at.max(resend.sent_at + silence_max);
+        let due = resend.probe_due(self.endpoint.is_connected(self.target()))?;
         if now < due {
             return Some(due);
         }
+
         for other in &others {
             // A master with an unusable address is never connected.
             let _ = self.endpoint.need(*other);
         }
         let other = others[resend.probe_count % others.len()];
         if self.endpoint.is_connected(other) {
-            let frame = GetStatus.frame(self.cluster.node, resend.probe, 0);
+            let frame = GetStatus.frame(self.cluster.node, probe, 0);
             // If the queue is full, the next master is asked soon.
             let _ = self.endpoint.send(other, frame);
         }
-        resend.probe_count += 1;
-        resend.probe_at = now + PROBE_INTERVAL;
-        Some(resend.probe_at)
+        Some(resend.on_probed(now))
     }
 
     /// Switches to the leader that a probed master reports, which may be that master itself. If it reports the current
@@ -465,11 +408,12 @@ impl Connection {
             ToClient::Answer(..) => Some(from).filter(|from| self.masters.contains(*from)),
             _ => None,
         };
+
         if let Some(leader) =
             leader.filter(|leader| *leader != self.target() && !resend.is_answered)
         {
             self.masters.turn_to(leader);
-            (resend.at, resend.is_answered) = (self.clock.now(), true);
+            resend.on_new_leader(self.clock.now());
         }
     }
 
@@ -484,6 +428,7 @@ impl Connection {
         if known.is_some() || !self.masters.is_new(&named) {
             return known;
         }
+
         let peer = self
             .endpoint
             .connect(
@@ -504,14 +449,11 @@ impl Connection {
             .expect("`open` refuses a cluster without masters")
     }
 
-    /// Schedules the next resend after the interval plus up to 25% jitter. The interval then grows by half.
-    fn schedule(&mut self, resend: &mut Resend, now: Instant) {
+    fn next_jitter(&mut self) -> u64 {
         self.jitter ^= self.jitter << 13;
         self.jitter ^= self.jitter >> 7;
         self.jitter ^= self.jitter << 17;
-        resend.at =
-            now + resend.interval + resend.interval / 4 * (self.jitter % 1024) as u32 / 1024;
-        resend.interval = (resend.interval * 3 / 2).min(RESEND_INTERVAL_MAX);
+        self.jitter
     }
 
     /// A new request number.
@@ -548,6 +490,7 @@ impl Connection {
                 "unknown error code: {detail}"
             )));
         };
+
         match code {
             ErrorCode::NotLeader => {
                 let named = MasterAddress::parse(detail.as_bytes());

@@ -48,7 +48,7 @@ mod watch;
 
 pub use batch::{Staged, Trust};
 pub use cluster::Cluster;
-pub use connection::{Connection, OnProgress, OnWaiting, Position};
+pub use connection::{Connection, OnProgress, OnWaiting, Pacing, Position};
 pub use error::{ClientError, ReadError};
 pub use file::{InputSource, stage_reader};
 pub use graph::{GraphDraft, Resumption};

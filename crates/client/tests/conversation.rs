@@ -1,12 +1,15 @@
 //! Tests the requests that the client sends and how it handles the answers. The masters follow a script, but the
 //! sockets are real.
+//!
+//! To show that the client acts at once, a test disables the timers that would make it act later.
+//! The default times are tested without a clock, in `src/connection/resend.rs`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use client::{ClientError, Cluster, Connection, JobDraft};
+use client::{ClientError, Cluster, Connection, JobDraft, Pacing};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::event::LogEvent;
@@ -23,6 +26,13 @@ type Script = Box<dyn FnMut(Message<'_>, usize) -> Vec<Vec<u8>> + Send>;
 const MASTER: NodeId = NodeId([1; 16]);
 const CLIENT: NodeId = NodeId([2; 16]);
 const JOB: JobId = JobId([3; 16]);
+
+/// Time until a request fails. Only a failing test waits this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Disables a timer.
+const NEVER: Duration = Duration::from_secs(3_600);
+/// For a timer that has to expire, but only after a scripted master has answered.
+const AMPLE: Duration = Duration::from_secs(3);
 
 /// A master that answers by a script, in a thread of its own.
 struct ScriptedMaster {
@@ -48,13 +58,13 @@ impl ScriptedMaster {
             endpoint: endpoint.bound().remove(0),
             key,
         };
-        let (received, is_over) = (
-            Arc::new(Mutex::new(Vec::new())),
-            Arc::new(AtomicBool::new(false)),
-        );
+
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let is_over = Arc::new(AtomicBool::new(false));
         let bell = endpoint.bell();
         let thread = std::thread::spawn({
-            let (received, is_over) = (received.clone(), is_over.clone());
+            let received = received.clone();
+            let is_over = is_over.clone();
             move || {
                 while !is_over.load(Ordering::SeqCst) {
                     endpoint.wait(None);
@@ -75,6 +85,7 @@ impl ScriptedMaster {
                 }
             }
         });
+
         ScriptedMaster {
             server,
             received,
@@ -92,6 +103,28 @@ impl ScriptedMaster {
 
     fn received(&self) -> Vec<Vec<u8>> {
         self.received.lock().expect("no panic").clone()
+    }
+
+    /// Waits until this master has been asked for jobs `count` times. Probes do not count.
+    fn expect_listings(&self, count: usize) {
+        let clock = Clock::new();
+        let deadline = clock.now() + TIMEOUT;
+        let is_listing = |question: &AnyQuestion| matches!(question, AnyQuestion::ListJobs(_));
+        while self.count_questions(is_listing) < count && clock.now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(self.count_questions(is_listing), count);
+    }
+
+    fn count_questions(&self, is_counted: impl Fn(&AnyQuestion) -> bool) -> usize {
+        self.received()
+            .iter()
+            .filter_map(|frame| match Message::decode(frame) {
+                Ok(Message::Query(_, body)) => AnyQuestion::from_record(body).ok(),
+                _ => None,
+            })
+            .filter(is_counted)
+            .count()
     }
 }
 
@@ -117,15 +150,26 @@ fn certificates() -> (tempfile::TempDir, Certificate) {
     (folder, own)
 }
 
+/// Opens a connection that neither repeats an unanswered request nor probes other masters.
 fn connect(own: Certificate, masters: &[&ScriptedMaster]) -> Connection {
     let masters = masters.iter().map(|master| master.server.clone()).collect();
-    Connection::open(Cluster {
+    let mut connection = Connection::open(Cluster {
         dir: "/test".into(),
         masters,
         certificate: own,
         node: CLIENT,
     })
-    .expect("it opens")
+    .expect("it opens");
+
+    connection.timeout = TIMEOUT;
+    connection.query_timeout = TIMEOUT;
+    connection.pacing = Pacing {
+        resend_interval: NEVER,
+        silence_max: NEVER,
+        connect_timeout: NEVER,
+        probes_max: usize::MAX,
+    };
+    connection
 }
 
 fn request_of(message: Message<'_>) -> u64 {
@@ -171,12 +215,31 @@ fn jobs(request: u64, next: u64, jobs: &[JobRecord]) -> Vec<u8> {
         items: jobs.to_vec(),
         next: (next > 0).then_some(next),
     };
+    answer(request, &page.to_record())
+}
+
+fn answer(request: u64, body: &[u8]) -> Vec<u8> {
     Answer {
         request,
         index: 5,
         ..Answer::DEFAULT
     }
-    .frame(MASTER, &page.to_record())
+    .frame(MASTER, body)
+}
+
+fn a_file(hash: wire::Hash) -> FileRecord {
+    FileRecord {
+        parts_length: None,
+        file: FileId::of(hash),
+        hash,
+        length: 1,
+        class: FileClass::Input,
+        copies: 1,
+        stored_at: WallTime(1),
+        needed_by: 1,
+        pinned_until: None,
+        name: Vec::new(),
+    }
 }
 
 /// A leader without jobs.
@@ -196,10 +259,13 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
     let files: Vec<std::path::PathBuf> = (0..4)
         .map(|number| folder.path().join(number.to_string()))
         .collect();
-    files
-        .iter()
-        .for_each(|path| std::fs::write(path, path.to_string_lossy().as_bytes()).expect("written"));
-    let paths = files.clone();
+    let mut hashes = Vec::new();
+    for path in &files {
+        let bytes = path.as_os_str().as_encoded_bytes();
+        std::fs::write(path, bytes).expect("written");
+        hashes.push(content::hash_bytes(bytes));
+    }
+
     let script = move |message: Message<'_>, before| {
         let Message::Query(query, body) = message else {
             panic!("{:?} was not expected", message.kind())
@@ -207,55 +273,25 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         let Ok(AnyQuestion::GetFile(GetFile { file: asked })) = AnyQuestion::from_record(body)
         else {
             // After the queries about the files, the client asks for the list of storage nodes.
-            return vec![
-                Answer {
-                    request: query.request,
-                    index: 5,
-                    ..Answer::DEFAULT
-                }
-                .frame(MASTER, b""),
-            ];
+            return vec![answer(query.request, b"")];
         };
-        let content =
-            |path: &std::path::PathBuf| content::hash_bytes(path.to_string_lossy().as_bytes());
-        let hash = paths
-            .iter()
-            .map(content)
-            .find(|hash| FileId::of(*hash) == asked)
-            .expect("it is one of ours");
+        let hash = hashes.iter().find(|hash| FileId::of(**hash) == asked);
+        let record = a_file(*hash.expect("it is one of ours"));
         match before {
             // The second query is refused as busy, and the third is lost.
-            1 => {
-                return vec![refused(
-                    query.request,
-                    ErrorCode::Busy,
-                    "the backlog is full",
-                )];
-            }
-            2 => return vec![],
-            _ => {}
+            1 => vec![refused(
+                query.request,
+                ErrorCode::Busy,
+                "the backlog is full",
+            )],
+            2 => vec![],
+            _ => vec![answer(query.request, &record.to_record())],
         }
-        let record = FileRecord {
-            parts_length: None,
-            file: FileId::of(hash),
-            hash,
-            length: 1,
-            class: FileClass::Input,
-            copies: 1,
-            stored_at: WallTime(1),
-            needed_by: 1,
-            pinned_until: None,
-            name: Vec::new(),
-        };
-        let fixed = Answer {
-            request: query.request,
-            index: 5,
-            ..Answer::DEFAULT
-        };
-        vec![fixed.frame(MASTER, &record.to_record())]
     };
+
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
+    connection.pacing.resend_interval = AMPLE;
     let described: Vec<_> = files
         .iter()
         .map(|path| {
@@ -266,6 +302,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
             )
         })
         .collect();
+
     let without_storage = connection
         .upload_each(&described)
         .expect_err("there is no storage node");
@@ -273,9 +310,8 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         without_storage.to_string().contains("storage"),
         "{without_storage}"
     );
-    let is_of_file = |frame: &&Vec<u8>| matches!(Message::decode(frame), Ok(Message::Query(_, body)) if matches!(AnyQuestion::from_record(body), Ok(AnyQuestion::GetFile(_))));
     assert_eq!(
-        master.received().iter().filter(is_of_file).count(),
+        master.count_questions(|question| matches!(question, AnyQuestion::GetFile(_))),
         6,
         "two queries are repeated"
     );
@@ -292,7 +328,10 @@ fn a_lost_request_is_sent_again_unchanged() {
         }
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
-    let submitted = connect(own, &[&master])
+    let mut connection = connect(own, &[&master]);
+    connection.pacing.resend_interval = AMPLE;
+
+    let submitted = connection
         .submit(&JobDraft::new(vec![b"true".to_vec()]))
         .expect("accepted");
     assert_eq!((submitted.number, submitted.index), (7, 5));
@@ -307,14 +346,10 @@ fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
     let leader = ScriptedMaster::start(folder.path(), leads());
     let follower = ScriptedMaster::start(folder.path(), follows(&leader));
     let mut connection = connect(own, &[&follower]);
-    let begun = connection.clock().now();
+
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!((follower.received().len(), leader.received().len()), (1, 2));
-    assert!(
-        connection.clock().now().since(begun) < Duration::from_millis(900),
-        "a request was repeated"
-    );
 }
 
 #[test]
@@ -338,17 +373,15 @@ fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
     };
     let follower = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&stopped, &follower]);
+
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!(follower.received().len(), 0, "the leader has answered");
-    let begun = connection.clock().now();
+
+    connection.pacing.silence_max = Pacing::default().silence_max;
     assert_eq!(connection.jobs(true).expect("answered"), []);
-    let waited = connection.clock().now().since(begun);
-    assert!(waited < Duration::from_millis(800), "{waited:?}");
-    assert_eq!(
-        (stopped.received().len(), new.received().len()),
-        (2, 1),
-        "the stopped leader is asked once"
-    );
+    // The stopped leader gets each request once.
+    stopped.expect_listings(2);
+    new.expect_listings(1);
 }
 
 #[test]
@@ -362,11 +395,14 @@ fn a_follower_that_names_a_silent_leader_is_asked_again() {
     };
     let follower = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&follower, &stopped]);
+    connection.pacing = Pacing {
+        resend_interval: NEVER,
+        probes_max: usize::MAX,
+        ..Pacing::default()
+    };
+
     assert_eq!(connection.jobs(true).expect("answered"), []);
-    assert!(
-        !stopped.received().is_empty(),
-        "the named leader is asked first"
-    );
+    stopped.expect_listings(1);
 }
 
 #[test]
@@ -375,16 +411,14 @@ fn when_the_connection_to_the_leader_breaks_another_master_is_asked_at_once() {
     let [leader, next] =
         [leads(), leads()].map(|script| ScriptedMaster::start(folder.path(), script));
     let mut connection = connect(own, &[&leader, &next]);
+
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!(leader.received().len(), 1);
+
     drop(leader);
-    let begun = connection.clock().now();
+    connection.pacing.connect_timeout = Pacing::default().connect_timeout;
     assert_eq!(connection.jobs(true).expect("answered"), []);
-    let waited = connection.clock().now().since(begun);
-    assert!(
-        waited < Duration::from_millis(900),
-        "{waited:?}, as long as for a silent master"
-    );
+    next.expect_listings(1);
 }
 
 #[test]
@@ -405,8 +439,10 @@ fn a_busy_master_is_asked_again_until_the_deadline() {
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
+
     assert_eq!(connection.jobs(true).expect("answered"), []);
-    connection.timeout = Duration::from_millis(100);
+
+    connection.timeout = AMPLE;
     let error = connection.jobs(true).expect_err("it stays busy");
     assert!(
         matches!(
@@ -421,8 +457,7 @@ fn a_busy_master_is_asked_again_until_the_deadline() {
 }
 
 #[test]
-fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
-    let (folder, own) = certificates();
+fn a_wait_for_a_busy_master_is_reported_once_with_the_reason() {
     let busy = |message: Message<'_>, _| {
         vec![refused(
             request_of(message),
@@ -430,31 +465,40 @@ fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
             "the disk is full",
         )]
     };
-    for (script, reason) in [
-        (Box::new(busy) as Script, "the disk is full"),
-        (Box::new(|_, _| vec![]), "tcp://"),
-    ] {
-        let master = ScriptedMaster::start(folder.path(), script);
-        let mut connection = connect(own.clone(), &[&master]);
-        connection.query_timeout = Duration::from_millis(2500);
-        let reported = Arc::new(Mutex::new(Vec::new()));
-        connection.on_waiting = Some(Box::new({
-            let reported = reported.clone();
-            move |why| reported.lock().expect("no panic").push(why.to_owned())
-        }));
-        let begun = connection.clock().now();
-        let error = connection.jobs(true).expect_err("it stays so");
-        assert!(
-            connection.clock().now().since(begun) < Duration::from_secs(5),
-            "a query ends at its timeout"
-        );
-        let reported = reported.lock().expect("no panic");
-        assert!(
-            reported.len() == 1 && reported[0].contains(reason),
-            "{reported:?}"
-        );
-        assert!(error.to_string().contains(reason), "{error}");
-    }
+    check_reported_wait(Box::new(busy), "the disk is full");
+}
+
+#[test]
+fn a_wait_for_a_silent_master_is_reported_once_with_the_reason() {
+    check_reported_wait(Box::new(|_, _| vec![]), "tcp://");
+}
+
+fn check_reported_wait(script: Script, reason: &str) {
+    let (folder, own) = certificates();
+    let master = ScriptedMaster::start(folder.path(), script);
+    let mut connection = connect(own, &[&master]);
+    // The report comes after one and a half intervals.
+    connection.pacing.resend_interval = AMPLE * 2 / 3;
+    connection.query_timeout = AMPLE * 2;
+    let reported = Arc::new(Mutex::new(Vec::new()));
+    connection.on_waiting = Some(Box::new({
+        let reported = reported.clone();
+        move |why| reported.lock().expect("no panic").push(why.to_owned())
+    }));
+
+    let begun = connection.clock().now();
+    let error = connection.jobs(true).expect_err("it stays so");
+    assert!(
+        connection.clock().now().since(begun) < connection.timeout,
+        "a query ends at its own timeout"
+    );
+
+    let reported = reported.lock().expect("no panic");
+    assert!(
+        reported.len() == 1 && reported[0].contains(reason),
+        "{reported:?}"
+    );
+    assert!(error.to_string().contains(reason), "{error}");
 }
 
 #[test]
@@ -497,6 +541,7 @@ fn lists_are_read_page_by_page() {
             jobs(request, next, &[a_job(before as u64, JobState::Waiting)]),
         ]
     };
+
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let listed = connect(own, &[&master]).jobs(false).expect("answered");
     assert_eq!(
@@ -516,14 +561,7 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
             } else {
                 JobState::Running
             };
-            vec![
-                Answer {
-                    request: query.request,
-                    index: 5,
-                    ..Answer::DEFAULT
-                }
-                .frame(MASTER, &a_job(1, state).to_record()),
-            ]
+            vec![answer(query.request, &a_job(1, state).to_record())]
         }
         // During the first wait nothing happens.
         Message::Watch(..) if before < 2 => vec![],
@@ -552,6 +590,7 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
         }
         other => panic!("{:?} was not expected", other.kind()),
     };
+
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     let deadline = Clock::new().now() + Duration::from_millis(100);
@@ -559,6 +598,7 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
         .wait_job(JOB, Some(deadline), |_, _| ())
         .expect_err("it does not end");
     assert!(matches!(error, ClientError::TimedOut { .. }), "{error:?}");
+
     let record = connection.wait_job(JOB, None, |_, _| ()).expect("it ends");
     assert_eq!(record.state, JobState::Finished);
 }
