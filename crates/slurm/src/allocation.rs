@@ -73,7 +73,8 @@ impl JobAllocation {
 
     /// Locks `count` of the things with these names, and returns their names. `None` if too few are free.
     fn take(&self, names: &[String], count: u32) -> io::Result<Option<(Vec<String>, Vec<File>)>> {
-        let (mut taken, mut locks) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut locks = Vec::new();
         for name in names {
             if locks.len() == count as usize {
                 break;

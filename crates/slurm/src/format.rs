@@ -34,6 +34,46 @@ impl Column {
     }
 }
 
+/// Puts spaces between columns. With a `delimiter`, that is used instead, and values are not padded.
+pub fn separated(columns: Vec<Column>, delimiter: Option<&str>) -> Vec<FormatPiece> {
+    let mut pieces = Vec::new();
+    for mut column in columns {
+        if !pieces.is_empty() {
+            pieces.push(FormatPiece::Text(delimiter.unwrap_or(" ").into()));
+        }
+        if delimiter.is_some() {
+            column.width = 0;
+        }
+        pieces.push(FormatPiece::Column(column));
+    }
+    pieces
+}
+
+/// Writes an amount such as `2048M` in `unit`, or else in the largest unit that divides it.
+pub fn converted(amount: &str, unit: Option<&str>) -> String {
+    const UNITS: [&str; 4] = ["K", "M", "G", "T"];
+    let kibibytes = (0..)
+        .zip(UNITS)
+        .find_map(|(at, unit)| Some(amount.strip_suffix(unit)?.parse::<u64>().ok()? << (10 * at)));
+    let Some(kibibytes) = kibibytes.filter(|kibibytes| *kibibytes > 0) else {
+        return amount.into();
+    };
+
+    let is_whole = |at: &usize| kibibytes % (1 << (10 * at)) == 0;
+    let at = UNITS
+        .iter()
+        .position(|known| Some(*known) == unit)
+        .or((0..UNITS.len()).rfind(is_whole))
+        .unwrap_or(0);
+
+    let number = kibibytes as f64 / (1_u64 << (10 * at)) as f64;
+    format!(
+        "{number:.decimals$}{}",
+        UNITS[at],
+        decimals = if is_whole(&at) { 0 } else { 2 }
+    )
+}
+
 /// Parses a format with letters, such as `%.18i %t`. `letters` maps each letter to its field and header.
 pub fn of_letters(
     format: &str,
@@ -45,6 +85,7 @@ pub fn of_letters(
         if at > 0 {
             pieces.push(FormatPiece::Text(rest[..at].to_owned()));
         }
+
         rest = &rest[at + 1..];
         let is_right = rest.starts_with('.');
         rest = rest.trim_start_matches('.');
@@ -52,6 +93,7 @@ pub fn of_letters(
             .find(|character: char| !character.is_ascii_digit())
             .unwrap_or(rest.len());
         let width = rest[..end].parse().unwrap_or(0);
+
         let letter = rest[end..].chars().next();
         let found = letters.iter().find(|(known, ..)| Some(*known) == letter);
         let Some((letter, field, header)) = found else {
@@ -66,6 +108,7 @@ pub fn of_letters(
         }));
         rest = &rest[end + letter.len_utf8()..];
     }
+
     if !rest.is_empty() {
         pieces.push(FormatPiece::Text(rest.to_owned()));
     }
@@ -77,11 +120,13 @@ pub fn of_long_names(format: &str, letters: &[(char, &str, &str)]) -> Vec<Format
     let mut pieces = Vec::new();
     for part in format.split(',').filter(|part| !part.is_empty()) {
         let (field, size) = part.split_once(':').unwrap_or((part, "20"));
-        let (is_right, size) = (size.starts_with('.'), size.trim_start_matches('.'));
+        let is_right = size.starts_with('.');
+        let size = size.trim_start_matches('.');
         let (width, suffix) = size.split_at(
             size.find(|it: char| !it.is_ascii_digit())
                 .unwrap_or(size.len()),
         );
+
         let known = letters
             .iter()
             .find(|(_, known, _)| known.eq_ignore_ascii_case(field));
@@ -95,6 +140,7 @@ pub fn of_long_names(format: &str, letters: &[(char, &str, &str)]) -> Vec<Format
         } else {
             field
         };
+
         pieces.push(FormatPiece::Column(Column {
             field: field.into(),
             header,

@@ -47,11 +47,13 @@ impl std::str::FromStr for SlurmId {
             what: "a job id",
             examples: "12, 12_3 or 12_[1-5]",
         };
+
         let id = text.split('.').next().unwrap_or(text);
         let (job, elements) = id
             .split_once('_')
             .map_or((id, None), |(job, elements)| (job, Some(elements)));
         let number: u64 = job.parse().map_err(|_| wrong())?;
+
         let elements = match elements {
             Some("*") => None,
             Some(list) => {

@@ -4,18 +4,24 @@
 //! `doc/slurm.md` lists the differences that remain.
 
 mod allocation;
+mod choice;
+mod environment;
 mod format;
 mod id;
-mod info;
 mod options;
 mod pattern;
 mod place;
-mod queue;
 mod request;
 mod row;
+mod sacct;
+mod sacctmgr;
 mod sbatch;
+mod scancel;
+mod scontrol;
+mod sinfo;
+mod squeue;
 mod srun;
-mod steer;
+mod state;
 mod step;
 mod task;
 mod time;
@@ -62,17 +68,17 @@ const COMMANDS: [(&str, Command, HelpText); 9] = [
     ("salloc", salloc, || {
         format!("{NO_SALLOC}. {INSTEAD_OF_SALLOC}")
     }),
-    ("squeue", queue::squeue, help::<queue::SqueueCommand>),
-    ("sacct", queue::sacct, help::<queue::SacctCommand>),
-    ("scancel", steer::scancel, help::<steer::ScancelCommand>),
-    ("scontrol", steer::scontrol, || {
+    ("squeue", squeue::execute, help::<squeue::SqueueCommand>),
+    ("sacct", sacct::execute, help::<sacct::SacctCommand>),
+    ("scancel", scancel::execute, help::<scancel::ScancelCommand>),
+    ("scontrol", scontrol::execute, || {
         format!(
             "Usage: scontrol [--oneliner] COMMAND\n\nCommands: {}",
-            steer::CONTROLS
+            scontrol::CONTROLS
         )
     }),
-    ("sinfo", info::sinfo, help::<info::SinfoCommand>),
-    ("sacctmgr", steer::sacctmgr, || steer::SACCTMGR_USAGE.into()),
+    ("sinfo", sinfo::execute, help::<sinfo::SinfoCommand>),
+    ("sacctmgr", sacctmgr::execute, || sacctmgr::USAGE.into()),
 ];
 
 const NO_SALLOC: &str = "salloc is not supported";
@@ -97,6 +103,7 @@ pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
     let program = PathBuf::from(words.next()?);
     let name = program.file_name()?.to_str()?;
     let (_, command, help) = COMMANDS.into_iter().find(|(known, ..)| *known == name)?;
+
     let words: Vec<OsString> = words.collect();
     if words
         .first()
@@ -109,6 +116,7 @@ pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
         ));
         return Some(std::process::ExitCode::SUCCESS);
     }
+
     // For the others, `-h` leaves out the header.
     let has_short_help = !["squeue", "sinfo"].contains(&name);
     if words
@@ -121,6 +129,7 @@ pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
         ));
         return Some(std::process::ExitCode::SUCCESS);
     }
+
     let zg = terminal::context::Context {
         cluster: None,
         output: Output::new(false, true, true),

@@ -179,6 +179,7 @@ pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, 
                 .default_missing_value(""),
         }
     });
+
     let rest = Arg::new("command").num_args(0..).trailing_var_arg(true);
     let rest = rest.value_parser(clap::value_parser!(OsString));
     let command = Command::new(program)
@@ -198,6 +199,7 @@ pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, 
             ))
             .hint("See the manual's chapter on Slurm")
         })?;
+
     for option in OPTIONS {
         if let Support::Refused(why) = option.support
             && is_given(&matches, option.long)
@@ -253,7 +255,8 @@ pub fn note_hints(program: &str, matches: &ArgMatches) {
 
 pub fn help(usage: &str) -> String {
     let mut help = format!("Usage: {usage}\n\nOptions, as in Slurm:\n");
-    let (mut hints, mut refused) = (String::new(), String::new());
+    let mut hints = String::new();
+    let mut refused = String::new();
     for SlurmOption {
         long,
         short,

@@ -19,6 +19,7 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
     };
     let wrong =
         |option: &'static str| move |why: String| Failure::usage(format!("--{option}: {why}"));
+
     let mut request = JobRequest {
         exclusive: matches.contains_id("exclusive"),
         ..JobRequest::default()
@@ -35,6 +36,7 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
     items("gres")
         .try_for_each(|item| add_gres(&mut request, item, 1))
         .map_err(wrong("gres"))?;
+
     for item in items("licenses") {
         let (name, count) = item.split_once([':', '*']).unwrap_or((item, "1"));
         let name = name.split_once('@').map_or(name, |(name, _server)| name);
@@ -49,6 +51,7 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
             .require
             .extend(label_rules(item).map_err(wrong("constraint"))?);
     }
+
     let hosts = |option| {
         host_list(text(matches, option).unwrap_or_default(), NAMED_NODES_MAX).map_err(wrong(option))
     };
@@ -89,6 +92,7 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Stri
         None => 1,
     };
     let amount = u64::from(count) * times;
+
     let (name, kind) = match parts[..] {
         [name] => (name, None),
         [name, kind] => (name, Some(kind)),
@@ -101,6 +105,7 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Stri
     if amount == 0 {
         return Ok(());
     }
+
     request.require.extend(kind.map(str::to_owned));
     if name == "gpu" {
         request.gpus = Some(GpuAmount(
@@ -145,7 +150,10 @@ pub fn hosts(list: &str) -> Result<Vec<String>, Failure> {
 fn host_list(list: &str, max: usize) -> Result<Vec<String>, String> {
     let wrong =
         || format!("'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]");
-    let (mut hosts, mut prefixes, mut rest) = (Vec::new(), vec![String::new()], list);
+    let mut hosts = Vec::new();
+    let mut prefixes = vec![String::new()];
+    let mut rest = list;
+
     while let Some(at) = rest.find([',', '[']) {
         prefixes
             .iter_mut()
@@ -155,6 +163,7 @@ fn host_list(list: &str, max: usize) -> Result<Vec<String>, String> {
             rest = &rest[at + 1..];
             continue;
         }
+
         let (ranges, after) = rest[at + 1..].split_once(']').ok_or_else(wrong)?;
         let mut longer = Vec::new();
         for range in ranges.split(',') {
@@ -175,8 +184,10 @@ fn host_list(list: &str, max: usize) -> Result<Vec<String>, String> {
                 }
             }
         }
-        (prefixes, rest) = (longer, after);
+        prefixes = longer;
+        rest = after;
     }
+
     hosts.extend(prefixes.into_iter().map(|prefix| prefix + rest));
     hosts.retain(|host| !host.is_empty());
     Ok(hosts)
@@ -221,6 +232,7 @@ mod tests {
             let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
             assert_eq!(json(&options(words)), json(expected), "{words}");
         }
+
         for words in [
             "--gres=gpu:-1",
             "--gpus=0.5",

@@ -1,7 +1,7 @@
 //! Turns the options of `sbatch` and `srun` into the request for a job.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,20 +15,18 @@ use client::request::{
     Text, Umask, Variable,
 };
 use submit::local::umask;
-use submit::project::is_own_variable;
 use wire::job::EarlySignal;
 use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
 
+use crate::environment::{exports_all, inherited};
 use crate::id::{self, ELEMENT_ID, SlurmId};
 use crate::options::{check_nodes, count, is_given, text};
 use crate::time::{next_moment, time_limit};
-use crate::{CLUSTER, PARTITION, QOS, own_path, pattern, place, user_name};
+use crate::{CLUSTER, PARTITION, QOS, pattern, place, user_name};
 
 /// The options that are kept as tags of the same names.
 const TAGS: [&str; 4] = ["account", "comment", "partition", "qos"];
-/// Where Slurm searches for programs if `PATH` is not exported.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Maximum length of an array that has to be sorted.
 const UNORDERED_MAX: u64 = 1_000_000;
 
@@ -38,6 +36,13 @@ pub enum DefaultStreams {
     File,
     /// They are kept as results.
     Kept,
+}
+
+/// The files of a job's standard streams. Their paths may contain placeholders.
+struct StreamFiles {
+    stdin: Option<PathBuf>,
+    stdout: Option<PathBuf>,
+    stderr: Option<PathBuf>,
 }
 
 /// Converts the options to a request. `name` is the default job name.
@@ -51,21 +56,101 @@ pub fn request(
     let directory =
         text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
     let name = text(matches, "job-name").unwrap_or(name).to_owned();
-    let usage = |option: &str, error: String| Failure::usage(format!("--{option}: {error}"));
+
     let array = text(matches, "array").map(array).transpose()?;
     let places = place::request(matches, tasks(matches)?.unwrap_or(1))?;
     let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
     let (cpus, mem) = resources(matches, gpus)?;
+    let files = stream_files(matches, streams, &directory, array.is_some(), &name)?;
+
+    let priority = text(matches, "nice").map(priority).transpose()?;
+    let export = text(matches, "export").unwrap_or("ALL");
+    if is_given(matches, "get-user-env") && !exports_all(export) {
+        return Err(usage(
+            "get-user-env",
+            "no login shell is run: use --export=ALL, or begin with #!/bin/bash -l".into(),
+        ));
+    }
+    let begin = text(matches, "begin")
+        .map(next_moment)
+        .transpose()
+        .map_err(|failure| failure.at("--begin"))?;
+
+    let mut request = JobRequest {
+        time_limit: text(matches, "time")
+            .map(time_limit)
+            .transpose()?
+            .flatten()
+            .map(Interval),
+        signal: text(matches, "signal").map(signal).transpose()?,
+        after: text(matches, "dependency")
+            .map(dependencies)
+            .transpose()?
+            .unwrap_or_default(),
+        begin: begin.map(Begin::At),
+        priority,
+        crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
+        hold: matches.get_flag("hold"),
+        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
+        cwd: Some(escaped(&directory).into()),
+        env: inherited(export).into_iter().map(Variable::from).collect(),
+        host_tmp: true,
+        name: Some(name.clone().into()),
+        mem: mem
+            .map(MemoryLimit::new)
+            .transpose()
+            .map_err(|why| usage("mem", why))?,
+        truncate: files.stderr.is_some() && !appends(text(matches, "open-mode")),
+        host_stdin: files.stdin.map(Text::from),
+        stdout: files.stdout.map(Text::from),
+        stderr: files.stderr.map(Text::from),
+        umask: Some(Umask(umask())),
+        tag: TAGS.iter().filter_map(|key| tag(matches, key)).collect(),
+        array: array.map(Array),
+        ..places
+    };
+    set_variables(&mut request, matches, name, &here)?;
+    Ok(request)
+}
+
+fn usage(option: &str, why: String) -> Failure {
+    Failure::usage(format!("--{option}: {why}"))
+}
+
+fn tag(matches: &ArgMatches, key: &str) -> Option<Tag> {
+    Some(Tag {
+        key: key.into(),
+        value: text(matches, key)?.into(),
+    })
+}
+
+/// Parses the value of `--nice`, which is 100 if it is empty.
+fn priority(nice: &str) -> Result<JobPriority, Failure> {
+    let nice = if nice.is_empty() { "100" } else { nice };
+    match nice.parse::<i32>() {
+        Ok(nice) => Ok(JobPriority(nice.saturating_neg())),
+        Err(error) => Err(usage("nice", error.to_string())),
+    }
+}
+
+fn stream_files(
+    matches: &ArgMatches,
+    streams: &DefaultStreams,
+    directory: &Path,
+    is_array: bool,
+    name: &str,
+) -> Result<StreamFiles, Failure> {
     let step = match streams {
         DefaultStreams::File => "batch",
         DefaultStreams::Kept => "0",
     };
-    let pattern = |value: &str| output_pattern(value, &directory, array.is_some(), &name, step);
-    let default = if array.is_some() {
+    let pattern = |value: &str| output_pattern(value, directory, is_array, name, step);
+    let default = if is_array {
         "slurm-%A_%a.out"
     } else {
         "slurm-%j.out"
     };
+
     let stdout = match (text(matches, "output"), streams) {
         (Some(value), _) => Some(pattern(value)?),
         (None, DefaultStreams::File) => Some(pattern(default)?),
@@ -79,63 +164,11 @@ pub fn request(
         .filter(|path| !["none", "all", "0"].contains(path))
         .map(pattern)
         .transpose()?;
-    let nice = text(matches, "nice")
-        .map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
-    let nice = nice
-        .transpose()
-        .map_err(|error| usage("nice", error.to_string()))?;
-    let export = text(matches, "export").unwrap_or("ALL");
-    if is_given(matches, "get-user-env") && !exports_all(export) {
-        return Err(usage(
-            "get-user-env",
-            "no login shell is run: use --export=ALL, or begin with #!/bin/bash -l".into(),
-        ));
-    }
-    let begin = text(matches, "begin")
-        .map(next_moment)
-        .transpose()
-        .map_err(|failure| failure.at("--begin"))?;
-    let tag = |key: &str| {
-        Some(Tag {
-            key: key.into(),
-            value: text(matches, key)?.into(),
-        })
-    };
-    let mut request = JobRequest {
-        time_limit: text(matches, "time")
-            .map(time_limit)
-            .transpose()?
-            .flatten()
-            .map(Interval),
-        signal: text(matches, "signal").map(signal).transpose()?,
-        after: text(matches, "dependency")
-            .map(dependencies)
-            .transpose()?
-            .unwrap_or_default(),
-        begin: begin.map(Begin::At),
-        priority: nice.map(|nice| JobPriority(nice.saturating_neg())),
-        crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
-        hold: matches.get_flag("hold"),
-        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
-        cwd: Some(escaped(&directory).into()),
-        env: inherited(export).into_iter().map(Variable::from).collect(),
-        host_tmp: true,
-        name: Some(name.clone().into()),
-        mem: mem
-            .map(MemoryLimit::new)
-            .transpose()
-            .map_err(|why| usage("mem", why))?,
-        truncate: stderr.is_some() && !appends(text(matches, "open-mode")),
-        host_stdin: stdin.map(Text::from),
-        stdout: stdout.map(Text::from),
-        stderr: stderr.map(Text::from),
-        umask: Some(Umask(umask())),
-        tag: TAGS.into_iter().filter_map(tag).collect(),
-        array: array.map(Array),
-        ..places
-    };
-    set_variables(&mut request, matches, name, &here)?;
-    Ok(request)
+    Ok(StreamFiles {
+        stdin,
+        stdout,
+        stderr,
+    })
 }
 
 /// True if this value of `--open-mode` keeps what a file has.
@@ -145,16 +178,15 @@ pub fn appends(open_mode: Option<&str>) -> bool {
 
 /// The CPUs of the job, and its memory in bytes.
 fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
-    let (tasks, per_task) = (
-        tasks(matches)?.unwrap_or(1),
-        count(matches, "cpus-per-task")?,
-    );
+    let tasks = tasks(matches)?.unwrap_or(1);
+    let per_task = count(matches, "cpus-per-task")?;
     let per_gpu = count(matches, "cpus-per-gpu")?;
     if per_gpu.is_some() && per_task.is_some() {
         return Err(Failure::usage(
             "--cpus-per-gpu and --cpus-per-task exclude each other",
         ));
     }
+
     let for_tasks = per_task
         .unwrap_or(1)
         .saturating_mul(if matches.get_flag("overcommit") {
@@ -166,6 +198,7 @@ fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Fail
     let cpus = for_tasks
         .max(for_gpus)
         .max(count(matches, "mincpus")?.unwrap_or(1));
+
     let mut amounts = Vec::new();
     for (option, times) in [
         ("mem", 1),
@@ -179,6 +212,7 @@ fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Fail
             "--mem, --mem-per-cpu and --mem-per-gpu exclude each other",
         ));
     }
+
     if let Some(option) = ["cpus-per-gpu", "mem-per-gpu"]
         .into_iter()
         .find(|it| gpus == 0 && is_given(matches, it))
@@ -195,45 +229,62 @@ fn set_variables(
     name: String,
     here: &Path,
 ) -> Result<(), Failure> {
+    let mut variables = submission_variables(matches, name, here);
+    variables.extend(resource_variables(request, matches)?);
+    if let Some(Array(array)) = &request.array {
+        variables.extend(array_variables(array));
+    }
+    for (name, value) in variables {
+        if let Some(value) = value {
+            request.env.push(format!("SLURM_{name}={value}").into());
+        }
+    }
+
+    for (name, value) in chunk_variables(request.array.is_some()) {
+        request.chunk_env.push(format!("{name}={value}").into());
+    }
+    Ok(())
+}
+
+/// Names without the prefix `SLURM_`, and their values. One without a value is not set.
+type SlurmVariables = Vec<(&'static str, Option<String>)>;
+
+fn fixed(value: &str) -> Option<String> {
+    Some(value.to_owned())
+}
+
+fn submission_variables(matches: &ArgMatches, name: String, here: &Path) -> SlurmVariables {
+    let system = rustix::system::uname();
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
+    let account = text(matches, "account").map_or_else(user_name, str::to_owned);
+    let partition = text(matches, "partition").and_then(|list| list.split(',').next());
+
+    vec![
+        ("JOB_NAME", Some(name)),
+        ("SUBMIT_DIR", Some(here.to_string_lossy().into_owned())),
+        ("SUBMIT_HOST", fixed(&system.nodename().to_string_lossy())),
+        ("JOB_USER", Some(user_name())),
+        ("JOB_UID", Some(uid.to_string())),
+        ("JOB_GID", Some(gid.to_string())),
+        ("CLUSTER_NAME", fixed(CLUSTER)),
+        ("JOB_PARTITION", fixed(partition.unwrap_or(PARTITION))),
+        ("JOB_ACCOUNT", Some(account)),
+        ("JOB_QOS", fixed(text(matches, "qos").unwrap_or(QOS))),
+    ]
+}
+
+fn resource_variables(
+    request: &JobRequest,
+    matches: &ArgMatches,
+) -> Result<SlurmVariables, Failure> {
     let given = |option: &str| text(matches, option).map(str::to_owned);
-    let fixed = |value: &str| Some(value.to_owned());
     let mebibytes = |option: &str| {
         Ok::<_, Failure>(memory(matches, option)?.map(|bytes| (bytes >> 20).to_string()))
     };
     let tasks = tasks(matches)?.map(|tasks| tasks.to_string());
-    let partition = text(matches, "partition").and_then(|list| list.split(',').next());
-    let array = request.array.as_ref().map(|array| &array.0);
-    let of_array = |value: fn(&ArraySpec) -> Option<u64>| {
-        array.and_then(value).map(|number| number.to_string())
-    };
-    let variables = [
-        ("JOB_NAME", Some(name)),
-        ("SUBMIT_DIR", Some(here.to_string_lossy().into_owned())),
-        (
-            "SUBMIT_HOST",
-            Some(
-                rustix::system::uname()
-                    .nodename()
-                    .to_string_lossy()
-                    .into_owned(),
-            ),
-        ),
-        ("JOB_USER", Some(user_name())),
-        (
-            "JOB_UID",
-            Some(rustix::process::getuid().as_raw().to_string()),
-        ),
-        (
-            "JOB_GID",
-            Some(rustix::process::getgid().as_raw().to_string()),
-        ),
-        ("CLUSTER_NAME", fixed(CLUSTER)),
-        ("JOB_PARTITION", fixed(partition.unwrap_or(PARTITION))),
-        (
-            "JOB_ACCOUNT",
-            given("account").or_else(|| Some(user_name())),
-        ),
-        ("JOB_QOS", given("qos").or(fixed(QOS))),
+
+    Ok(vec![
         ("NTASKS", tasks.clone()),
         ("NPROCS", tasks.clone()),
         ("TASKS_PER_NODE", tasks.or(fixed("1"))),
@@ -258,31 +309,29 @@ fn set_variables(
         ("PROCID", fixed("0")),
         ("LOCALID", fixed("0")),
         ("GTIDS", fixed("0")),
-        ("ARRAY_TASK_COUNT", of_array(|array| Some(array.count()))),
-        (
-            "ARRAY_TASK_MIN",
-            of_array(|array| array.parts.iter().map(|part| part.0).min()),
-        ),
-        (
-            "ARRAY_TASK_MAX",
-            of_array(|array| {
-                array
-                    .parts
-                    .iter()
-                    .map(|(first, last, step)| last - (last - first) % step)
-                    .max()
-            }),
-        ),
-        (
-            "ARRAY_TASK_STEP",
-            of_array(|array| array.parts.first().map(|part| part.2)),
-        ),
-    ];
-    let id = if array.is_some() {
-        ELEMENT_ID
-    } else {
-        "%{JOB}"
-    };
+    ])
+}
+
+fn array_variables(array: &ArraySpec) -> SlurmVariables {
+    let min = array.parts.iter().map(|part| part.0).min();
+    let max = array
+        .parts
+        .iter()
+        .map(|(first, last, step)| last - (last - first) % step)
+        .max();
+    let step = array.parts.first().map(|part| part.2);
+
+    vec![
+        ("ARRAY_TASK_COUNT", Some(array.count().to_string())),
+        ("ARRAY_TASK_MIN", min.map(|min| min.to_string())),
+        ("ARRAY_TASK_MAX", max.map(|max| max.to_string())),
+        ("ARRAY_TASK_STEP", step.map(|step| step.to_string())),
+    ]
+}
+
+/// The variables whose values the worker completes for each chunk.
+fn chunk_variables(is_array: bool) -> Vec<(&'static str, &'static str)> {
+    let id = if is_array { ELEMENT_ID } else { "%{JOB}" };
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
         ("SLURM_JOBID", id),
@@ -294,23 +343,13 @@ fn set_variables(
         ("SLURM_JOB_CPUS_PER_NODE", "%{CPUS}"),
         ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
     ];
-    if array.is_some() {
+    if is_array {
         of_chunk.extend([
             ("SLURM_ARRAY_JOB_ID", "%{JOB}"),
             ("SLURM_ARRAY_TASK_ID", "%{CHUNK}"),
         ]);
     }
-    for (name, value) in variables {
-        request
-            .env
-            .extend(value.map(|value| format!("SLURM_{name}={value}").into()));
-    }
-    request.chunk_env.extend(
-        of_chunk
-            .into_iter()
-            .map(|(name, value)| format!("{name}={value}").into()),
-    );
-    Ok(())
+    of_chunk
 }
 
 /// Parses `1-9:2%4` or `[0-4]`. As in Slurm, the elements run in the order of their numbers, and may be named twice.
@@ -319,11 +358,13 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
     let parse = |list: &str| ArraySpec::parse(list).map_err(|error| wrong(error.to_string()));
     let value = value.replace(['[', ']'], "");
     let (list, limit) = value.split_at(value.find('%').unwrap_or(value.len()));
+
     let mut array = parse(&format!("0{limit}"))?;
     array.parts.clear();
     for part in list.split(',') {
         array.parts.extend(parse(part)?.parts);
     }
+
     if array.parts.windows(2).any(|pair| pair[1].0 <= pair[0].1) {
         if array.count() > UNORDERED_MAX {
             return Err(wrong(format!(
@@ -336,6 +377,7 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
             .flat_map(|&(first, last, step)| (first..=last).step_by(step as usize));
         array.parts = id::runs(numbers.collect::<BTreeSet<u64>>());
     }
+
     if array.count() == 1 {
         // This distinguishes an array of one element from a job without an array.
         array.running_max.get_or_insert(1);
@@ -412,6 +454,7 @@ fn signal(value: &str) -> Result<Signal, Failure> {
             "--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"
         ))
     };
+
     let target = if letters.contains(['B', 'b']) {
         SignalTarget::Program
     } else {
@@ -431,6 +474,7 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
             "alternatives with '?' are not supported: use ',' to require all conditions".into(),
         ));
     }
+
     let mut after = Vec::new();
     for part in value.split(',').filter(|part| !part.is_empty()) {
         let (kind, jobs) = match part.split_once(':') {
@@ -455,6 +499,7 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
                 )));
             }
         };
+
         for job in jobs.split(':') {
             let id: SlurmId = job
                 .parse()
@@ -516,67 +561,6 @@ fn output_pattern(
         })
     })?;
     Ok(escaped(directory).join(path))
-}
-
-/// The items of `--export`. A comma between quotes belongs to its value, and so do the quotes.
-fn export_items(export: &str) -> impl Iterator<Item = &str> {
-    let mut quote = None;
-    let items = export.split(move |character| {
-        if quote == Some(character) {
-            quote = None;
-        } else if quote.is_none() && ['"', '\''].contains(&character) {
-            quote = Some(character);
-        }
-        character == ',' && quote.is_none()
-    });
-    items.filter(|item| !item.is_empty())
-}
-
-pub fn exports_all(export: &str) -> bool {
-    export_items(export).any(|item| item.eq_ignore_ascii_case("ALL"))
-}
-
-/// Returns the variables that `--export` selects, as `NAME=VALUE`. A later one replaces an earlier one.
-pub fn inherited(export: &str) -> Vec<OsString> {
-    let mut variables: Vec<OsString> = Vec::new();
-    if exports_all(export) {
-        // As in Slurm, a job that is submitted by a job keeps the `SLURM_` variables that it does not set itself.
-        let is_kept = |name: &str| match name {
-            "TMPDIR" => !is_temporary_directory_of_chunk(),
-            _ => name != "SLURM_RESTART_COUNT" && !is_own_variable(name),
-        };
-        let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
-        variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
-    } else if let Some(links) = own_path().as_deref().and_then(Path::parent) {
-        // Otherwise the script would not find `srun`, or that of another Slurm.
-        variables.push(
-            [
-                "PATH=".as_ref(),
-                links.as_os_str(),
-                ":".as_ref(),
-                PATH.as_ref(),
-            ]
-            .join(OsStr::new("")),
-        );
-    }
-    variables
-        .extend(named_exports(export).map(|(name, value)| [name.into(), value].join("=".as_ref())));
-    variables
-}
-
-/// True if `TMPDIR` is deleted with the chunk that this process runs in.
-fn is_temporary_directory_of_chunk() -> bool {
-    let path = |name| std::env::var_os(name).map(PathBuf::from);
-    path("ZG_SCRATCH_DIR")
-        .is_some_and(|scratch| path("TMPDIR") == Some(scratch.with_file_name("tmp")))
-}
-
-/// The variables that `--export` names. One that is not set is not exported.
-pub fn named_exports(export: &str) -> impl Iterator<Item = (&str, OsString)> {
-    export_items(export).filter_map(|item| match item.split_once('=') {
-        Some((name, value)) => Some((name, value.into())),
-        None => Some((item, std::env::var_os(item)?)),
-    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use clap::ArgMatches;
 use client::report::Failure;
 use client::request::{ProgramBytes, Text};
 use client::{Connection, JobRequest, Submitted};
@@ -51,15 +52,75 @@ const VARIABLES: &[(&str, &str)] = &[
 /// The name given to a script that is read from standard input.
 const STDIN_NAME: &str = "sbatch";
 
+/// A batch script and its arguments.
+struct Script {
+    path: PathBuf,
+    content: Vec<u8>,
+    arguments: Vec<OsString>,
+}
+
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
-    let matches = parse(PROGRAM, words.clone())?;
+    let script = read_script(&parse(PROGRAM, words.clone())?)?;
+    let matches = all_options(context, &script, words)?;
+    note_hints(PROGRAM, &matches);
+
+    let name = script
+        .path
+        .file_name()
+        .unwrap_or(STDIN_NAME.as_ref())
+        .to_os_string();
+    let mut request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
+    request.env.push("ENVIRONMENT=BATCH".to_owned().into());
+
+    let mut connection = context.connect()?;
+    let program = [OsString::from("./"), name].join("".as_ref());
+    let command = [vec![program], script.arguments].concat();
+    let command = command.into_iter().map(Text::from).collect();
+    let project = request::project(&mut connection, &matches)?;
+    let request = JobRequest {
+        command,
+        project,
+        program: Some(ProgramBytes(script.content)),
+        ..request
+    };
+    let draft = draft::prepare(
+        &mut connection,
+        request,
+        Defaults::Nothing,
+        &context.zg.output,
+    )?
+    .graph
+    .jobs
+    .remove(0);
+
+    if matches.get_flag("test-only") {
+        connection.check_fit(std::slice::from_ref(&draft))?;
+        eprint("sbatch: the job can run\n");
+        return Ok(0);
+    }
+
+    let submitted = connection.submit(&draft)?;
+    match (matches.get_flag("parsable"), matches.get_flag("quiet")) {
+        (true, _) => print(&submitted.number.to_string()),
+        (false, true) => {}
+        (false, false) => print(&format!("Submitted batch job {}", submitted.number)),
+    }
+    if text(&matches, "wait").is_none() {
+        Ok(0)
+    } else {
+        exit_code(context, &mut connection, &submitted)
+    }
+}
+
+/// Reads the script from `--wrap`, a file or standard input, and checks its form.
+fn read_script(matches: &ArgMatches) -> Result<Script, Failure> {
     let command: Vec<OsString> = matches
         .get_many("command")
         .into_iter()
         .flatten()
         .cloned()
         .collect();
-    let (path, content, arguments) = match (text(&matches, "wrap"), command.split_first()) {
+    let (path, content, arguments) = match (text(matches, "wrap"), command.split_first()) {
         (Some(_), Some(_)) => {
             return Err(Failure::usage("--wrap cannot be combined with a script"));
         }
@@ -81,6 +142,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
             (PathBuf::from(STDIN_NAME), content, &[][..])
         }
     };
+
     if !content.starts_with(b"#!") {
         let message = format!(
             "{} is not a batch script: it must start with #! and an interpreter",
@@ -89,12 +151,27 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         return Err(Failure::usage(message).hint("E.g. #!/bin/sh"));
     }
     script::check_line_ends(&path, &content)?;
+    Ok(Script {
+        path,
+        content,
+        arguments: arguments.to_vec(),
+    })
+}
+
+/// Parses the options of the script, of the environment, and of the command line `words`.
+fn all_options(
+    context: &Context,
+    script: &Script,
+    words: Vec<OsString>,
+) -> Result<ArgMatches, Failure> {
+    let Script { path, content, .. } = script;
     let variables = VARIABLES.iter().filter_map(|(name, option)| {
         let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
         Some(OsString::from(format!("--{option}={value}")))
     });
-    script::warn_of_unread(PREFIX, &path, &as_slurm_reads(&content), &context.zg.output);
-    let of_script = script::options(PREFIX, &path, &as_slurm_reads(&content))?;
+    script::warn_of_unread(PREFIX, path, &as_slurm_reads(content), &context.zg.output);
+    let of_script = script::options(PREFIX, path, &as_slurm_reads(content))?;
+
     // All options after such a word would be taken for its arguments.
     if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
         let message = format!(
@@ -104,9 +181,10 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         );
         return Err(Failure::usage(message).hint("Put values with spaces in quotes"));
     }
+
     // Later options override earlier ones.
     let matches = parse(PROGRAM, [of_script, variables.collect(), words].concat())?;
-    if let Some(prefix) = other_directives(&content).filter(|_| !matches.get_flag("ignore-pbs")) {
+    if let Some(prefix) = other_directives(content).filter(|_| !matches.get_flag("ignore-pbs")) {
         let message = format!(
             "{}: {prefix} lines are options for Slurm, but are not read here",
             path.display()
@@ -115,48 +193,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
             Failure::usage(message).hint("Write them as #SBATCH lines, or add --ignore-pbs")
         );
     }
-    note_hints(PROGRAM, &matches);
-    let name = path
-        .file_name()
-        .unwrap_or(STDIN_NAME.as_ref())
-        .to_os_string();
-    let mut request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
-    request.env.push("ENVIRONMENT=BATCH".to_owned().into());
-    let mut connection = context.connect()?;
-    let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
-    let command = command.into_iter().map(Text::from).collect();
-    let project = request::project(&mut connection, &matches)?;
-    let request = JobRequest {
-        command,
-        project,
-        program: Some(ProgramBytes(content)),
-        ..request
-    };
-    let draft = draft::prepare(
-        &mut connection,
-        request,
-        Defaults::Nothing,
-        &context.zg.output,
-    )?
-    .graph
-    .jobs
-    .remove(0);
-    if matches.get_flag("test-only") {
-        connection.check_fit(std::slice::from_ref(&draft))?;
-        eprint("sbatch: the job can run\n");
-        return Ok(0);
-    }
-    let submitted = connection.submit(&draft)?;
-    match (matches.get_flag("parsable"), matches.get_flag("quiet")) {
-        (true, _) => print(&submitted.number.to_string()),
-        (false, true) => {}
-        (false, false) => print(&format!("Submitted batch job {}", submitted.number)),
-    }
-    if text(&matches, "wait").is_none() {
-        Ok(0)
-    } else {
-        exit_code(context, &mut connection, &submitted)
-    }
+    Ok(matches)
 }
 
 /// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix, and a comment may begin
@@ -171,8 +208,10 @@ fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
             rewritten.extend(line);
             continue;
         };
+
         rewritten.extend(format!("{PREFIX} ").bytes());
-        let (mut quote, mut is_escaped) = (None, false);
+        let mut quote = None;
+        let mut is_escaped = false;
         for &byte in options {
             match byte {
                 _ if is_escaped => {}
@@ -211,6 +250,7 @@ fn exit_code(
     if ended.counts.finished == ended.counts.total() {
         return Ok(0);
     }
+
     let chunks = connection.chunks(submitted.job)?;
     let codes = chunks
         .iter()

@@ -66,6 +66,7 @@ fn submit_step(
         .to_string_lossy()
         .into_owned();
     let mut request = request(matches, &name, &DefaultStreams::Kept)?;
+
     // One plain task needs no `srun` on the worker.
     if tasks(matches)?.unwrap_or(1) == 1 && !matches.get_flag("label") && !step::is_mpi(matches) {
         command[0] = task::program(
@@ -96,11 +97,13 @@ fn submit_step(
         inner.extend(matches.get_flag("label").then(|| "--label".into()));
         inner.append(&mut command);
         command = inner;
+
         request.stdout = None;
         request.stderr = None;
         request.host_stdin = None;
         request.truncate = false;
     }
+
     request.command = command.into_iter().map(Into::into).collect();
     if text(matches, "input").is_none_or(|input| ["all", "0"].contains(&input)) && has_input() {
         request.stdin = Some("-".into());

@@ -15,8 +15,9 @@ use wire::ErrorCode;
 use wire::resources::WHOLE;
 
 use crate::allocation::{JobAllocation, StepHold};
+use crate::environment::{exports_all, named_exports};
 use crate::options::{check_nodes, count, is_given, text};
-use crate::request::{appends, exports_all, memory, named_exports, tasks};
+use crate::request::{appends, memory, tasks};
 use crate::task::{self, StepTask, Supervision, TaskInput};
 use crate::time::time_limit;
 use crate::{pattern, place, user_name};
@@ -92,6 +93,7 @@ impl StepNeed {
         let is_overcommitted =
             matches.get_flag("overcommit") || variable("SLURM_OVERCOMMIT").is_some();
         let least = own_cpus.unwrap_or(1).saturating_mul(tasks);
+
         let too_much = |what: &str, need: String, has: String| {
             Failure::usage(format!(
                 "the step needs {need} {what}, but its job has {has}"
@@ -102,6 +104,7 @@ impl StepNeed {
             return Err(too_much("CPUs", least.to_string(), job.cpus.to_string())
                 .hint("Lower --ntasks, or add --overcommit"));
         }
+
         let job_memory = variable("ZG_MEM")
             .and_then(|bytes| bytes.parse::<u64>().ok())
             .filter(|bytes| *bytes > 0);
@@ -115,6 +118,7 @@ impl StepNeed {
                 (has >> 20).to_string(),
             ));
         }
+
         let is_exact =
             own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
         let exact = own_cpus
@@ -122,6 +126,7 @@ impl StepNeed {
             .unwrap_or(1)
             .saturating_mul(tasks)
             .min(job.cpus);
+
         let own_gpus = place::request(matches, tasks)?
             .gpus
             .map(|gpus| (gpus.0 / WHOLE) as u32);
@@ -139,6 +144,7 @@ impl StepNeed {
                 job.gpus.len().to_string(),
             ));
         }
+
         Ok(Self {
             tasks,
             cpus: if is_exact { exact } else { job.cpus },
@@ -156,6 +162,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
                 .hint("Give it to sbatch"),
         );
     }
+
     let job = JobAllocation::of_this_job();
     let need = StepNeed::of(matches, &job)?;
     let is_mpi = is_mpi(matches);
@@ -173,18 +180,9 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         .transpose()?
         .flatten()
         .map(Duration::from_millis);
-    let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
-    let held = if overlaps {
-        job.hold(0, 0)
-    } else {
-        job.hold(need.cpus, need.gpus)
-    };
-    let mut hold = held.map_err(|error| {
-        Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}"))
-    })?;
-    if overlaps {
-        hold.gpus = job.gpus[..need.gpus as usize].to_vec();
-    }
+
+    let hold = hold_share(matches, &job, &need)?;
+
     let mut step = StepLaunch {
         matches,
         need,
@@ -193,20 +191,9 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     };
     let mut tasks = Vec::new();
     for rank in 0..if is_mpi { 1 } else { step.need.tasks } {
-        let width = (step.need.tasks - 1).to_string().len();
-        let stdout = step.file("output", rank)?;
-        let stderr = match step.file("error", rank)? {
-            None => step.file("output", rank)?,
-            file => file,
-        };
-        tasks.push(StepTask {
-            command: step.command(command, rank, is_mpi),
-            input: step.input(rank)?,
-            stdout: stdout.map_or_else(|| own_stream(std::io::stdout()), Ok)?,
-            stderr: stderr.map_or_else(|| own_stream(std::io::stderr()), Ok)?,
-            label: has_label.then(|| format!("{rank:width$}: ")),
-        });
+        tasks.push(step.task(command, rank, is_mpi, has_label)?);
     }
+
     let ends_together = text(matches, "kill-on-bad-exit")
         .map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |value| {
             value != "0"
@@ -220,6 +207,28 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
             ends_together,
         },
     )
+}
+
+/// Waits for the step's share of the job. A step with `--overlap` reserves nothing.
+fn hold_share(
+    matches: &ArgMatches,
+    job: &JobAllocation,
+    need: &StepNeed,
+) -> Result<StepHold, Failure> {
+    let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
+    let held = if overlaps {
+        job.hold(0, 0)
+    } else {
+        job.hold(need.cpus, need.gpus)
+    };
+    let mut hold = held.map_err(|error| {
+        Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}"))
+    })?;
+
+    if overlaps {
+        hold.gpus = job.gpus[..need.gpus as usize].to_vec();
+    }
+    Ok(hold)
 }
 
 fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
@@ -241,6 +250,28 @@ impl StepLaunch<'_> {
         Path::new(text(self.matches, "chdir").unwrap_or("."))
     }
 
+    fn task(
+        &mut self,
+        words: &[OsString],
+        rank: u32,
+        is_mpi: bool,
+        has_label: bool,
+    ) -> Result<StepTask, Failure> {
+        let stdout = self.file("output", rank)?;
+        let stderr = match self.file("error", rank)? {
+            None => self.file("output", rank)?,
+            file => file,
+        };
+
+        let width = (self.need.tasks - 1).to_string().len();
+        Ok(StepTask {
+            command: self.command(words, rank, is_mpi),
+            input: self.input(rank)?,
+            stdout: stdout.map_or_else(|| own_stream(std::io::stdout()), Ok)?,
+            stderr: stderr.map_or_else(|| own_stream(std::io::stderr()), Ok)?,
+            label: has_label.then(|| format!("{rank:width$}: ")),
+        })
+    }
     fn command(&self, words: &[OsString], rank: u32, is_mpi: bool) -> Command {
         let program = task::program(&words[0], self.directory());
         let mut command = Command::new(if is_mpi {
@@ -248,6 +279,7 @@ impl StepLaunch<'_> {
         } else {
             program.as_os_str()
         });
+
         let export = text(self.matches, "export").unwrap_or("ALL");
         if !exports_all(export) {
             let is_kept = |name: &str| {
@@ -259,6 +291,7 @@ impl StepLaunch<'_> {
                 .env_clear()
                 .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
         }
+
         command
             .envs(named_exports(export))
             .envs(variables(self.hold.number, self.need.tasks));
@@ -270,6 +303,7 @@ impl StepLaunch<'_> {
             .or_else(|| variable("SRUN_CPUS_PER_TASK"));
         command.envs(cpus.map(|cpus| ("SLURM_CPUS_PER_TASK", cpus)));
         command.envs(variable("SLURMD_NODENAME").map(|node| ("SLURM_STEP_NODELIST", node)));
+
         if self.need.gpus > 0 {
             let gpus = match self.need.gpus_per_task {
                 Some(each) => &self.hold.gpus[(rank * each) as usize..][..each as usize],
@@ -277,6 +311,7 @@ impl StepLaunch<'_> {
             };
             command.env("CUDA_VISIBLE_DEVICES", gpus.join(","));
         }
+
         if is_mpi {
             let job = variable("SLURM_JOB_ID").unwrap_or_default();
             command
@@ -295,6 +330,7 @@ impl StepLaunch<'_> {
                 .env_remove("SLURM_JOBID")
                 .env_remove("SLURM_NODELIST");
         }
+
         if is_given(self.matches, "chdir") {
             command.current_dir(self.directory());
         }
@@ -336,6 +372,7 @@ impl StepLaunch<'_> {
             Some("none") => "/dev/null".into(),
             Some(pattern) => self.path(pattern, rank)?,
         };
+
         let unwritable = |error| Failure::unwritable(&path, &error);
         if !self.files.contains_key(&path) {
             let file = File::options()

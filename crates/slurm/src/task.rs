@@ -86,7 +86,8 @@ pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
         .filter(|task| matches!(task.input, TaskInput::Own))
         .count()
         > 1;
-    let (mut children, mut printers) = (Vec::new(), Vec::new());
+    let mut children = Vec::new();
+    let mut printers = Vec::new();
     for task in tasks {
         children.push(start(task, is_input_shared, &mut printers)?);
     }
@@ -117,12 +118,14 @@ fn start(
         stderr,
         label,
     } = task;
+
     command.stdin(match input {
         TaskInput::Own if is_input_shared => Stdio::piped(),
         TaskInput::Own => Stdio::inherit(),
         TaskInput::File(file) => file.into(),
         TaskInput::Nothing => Stdio::null(),
     });
+
     // In a group of its own, a task could not read the terminal of `zg job shell`.
     if !io::stdin().is_terminal() {
         command.process_group(0);
@@ -135,6 +138,7 @@ fn start(
             ))?)
         })
     };
+
     let program = command.get_program().display().to_string();
     let failed = |error: io::Error| {
         // Slurm exits with the number of the error.
@@ -151,6 +155,7 @@ fn start(
         }));
         Ok(writer.into())
     };
+
     command
         .stdout(stream(stdout).map_err(failed)?)
         .stderr(stream(stderr).map_err(failed)?)
@@ -191,7 +196,10 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
     let mut running: Vec<(usize, Child)> = children.into_iter().enumerate().collect();
     let clock = node::Clock::new();
     let started = clock.now();
-    let (mut code, mut is_late, mut pause) = (0, false, Duration::from_millis(1));
+    let mut code = 0;
+    let mut is_late = false;
+    let mut pause = Duration::from_millis(1);
+
     while !running.is_empty() {
         std::thread::sleep(pause);
         pause = CHECK_INTERVAL_MAX.min(pause * 2);
@@ -199,6 +207,7 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
             .into_iter()
             .filter(|signal| is_for_tasks(*signal))
             .collect();
+
         for (rank, mut child) in std::mem::take(&mut running) {
             let Some(status) = child.try_wait()? else {
                 running.push((rank, child));
@@ -217,6 +226,7 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
                     .unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8,
             );
         }
+
         let elapsed = clock.now().since(started);
         if !is_late && time_limit.is_some_and(|limit| elapsed >= limit) {
             is_late = true;
@@ -230,6 +240,7 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
                 .filter(|limit| elapsed >= *limit + GRACE)
                 .map(|_| Signal::KILL),
         );
+
         for signal in signals {
             for pid in running.iter().map(|(_, child)| Pid::from_child(child)) {
                 // It may have just ended.

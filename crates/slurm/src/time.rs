@@ -13,6 +13,7 @@ pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     {
         return Ok(None);
     }
+
     let wrong = || {
         Failure::usage(format!(
             "--time: '{value}' is not a time such as 90, 1:30:00 or 2-12:00:00"
@@ -26,6 +27,7 @@ pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
         .split(':')
         .map(|part| part.parse::<u64>().map_err(|_| wrong()));
     let parts = parts.collect::<Result<Vec<u64>, _>>()?;
+
     let seconds = match (days, &parts[..]) {
         (None, [minutes]) => Some(minutes.saturating_mul(60)),
         (None, [minutes, seconds]) => Some(minutes.saturating_mul(60).saturating_add(*seconds)),
@@ -43,6 +45,7 @@ pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
         ),
         _ => None,
     };
+
     let seconds = seconds
         .ok_or_else(wrong)?
         .saturating_add(days.unwrap_or(0).saturating_mul(86_400));
@@ -82,6 +85,7 @@ fn parse(text: &str, now: DateTime<Local>, is_next: bool) -> Option<DateTime<Loc
         "noon" => "12:00",
         other => other,
     };
+
     if let Some(offset) = text
         .strip_prefix("now")
         .filter(|offset| offset.starts_with(['+', '-']))
@@ -103,6 +107,7 @@ fn parse(text: &str, now: DateTime<Local>, is_next: bool) -> Option<DateTime<Loc
             number.parse::<i64>().ok()?.checked_mul(unit)?,
         )?);
     }
+
     if let Some(time) = ["%H:%M:%S", "%H:%M"]
         .iter()
         .find_map(|format| NaiveTime::parse_from_str(clock, format).ok())
@@ -110,6 +115,7 @@ fn parse(text: &str, now: DateTime<Local>, is_next: bool) -> Option<DateTime<Loc
         let has_passed = is_next && time < now.time();
         return local((today + Days::new(has_passed.into())).and_time(time));
     }
+
     let date = ["%Y-%m-%dt%H:%M:%S", "%Y-%m-%dt%H:%M"]
         .iter()
         .find_map(|it| NaiveDateTime::parse_from_str(text, it).ok());

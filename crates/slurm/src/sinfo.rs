@@ -10,9 +10,9 @@ use wire::record::NodeRecord;
 use wire::resources::WHOLE;
 use wire::{NodeState, Role};
 
+use crate::choice::{check_cluster, parsed};
 use crate::format::{columns, line, of_letters};
 use crate::place::{gres, hosts};
-use crate::queue::{check_cluster, parsed};
 use crate::{Context, PARTITION};
 
 /// Show the nodes
@@ -83,11 +83,12 @@ const INFO_LETTERS: &[(char, &str, &str)] = &[
     ('t', "state", "STATE"),
 ];
 
-pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
+pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = parsed::<SinfoCommand>(words)?;
     check_cluster(command.clusters.as_deref())?;
     let names = command.nodes.as_deref().map(hosts).transpose()?;
     let states = command.states.as_deref().map(parse_states).transpose()?;
+
     let mut nodes = context.connect()?.nodes()?;
     nodes.retain(|node| {
         let has_name = names
@@ -99,6 +100,7 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
                 .as_ref()
                 .is_none_or(|states| states.contains(&state_of(node)))
     });
+
     let name_width = nodes
         .iter()
         .map(|node| node.name.len() + 1)
@@ -116,6 +118,7 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
     if !command.noheader {
         print(&line(&pieces, |column| column.header.clone()));
     }
+
     // Nodes share a row if it shows nothing in which they differ.
     let mut groups: Vec<(Vec<String>, Vec<&NodeRecord>)> = Vec::new();
     for node in &nodes {
@@ -131,6 +134,7 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
             None => groups.push((key, vec![node])),
         }
     }
+
     for partition in command.partition.split(',') {
         for (_, group) in &groups {
             print(&line(&pieces, |column| {
@@ -169,7 +173,8 @@ fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
 /// The value of a field for the nodes of a row.
 fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
     // Allocated, idle, and other.
-    let (mut counts, mut cpus) = ([0; 3], [0; 3]);
+    let mut counts = [0; 3];
+    let mut cpus = [0; 3];
     for node in nodes {
         let total = u64::from(node.cpus_milli / 1_000);
         let used = node.health.held.cpus_milli.div_ceil(1_000).min(total);
@@ -182,6 +187,7 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
         cpus[0] += used;
         cpus[kind.max(1)] += total - used;
     }
+
     let with_total = |[allocated, idle, other]: [u64; 3]| {
         format!("{allocated}/{idle}/{other}/{}", allocated + idle + other)
     };
@@ -192,6 +198,7 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
             words.join(",")
         }
     };
+
     let first = nodes[0];
     match field {
         "nodes_ai" => format!("{}/{}", counts[0], counts[1]),
