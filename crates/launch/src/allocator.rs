@@ -90,7 +90,8 @@ impl Allocator {
         self.list()
             .map_err(|why| Failure::new(ErrorCode::System, why))?;
         self.connection.set_allocator(&self.plan)?;
-        let (name, limit) = (&self.plan.name, self.plan.time_left_ms / 1_000);
+        let name = &self.plan.name;
+        let limit = self.plan.time_left_ms / 1_000;
         self.report(&format!(
             "ready: allocations are named {name}-…, and fit time limits below {limit} s"
         ));
@@ -119,6 +120,7 @@ impl Allocator {
     fn poll(&mut self) -> Result<bool, String> {
         let of_cluster = |error: ClientError| error.to_string();
         self.renew().map_err(of_cluster)?;
+
         let was_idle = self.planner.is_idle();
         // The other system is not asked while there is nothing to do.
         let listed = if was_idle { Vec::new() } else { self.list()? };
@@ -126,6 +128,7 @@ impl Allocator {
             .connection
             .worker_demand(&self.plan.name)
             .map_err(of_cluster)?;
+
         if let Some(job) = demand.too_long.filter(|_| demand.too_long != self.too_long) {
             let limit = self.plan.time_left_ms / 1_000;
             self.report(&format!(
@@ -133,6 +136,7 @@ impl Allocator {
             ));
         }
         self.too_long = demand.too_long;
+
         let mut ended = Vec::new();
         let mut may_submit = true;
         for step in self
@@ -160,6 +164,7 @@ impl Allocator {
                 }
             }
         }
+
         self.renew()
             .and_then(|()| self.revoke_invitations(&ended))
             .map_err(of_cluster)?;
@@ -174,7 +179,8 @@ impl Allocator {
 
     /// Records the plan again if it has changed, or before it expires.
     fn renew(&mut self) -> Result<(), ClientError> {
-        let (now, (queued, running)) = (self.connection.clock().now(), self.planner.counts());
+        let now = self.connection.clock().now();
+        let (queued, running) = self.planner.counts();
         let plan = AllocatorPlan {
             queued: queued as u32,
             running: running as u32,
@@ -182,7 +188,8 @@ impl Allocator {
         };
         if plan != self.plan || now >= self.renew_at {
             self.connection.set_allocator(&plan)?;
-            (self.plan, self.renew_at) = (plan, now + PLAN_LIFETIME / 4);
+            self.plan = plan;
+            self.renew_at = now + PLAN_LIFETIME / 4;
         }
         Ok(())
     }
@@ -261,11 +268,15 @@ impl Allocator {
             this.list()
                 .map_err(|why| Failure::new(ErrorCode::System, why).hint(STILL_QUEUED))
         };
+
         let unused: Vec<Allocation> = list(self)?
             .into_iter()
             .filter(|it| it.state != AllocationState::Running)
             .collect();
-        unused.iter().for_each(|allocation| self.cancel(allocation));
+        for allocation in &unused {
+            self.cancel(allocation);
+        }
+
         let left = list(self)?;
         self.connection.remove_allocator(&self.plan.name)?;
         let gone = unused
@@ -273,15 +284,14 @@ impl Allocator {
             .map(|it| it.name)
             .filter(|name| left.iter().all(|it| it.name != *name));
         self.revoke_invitations(&gone.collect::<Vec<_>>())?;
+
         let count = |state| {
             left.iter()
                 .filter(|allocation| allocation.state == state)
                 .count()
         };
-        let (running, pending) = (
-            count(AllocationState::Running),
-            count(AllocationState::Pending),
-        );
+        let running = count(AllocationState::Running);
+        let pending = count(AllocationState::Pending);
         let queued = if pending == 0 {
             String::new()
         } else {
@@ -306,7 +316,8 @@ impl Allocator {
             (false, true) => format!("End of {}:{lines}", file.display()),
             (false, false) => format!("End of its log:{lines}"),
         };
-        let (id, pause) = (&allocation.id, self.pause_text());
+        let id = &allocation.id;
+        let pause = self.pause_text();
         self.report(&format!(
             "allocation {id} has ended without a worker; pausing for {pause}. {log}"
         ));

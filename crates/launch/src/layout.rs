@@ -72,6 +72,7 @@ impl Layout {
             }
             None => directory::create_temporary()?,
         };
+
         let place =
             |role, number| Place::new(&format!("{role}{number}"), role, PlaceKind::Loopback);
         let places = counts
@@ -98,6 +99,7 @@ impl Layout {
             return Err(Failure::usage(message)
                 .hint("Choose a new directory. To add a machine: zg invite --help"));
         }
+
         let workers = WorkerChoices {
             sharing: None,
             mounts_inputs: true,
@@ -125,11 +127,13 @@ impl Layout {
                 dir.display()
             )));
         }
+
         let lock = directory::lock(&dir)?;
         let is_new = !dir.join("cluster.toml").exists();
         if !is_new {
             check_masters(&dir, &places)?;
         }
+
         let mut ports = FreePorts::default();
         let nodes = places
             .into_iter()
@@ -142,17 +146,39 @@ impl Layout {
         };
 
         let receipt_key = receipt_key.map_or_else(|| layout.receipt_key(is_new), Ok)?;
-        let server = |node: &NodePlan| Server {
-            endpoint: node.endpoint(&node.bind),
-            key: node.certificate.public,
-        };
-        let masters: Vec<Server> = layout.of_role(Role::Master).map(server).collect();
-        let count = layout.of_role(Role::Worker).count();
+        let masters: Vec<Server> = layout
+            .of_role(Role::Master)
+            .map(|node| Server {
+                endpoint: node.endpoint(&node.bind),
+                key: node.certificate.public,
+            })
+            .collect();
+        layout.write_settings(&masters, workers, receipt_key, is_new)?;
+
+        // Written last: a directory with a cluster.toml is complete.
+        write(
+            &layout.dir.join("cluster.toml"),
+            &masters_line(&masters),
+            0o600,
+        )?;
+        Ok(layout)
+    }
+
+    /// Writes the settings of each process into its directory.
+    fn write_settings(
+        &self,
+        masters: &[Server],
+        workers: WorkerChoices,
+        receipt_key: Hash,
+        is_new: bool,
+    ) -> Result<(), Failure> {
+        let count = self.of_role(Role::Worker).count();
         let mut shares = workers
             .sharing
             .into_iter()
             .flat_map(|pretence| share::of_this_machine(count, pretence));
-        for plan in &layout.nodes {
+
+        for plan in &self.nodes {
             let binds = (plan.bind.clone(), plan.second_bind.clone());
             let common = ProcessSettings::new(
                 &plan.certificate,
@@ -163,21 +189,20 @@ impl Layout {
                 address: plan.address.clone(),
                 ..common
             };
+
             if matches!(plan.role, Role::Master | Role::Storage) {
                 plan.dir.write_receipt_key(receipt_key)?;
             }
             match plan.role {
-                Role::Master => layout.write_master(plan, common, receipt_key, is_new)?,
-                Role::Worker => plan.dir.write(
-                    SETTINGS,
-                    &layout
-                        .worker_settings(common, workers, shares.next())
-                        .to_toml(),
-                )?,
+                Role::Master => self.write_master(plan, common, receipt_key, is_new)?,
+                Role::Worker => {
+                    let settings = self.worker_settings(common, workers, shares.next());
+                    plan.dir.write(SETTINGS, &settings.to_toml())?;
+                }
                 Role::Gateway => {
                     let listen = plan.bind.trim_start_matches("tcp://");
                     plan.dir.write_gateway(
-                        &masters,
+                        masters,
                         content::gateway_key(&receipt_key.0),
                         listen,
                     )?;
@@ -187,13 +212,7 @@ impl Layout {
                 }
             }
         }
-        // Written last: a directory with a cluster.toml is complete.
-        write(
-            &layout.dir.join("cluster.toml"),
-            &masters_line(&masters),
-            0o600,
-        )?;
-        Ok(layout)
+        Ok(())
     }
 
     fn of_role(&self, role: Role) -> impl Iterator<Item = &NodePlan> {
@@ -232,6 +251,7 @@ impl Layout {
                     .collect::<Vec<NodeId>>(),
             )?;
         }
+
         // The first master to lead imports these certificates. All other processes get the keys from the masters.
         let operator = ProcessDir(self.dir.clone()).certificate(Role::Client, "client")?;
         for own in self
@@ -249,6 +269,7 @@ impl Layout {
                     .write(&name, &Certificate::to_public(own).to_string())?;
             }
         }
+
         let member = |other: &NodePlan| MasterEntry {
             node: Some(other.node),
             key: other.certificate.public,
@@ -265,6 +286,7 @@ impl Layout {
             ..common
         }
         .to_toml();
+
         let public_key = |secret: &key::Secret| hex(&ledger::action::public_key(secret));
         let operator = public_key(&key::make(
             &self.dir,
@@ -308,6 +330,7 @@ impl Layout {
             fs::read_to_string(node.dir.settings())
                 .map_err(|error| Failure::io(&node.dir.settings(), &error))
         };
+
         // The processes have not started yet, so their own ports look free. Skip all ports that the settings mention.
         let taken = self
             .nodes
@@ -315,6 +338,7 @@ impl Layout {
             .map(read)
             .collect::<Result<Vec<String>, Failure>>()?
             .concat();
+
         // A gateway serves its metrics on its usual address.
         for node in self.nodes.iter().filter(|node| node.role != Role::Gateway) {
             let address = loop {
@@ -329,6 +353,7 @@ impl Layout {
             let labels = serde_json::json!({ "node": node.name, "role": node.role.to_string() });
             targets.push(serde_json::json!({ "targets": [address], "labels": labels }));
         }
+
         write(
             &self.dir.join("metrics.json"),
             &serde_json::Value::from(targets).to_string(),
@@ -353,7 +378,9 @@ fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
         .count();
     let is_complete = |number: &u8| ProcessDir(dir.join(format!("master{number}"))).is_complete();
     let existing: Vec<u8> = (1..=u8::MAX).filter(is_complete).collect();
-    let (count, dir) = (existing.len(), dir.display());
+    let count = existing.len();
+    let dir = dir.display();
+
     if existing
         .last()
         .is_none_or(|last| usize::from(*last) != count)
@@ -363,6 +390,7 @@ fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
         );
         return Err(Failure::new(ErrorCode::ClusterInvalid, message).hint("Choose a new directory"));
     }
+
     if count == wanted {
         return Ok(());
     }

@@ -132,6 +132,7 @@ impl ServerStart {
             return Err(Failure::usage(message)
                 .hint("Create one with zg server init or zg join, or use --dir"));
         }
+
         // An installed unit may run, and is restarted below.
         let _lock: Option<File> = self
             .service
@@ -143,6 +144,7 @@ impl ServerStart {
                 .map(|address| self.dir_of(role).set_address(address))
                 .transpose()?;
         }
+
         let Some(service) = &self.service else {
             let plan = |role: Role| Supervised {
                 name: role.word().into(),
@@ -155,12 +157,15 @@ impl ServerStart {
             processes.stop(&self.signals);
             return result;
         };
+
         service.install(&[
             "server".into(),
             "run".into(),
             format!("--dir={}", self.dir.display()),
         ])?;
-        let (clock, mut connection) = (Clock::new(), self.connect()?);
+
+        let clock = Clock::new();
+        let mut connection = self.connect()?;
         let deadline = clock.now() + READY_TIMEOUT;
         while !self.is_ready(connection.as_mut(), |_| true) {
             if self.signals.wait(Some(PROBE_INTERVAL)) || clock.now() > deadline {
@@ -188,22 +193,27 @@ impl ServerStart {
                 .map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
         }
         processes.start_all()?;
-        let (clock, mut connection) = (Clock::new(), self.connect()?);
+
+        let clock = Clock::new();
+        let mut connection = self.connect()?;
         let late_at = clock.now() + READY_TIMEOUT;
-        let (mut is_ready, mut is_late) = (false, false);
+        let mut is_ready = false;
+        let mut is_late = false;
         loop {
             if !is_ready
                 && self.is_ready(connection.as_mut(), |role| {
                     !processes.is_removed(role.word())
                 })
             {
-                (is_ready, connection) = (true, None);
+                is_ready = true;
+                connection = None;
                 print(&self.ready_line());
             }
             if !is_ready && !is_late && clock.now() >= late_at {
                 is_late = true;
                 node::log::print(tracing::Level::WARN, LATE);
             }
+
             let probe = (!is_ready).then_some(if is_late {
                 LATE_PROBE_INTERVAL
             } else {
@@ -218,6 +228,7 @@ impl ServerStart {
             ) {
                 return Ok(0);
             }
+
             self.follow_master(master.as_deref(), &mut build, processes);
             processes.restart_ended(is_new && !is_ready)?;
             let mut nodes = self

@@ -211,6 +211,7 @@ impl NodeProcess {
                 format!("cannot start {}: {what}: {error}", self.plan.name),
             )
         };
+
         let kept = kept.filter(|_| self.plan.role != Role::Master);
         let mut command = kept.map_or_else(
             || Command::new(node::program::RUNNING),
@@ -226,6 +227,7 @@ impl NodeProcess {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .process_group(0);
+
         if let Some(path) = &self.plan.log {
             let log = File::options().create(true).append(true).open(path);
             let log = log.map_err(|error| failed(&path.display().to_string(), error))?;
@@ -239,6 +241,7 @@ impl NodeProcess {
         }
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
+
         let parent = getpid();
         // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and allocates nothing.
         unsafe { command.pre_exec(move || follow_parent(parent)) };
@@ -277,12 +280,14 @@ impl NodeProcess {
                 .collect();
             report += &format!(". Last lines of {}:{lines}", log.display());
         }
+
         if status.code() == Some(EXIT_CODE_REMOVED.into()) {
             self.state = ProcessState::Removed;
             return Ok(format!(
                 "{report}\n{name} was removed from the cluster, so it is not restarted"
             ));
         }
+
         self.failed_starts += 1;
         if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
             return Err(Failure::new(
@@ -290,6 +295,7 @@ impl NodeProcess {
                 format!("{name} failed to start: {report}"),
             ));
         }
+
         if lived >= STABLE_AFTER {
             self.pause = RESTART_PAUSE;
         }

@@ -35,6 +35,7 @@ impl SystemdUnit {
         } else {
             "/etc/systemd/system".into()
         };
+
         let service = Self {
             kind,
             dir: dir.to_owned(),
@@ -44,6 +45,7 @@ impl SystemdUnit {
         service
             .systemctl(&["show-environment"])
             .map_err(|failure| failure.hint("Leave out --service"))?;
+
         if fs::read_to_string(&service.path)
             .is_ok_and(|text| !text.lines().any(|line| line == service.heading()))
         {

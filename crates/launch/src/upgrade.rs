@@ -63,12 +63,13 @@ impl NextBuild {
     }
 
     pub fn next_step(&self) -> String {
-        match self.lacking.is_empty() {
-            true => "zg cluster upgrade".into(),
-            false => format!(
+        if self.lacking.is_empty() {
+            "zg cluster upgrade".into()
+        } else {
+            format!(
                 "install it on {}, and restart there",
                 self.lacking.join(", ")
-            ),
+            )
         }
     }
 }

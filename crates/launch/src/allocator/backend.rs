@@ -3,7 +3,7 @@
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use client::report::Failure;
@@ -158,18 +158,25 @@ impl Backend {
             .envs(variables.iter().copied());
         // SAFETY: between fork and exec, it makes only async-signal-safe calls.
         unsafe { command.pre_exec(Signals::restore) };
-        run_with_timeout(&mut command, input)
-            .unwrap_or_else(|error| Err(format!("cannot run the command: {error}")))
+        run_with_timeout(&mut command, input).map_err(|error| error.to_string())
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error("cannot run the command: {0}")]
+    Io(#[from] io::Error),
+    #[error("it did not end within {} s", COMMAND_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("{stderr} ({status})")]
+    Failed { status: ExitStatus, stderr: String },
+}
+
 /// The streams are files without names, so that a process that the command leaves behind blocks nothing.
-fn run_with_timeout(command: &mut Command, input: &str) -> io::Result<Result<String, String>> {
-    let (mut stdin, stdout, stderr) = (
-        tempfile::tempfile()?,
-        tempfile::tempfile()?,
-        tempfile::tempfile()?,
-    );
+fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunError> {
+    let mut stdin = tempfile::tempfile()?;
+    let stdout = tempfile::tempfile()?;
+    let stderr = tempfile::tempfile()?;
     stdin.write_all(input.as_bytes())?;
     stdin.rewind()?;
     let mut child = command
@@ -177,31 +184,32 @@ fn run_with_timeout(command: &mut Command, input: &str) -> io::Result<Result<Str
         .stdout(stdout.try_clone()?)
         .stderr(stderr.try_clone()?)
         .spawn()?;
+
     let deadline = Clock.now() + COMMAND_TIMEOUT;
     let status = loop {
         match child.try_wait()? {
             Some(status) => break status,
             None if Clock.now() < deadline => std::thread::sleep(POLL_INTERVAL),
             None => {
-                kill_process_group(Pid::from_child(&child), Signal::KILL)?;
+                kill_process_group(Pid::from_child(&child), Signal::KILL)
+                    .map_err(io::Error::from)?;
                 child.wait()?;
-                return Ok(Err(format!(
-                    "it did not end within {} s",
-                    COMMAND_TIMEOUT.as_secs()
-                )));
+                return Err(RunError::TimedOut);
             }
         }
     };
-    let read = |mut file: std::fs::File| -> io::Result<String> {
-        let mut bytes = Vec::new();
-        file.rewind().and_then(|()| file.read_to_end(&mut bytes))?;
-        Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
-    };
-    Ok(if status.success() {
-        Ok(read(stdout)?)
-    } else {
-        Err(format!("{} ({status})", read(stderr)?))
-    })
+
+    if !status.success() {
+        let stderr = read_trimmed(stderr)?;
+        return Err(RunError::Failed { status, stderr });
+    }
+    Ok(read_trimmed(stdout)?)
+}
+
+fn read_trimmed(mut file: std::fs::File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind().and_then(|()| file.read_to_end(&mut bytes))?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
 fn parse_line(line: &str) -> Option<Allocation> {

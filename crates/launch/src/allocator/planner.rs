@@ -80,10 +80,9 @@ impl Planner {
         let mut steps = self.follow(listed, demand, now);
         let needed = usize::try_from(demand.workers).unwrap_or(usize::MAX);
         let before = self.demand.replace(needed);
-        let (coming, free) = (
-            self.counts().0,
-            self.allocations_max.saturating_sub(self.tracked.len()),
-        );
+        let coming = self.counts().0;
+
+        let free = self.allocations_max.saturating_sub(self.tracked.len());
         let missing = needed
             .min(before.unwrap_or(0))
             .saturating_sub(coming)
@@ -95,6 +94,7 @@ impl Planner {
             Some(_) => missing.min(usize::from(coming == 0 && now >= self.paused_until)),
         };
         steps.extend(vec![AllocStep::Submit; submits]);
+
         let unneeded = coming.saturating_sub(needed.max(before.unwrap_or(usize::MAX)));
         let surplus = unneeded.max(
             self.tracked
@@ -140,9 +140,11 @@ impl Planner {
                 .get(&allocation.name)
                 .filter(|_| !has_registered)
             {
-                (has_registered, self.pause) = (true, None);
+                has_registered = true;
+                self.pause = None;
                 steps.push(AllocStep::Started(allocation.clone(), worker.clone()));
             }
+
             // It may have started just before it was to be canceled.
             let is_canceled = was_canceled && !has_registered;
             self.tracked.insert(
@@ -154,6 +156,7 @@ impl Planner {
                 },
             );
         }
+
         for Tracked {
             allocation,
             has_registered,
@@ -172,6 +175,7 @@ impl Planner {
                 AllocStep::Failed(last)
             });
         }
+
         if steps
             .iter()
             .any(|step| matches!(step, AllocStep::Failed(_)))
@@ -206,10 +210,9 @@ impl Planner {
     }
 
     pub fn on_canceled(&mut self, name: &str) {
-        self.tracked
-            .get_mut(name)
-            .into_iter()
-            .for_each(|tracked| tracked.is_canceled = true);
+        if let Some(tracked) = self.tracked.get_mut(name) {
+            tracked.is_canceled = true;
+        }
     }
 
     /// Starts a pause that is longer than the last one.
@@ -217,7 +220,8 @@ impl Planner {
         let pause = self
             .pause
             .map_or(PAUSE_MIN, |pause| (pause * 2).min(PAUSE_MAX));
-        (self.pause, self.paused_until) = (Some(pause), now + pause);
+        self.pause = Some(pause);
+        self.paused_until = now + pause;
     }
 
     /// The current pause after a failure.
@@ -248,13 +252,11 @@ mod tests {
 
     /// Polls at a time in seconds. Each word is a name and `:p` (pending), `:s` (starting), `:r` (registered) or `:e`.
     fn poll(planner: &mut Planner, seconds: u64, allocations: &str, workers: u64) -> String {
-        let (mut listed, mut demand) = (
-            Vec::new(),
-            WorkerDemand {
-                workers,
-                ..WorkerDemand::default()
-            },
-        );
+        let mut listed = Vec::new();
+        let mut demand = WorkerDemand {
+            workers,
+            ..WorkerDemand::default()
+        };
         for (name, letter) in allocations
             .split(' ')
             .filter_map(|word| word.split_once(':'))
@@ -273,6 +275,7 @@ mod tests {
                 state,
             });
         }
+
         let text = |step| match step {
             AllocStep::Submit => "submit".into(),
             AllocStep::Cancel(it) => format!("cancel {}", it.name),

@@ -66,6 +66,7 @@ impl Place {
                 "invalid node name '{name}': use letters, digits, '.', '_' and '-'; {example}"
             ));
         }
+
         let default_port = default_port(role);
         let (host, port) = match address.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => (
@@ -77,6 +78,7 @@ impl Place {
         };
         let host = node::parse_host(host)
             .map_err(|_| format!("other machines cannot connect to host '{host}': {example}"))?;
+
         if role == Role::Gateway && host != "127.0.0.1" {
             return Err(format!(
                 "a gateway needs TLS to listen on '{host}': use 127.0.0.1, and change its settings"
@@ -141,6 +143,7 @@ impl NodePlan {
             }
             PlaceKind::At { host, port } => (binds_at(&host, port), Some(host.clone()), host),
         };
+
         let certificate = dir.certificate(role, &name)?;
         let node = certificate
             .node()
@@ -210,12 +213,13 @@ impl FreePorts {
     /// The endpoints of a process on this machine. Those in an existing settings file are kept, because other processes
     /// may refer to them.
     fn binds(&mut self, dir: &ProcessDir, role: Role) -> Result<(String, String), Failure> {
-        let bound = match dir.is_complete() {
-            true => BoundEndpoints::of(dir)?,
-            false => BoundEndpoints {
+        let bound = if dir.is_complete() {
+            BoundEndpoints::of(dir)?
+        } else {
+            BoundEndpoints {
                 bind: self.pick()?,
                 raft_bind: None,
-            },
+            }
         };
         let second = match role {
             Role::Master => bound.raft_bind.map_or_else(|| self.pick(), Ok)?,
@@ -252,6 +256,7 @@ mod tests {
                 port,
             })
         };
+
         assert_eq!(endpoints("m1=10.0.0.1"), at("10.0.0.1", 7001));
         assert_eq!(endpoints("m-1=host.example:99"), at("host.example", 99));
         assert_eq!(endpoints("m1=[::1]:99"), at("::1", 99));
@@ -260,6 +265,7 @@ mod tests {
             ("tcp://[::1]:99".into(), "tcp://[::1]:100".into())
         );
         assert_eq!(binds_at("host.example", 99).0, "tcp://0.0.0.0:99");
+
         for (text, value) in [
             ("m1", "'m1'"),
             ("=h", "''"),

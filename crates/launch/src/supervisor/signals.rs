@@ -27,6 +27,7 @@ impl Signals {
                 format!("cannot receive signals: {}", io::Error::last_os_error()),
             )
         };
+
         // SAFETY: the set is initialised by `sigemptyset` before it is used; the calls keep no pointer to it.
         let fd = unsafe {
             let mut set: libc::sigset_t = std::mem::zeroed();
@@ -44,6 +45,7 @@ impl Signals {
         if fd < 0 {
             return Err(failed());
         }
+
         // SAFETY: the descriptor is new and has no other owner.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         Ok(Signals {
