@@ -35,6 +35,7 @@ impl Program {
         let Some(word) = command.first() else {
             return Ok(Program::Named);
         };
+
         check_pattern("--input", request.input.last().cloned(), command)?;
         check_pattern(
             "--output",
@@ -47,6 +48,7 @@ impl Program {
         if let Some(TableSource::EachFile(pattern)) = request.table.0.last() {
             check_pattern("--each-file", Some(pattern.clone()), command)?;
         }
+
         let path = Path::new(word);
         if path.is_relative() && word.as_bytes().contains(&b'/') && path.is_file() {
             if !is_program(path) {
@@ -61,6 +63,7 @@ impl Program {
                 head,
             });
         }
+
         // An image has its own programs, and its entry point may accept any arguments.
         if request.image.is_none() && !request.noop {
             check_named(command, request)?;
@@ -88,6 +91,7 @@ fn check_pattern(
     let Some(first) = files.first() else {
         return Ok(());
     };
+
     let is_separated = rest.first().is_some_and(|word| word == "--");
     // Without `--`, the first of these files may be the program rather than a match of the pattern.
     if !is_separated && (is_program(Path::new(first)) || in_search_path(first).is_some()) {
@@ -100,6 +104,7 @@ fn check_pattern(
     let Some(pattern) = pattern::of_files(&files) else {
         return Ok(());
     };
+
     let mut meant = vec![option.to_owned(), quoted(pattern), "--".to_owned()];
     meant.extend(rest.iter().skip(usize::from(is_separated)).map(quoted));
     let message = format!(
@@ -200,6 +205,7 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     } else {
         "on the worker"
     };
+
     let path = spec.project.program.as_deref().map_or(word, as_path);
     let is_mounted = spec
         .project
@@ -226,6 +232,7 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
             word.display()
         );
     }
+
     let reason = format!("did not start: {} is not installed {place}", path.display());
     if path.is_relative() && !is_in_folder && spec.host.cwd.is_none() && is_program(path) {
         return format!(
@@ -233,6 +240,7 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
             quoted(Path::new(".").join(word))
         );
     }
+
     let Some(local) = Some(path.to_owned())
         .filter(|path| path.is_absolute() && path.is_file())
         .or_else(|| in_search_path(word.as_os_str()))
@@ -382,6 +390,7 @@ mod tests {
                 && error.contains(&format!("chmod +x {path}")),
             "{error}"
         );
+
         let error = refused(&["echo $ZG_CHUNK"], &JobRequest::default()).unwrap();
         assert!(error.contains("use --shell 'echo $ZG_CHUNK'"), "{error}");
         let image = JobRequest {
@@ -393,6 +402,7 @@ mod tests {
             None,
             "the image may have a shell as entry point"
         );
+
         for command in [
             &["sh", "-c", "echo hi"][..],
             &["not-installed-here", "x"],

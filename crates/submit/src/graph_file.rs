@@ -26,6 +26,7 @@ pub fn prepare(
         .take()
         .or(request.shared.idempotency_key.take());
     let name = given.name.take();
+
     // Every option may name a job of the graph, so the jobs are completed before they are ordered.
     for job in &mut request.job {
         *job = with_script_options(given.over(job)?, notes).map_err(|failure| failure.at(&file))?;
@@ -34,6 +35,7 @@ pub fn prepare(
         job.name = name.clone().or(job.name.take());
         key = key.or(job.idempotency_key.take());
     }
+
     let graph = connection.new_job_id(key.as_deref())?;
     let stem = request
         .has_list
@@ -43,6 +45,7 @@ pub fn prepare(
         .or(stem)
         .unwrap_or_default()
         .0;
+
     let mut builder = DraftBuilder::new(connection, Defaults::Project, notes);
     for GraphJob { place, request } in request
         .ordered(graph)
@@ -52,6 +55,7 @@ pub fn prepare(
             .add(request)
             .map_err(|failure| failure.at(&format!("{file}: {place}")))?;
     }
+
     builder.prepared.graph.graph = graph;
     builder.prepared.graph.name = name;
     builder.finish()
@@ -59,9 +63,10 @@ pub fn prepare(
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     let text = local::text(path)?;
-    let parsed: Result<Value, String> = match text.trim_start().starts_with('{') {
-        true => serde_json::from_str(&text).map_err(|error| error.to_string()),
-        false => node::settings::parse(&text),
+    let parsed: Result<Value, String> = if text.trim_start().starts_with('{') {
+        serde_json::from_str(&text).map_err(|error| error.to_string())
+    } else {
+        node::settings::parse(&text)
     };
     match parsed {
         Ok(Value::Object(values)) => Ok(values),

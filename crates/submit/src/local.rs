@@ -99,12 +99,11 @@ pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
         None => (word, None),
     };
     let is_unplaced = to.is_none();
+
     let Some(files) = pattern::expand(name)? else {
         source(name)?;
-        let (path, real) = (
-            PathBuf::from(name),
-            Path::new(name).canonicalize().unwrap_or_default(),
-        );
+        let path = PathBuf::from(name);
+        let real = Path::new(name).canonicalize().unwrap_or_default();
         // `..` gets the name of that directory.
         let to = to.map_or_else(
             || path.file_name().or(real.file_name()).unwrap_or(word).into(),
@@ -116,6 +115,7 @@ pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
             is_unplaced,
         }]);
     };
+
     let mut inputs = Vec::new();
     for path in files {
         source(path.as_os_str())?;
@@ -141,14 +141,14 @@ pub fn umask() -> u32 {
 /// Refuses a URL where only a local path works.
 pub fn refuse_url(path: impl AsRef<Path>, hint: &str) -> Result<(), Failure> {
     let path = path.as_ref();
-    match is_url(path.as_os_str().as_encoded_bytes()) {
-        true => Err(Failure::usage(format!(
+    if is_url(path.as_os_str().as_encoded_bytes()) {
+        let message = format!(
             "{} is a URL, but a local path is needed here",
             path.display()
-        ))
-        .hint(hint)),
-        false => Ok(()),
+        );
+        return Err(Failure::usage(message).hint(hint));
     }
+    Ok(())
 }
 
 /// The hints of `refuse_url`.

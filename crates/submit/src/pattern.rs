@@ -65,6 +65,7 @@ fn find_below(
             Ok(())
         };
     }
+
     let listed = if directory.as_os_str().is_empty() {
         Path::new(".")
     } else {
@@ -73,11 +74,13 @@ fn find_below(
     if !listed.is_dir() {
         return Ok(());
     }
+
     // `**` matches any number of directories, including none.
     let is_recursive = first.as_str() == "**" && !rest.is_empty();
     if is_recursive {
         find_below(directory, rest, found)?;
     }
+
     let failed = |error: io::Error| Failure::unreadable(listed, &error);
     let entries = fs::read_dir(listed).map_err(failed)?;
     let mut entries: Vec<DirEntry> = entries.collect::<Result<_, _>>().map_err(failed)?;
@@ -105,7 +108,8 @@ pub fn of_files(files: &[&OsStr]) -> Option<String> {
         .iter()
         .map(|file| file.to_str())
         .collect::<Option<_>>()?;
-    let (first, last) = (names.iter().min()?, names.iter().max()?);
+    let first = names.iter().min()?;
+    let last = names.iter().max()?;
     let is_same = |(one, other): &(u8, u8)| one == other;
     // A prefix that the first and the last name in sort order share is common to all names.
     let begin = first.bytes().zip(last.bytes()).take_while(is_same).count();
@@ -119,7 +123,8 @@ pub fn of_files(files: &[&OsStr]) -> Option<String> {
         end.min(name.len() - begin)
     };
     let end = names.iter().map(shared_end).min()?;
-    let (begin, end) = (first.get(..begin)?, first.get(first.len() - end..)?);
+    let begin = first.get(..begin)?;
+    let end = first.get(first.len() - end..)?;
     let pattern = format!(
         "{}*{}",
         PathPattern::escape(begin),
@@ -166,10 +171,12 @@ mod tests {
                     .collect::<Vec<_>>(),
             )
         };
+
         assert_eq!(matches("*.fa"), some(&["[x].fa", "a.fa", "b.fa"]));
         assert_eq!(matches("*/*.fa"), some(&["sub/a.fa"]));
         assert_eq!(matches("**/a.fa"), some(&["a.fa", "sub/a.fa"]));
         assert_eq!(matches(".*"), some(&[".fa"]));
+
         let latin = OsStr::from_bytes(b"\xe4.txt");
         std::fs::write(dir.path().join(latin), "").unwrap();
         let found = expand(dir.path().join("?.txt").as_os_str())
@@ -181,6 +188,7 @@ mod tests {
         );
         assert_eq!(matches("[x].fa"), None, "the name of a file");
         assert_eq!(matches("none"), None, "not a pattern");
+
         let refused = |pattern: &str| {
             format!(
                 "{:?}",

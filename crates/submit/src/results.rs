@@ -57,25 +57,16 @@ pub fn as_inputs(
     job: &JobRecord,
     wanted: &FutureResults<'_>,
 ) -> Result<Vec<PlacedInput>, Failure> {
-    let FutureResults {
-        word,
-        path,
-        target,
-        is_partial,
-        ..
-    } = *wanted;
     let chunks = wanted
         .chunk
-        .filter(|_| !is_partial)
+        .filter(|_| !wanted.is_partial)
         .map(|chunks| format!(".{chunks}"))
         .unwrap_or_default();
-    let selector = format!("{}{chunks}/{path}", job.number).parse();
+    let selector = format!("{}{chunks}/{}", job.number, wanted.path).parse();
     let results: &ResultSelector =
         &selector.map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
-    let is_here = matches!(target, Some("." | "./"));
-    let path = target
-        .filter(|_| !is_here)
-        .map(|target| target.trim_end_matches('/').as_bytes().to_vec());
+    let is_here = matches!(wanted.target, Some("." | "./"));
+
     let is_whole = results.pattern.is_none() && results.chunks.chunks.is_none();
     if is_whole
         && !is_here
@@ -83,23 +74,56 @@ pub fn as_inputs(
         && job.counts.finished == job.counts.total()
         && let Some(staged) = connection.refer_to_results(job)?
     {
-        return Ok(vec![PlacedInput::new(
-            staged,
-            path.unwrap_or_else(|| directory_of(job)),
-        )]);
+        let path = target_path(wanted.target).unwrap_or_else(|| directory_of(job));
+        return Ok(vec![PlacedInput::new(staged, path)]);
     }
+
+    let option = format!("--input job:{}", wanted.word);
+    let found = list(connection, &option, job, results, wanted.is_partial)?;
+    let lacks_name =
+        wanted.target.is_none() && results.pattern.is_some() && own_name(results).is_none();
+    if is_here || lacks_name {
+        return place_here(connection, notes, &option, &found);
+    }
+
+    refuse_links(&option, job, &found)?;
+    let input = as_one_input(connection, job, results, wanted.target, found)?;
+    Ok(vec![input])
+}
+
+fn target_path(target: Option<&str>) -> Option<Vec<u8>> {
+    Some(target?.trim_end_matches('/').as_bytes().to_vec())
+}
+
+/// The last name in the selector's pattern, unless it has a wildcard.
+fn own_name(results: &ResultSelector) -> Option<Vec<u8>> {
+    let last = results.pattern.as_ref()?.as_str().rsplit('/').next()?;
+    // The last slash may be inside braces, as in `{d/a,b}.txt`.
+    let is_plain =
+        !results.has_wildcard() || !PathPattern::has_wildcard(last) && !last.contains('}');
+    is_plain.then(|| last.as_bytes().to_vec())
+}
+
+/// Lists the selected results. Fails if there are none, or if some are missing.
+fn list(
+    connection: &mut Connection,
+    option: &str,
+    job: &JobRecord,
+    results: &ResultSelector,
+    is_partial: bool,
+) -> Result<Vec<ResultEntry>, Failure> {
     let mut pages = result_pages(job, results, RemainsChoice::Nothing)?;
     let mut found = Vec::new();
     while let Some(page) = pages.next(connection)? {
         found.extend(page);
     }
-    let name = format!("--input job:{word}");
     if let Some(damaged) = pages.damaged.first() {
-        return Err(Failure::new(ErrorCode::FileUnknown, format!("{name}: {damaged}")).exit(1));
+        return Err(Failure::new(ErrorCode::FileUnknown, format!("{option}: {damaged}")).exit(1));
     }
+
     if pages.unfinished > 0 && !is_partial {
         let message = format!(
-            "{name}: job {} has {}",
+            "{option}: job {} has {}",
             job.number,
             not_finished(job, pages.unfinished)
         );
@@ -113,60 +137,62 @@ pub fn as_inputs(
         );
         return Err(Failure::usage(message).hint(hint));
     }
-    let pattern = results.pattern.as_ref().map(|pattern| pattern.as_str());
+
     if found.is_empty() {
-        let what = if pattern.is_some() {
+        let what = if results.pattern.is_some() {
             "no such result"
         } else {
             "no files"
         };
-        let message = format!("{name}: job {} has {what}", job.number);
+        let message = format!("{option}: job {} has {what}", job.number);
         return Err(Failure::new(ErrorCode::NotFound, message)
             .hint(format!("See: zg job ls {}", job.number)));
     }
+    Ok(found)
+}
+
+/// Fails if a link is selected by name. One whose target was kept has been replaced by that.
+fn refuse_links(option: &str, job: &JobRecord, found: &[ResultEntry]) -> Result<(), Failure> {
+    for result in found {
+        if result.is_match && result.entry.kind == EntryKind::Symlink {
+            let link = printable(&result.path);
+            let target = printable(&result.entry.target);
+            let message = format!("{option}: '{link}' is a link to '{target}', which was not kept");
+            return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
+        }
+    }
+    Ok(())
+}
+
+/// Makes one input of the results: a single file, the concatenation of files, or a directory.
+fn as_one_input(
+    connection: &mut Connection,
+    job: &JobRecord,
+    results: &ResultSelector,
+    target: Option<&str>,
+    mut found: Vec<ResultEntry>,
+) -> Result<PlacedInput, Failure> {
+    let pattern = results.pattern.as_ref().map(|pattern| pattern.as_str());
     let exact = pattern.filter(|_| !results.has_wildcard());
-    let last = pattern.and_then(|pattern| pattern.rsplit('/').next());
-    // The last slash may be inside braces, as in `{d/a,b}.txt`.
-    let is_plain =
-        |last: &&str| exact.is_some() || !PathPattern::has_wildcard(last) && !last.contains('}');
-    let own_name = last.filter(is_plain).map(|name| name.as_bytes().to_vec());
     let matches: Vec<&ResultEntry> = found.iter().filter(|result| result.is_match).collect();
     let are_files = !matches.is_empty()
         && matches
             .iter()
             .all(|result| result.entry.kind == EntryKind::File);
-    let names_file = target.is_none_or(|target| !is_here && !target.ends_with('/'));
-    if is_here || target.is_none() && last.is_some() && own_name.is_none() {
-        return place_here(connection, notes, &name, &found);
-    }
-    if let Some(link) = matches
-        .iter()
-        .find(|result| result.entry.kind == EntryKind::Symlink)
-    {
-        let (link, target) = (printable(&link.path), printable(&link.entry.target));
-        let message = format!("{name}: '{link}' is a link to '{target}', which was not kept");
-        return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
-    }
-    let in_directory = |path: Vec<u8>| match (
-        target.is_some_and(|target| target.ends_with('/')),
-        &matches[..],
-        &own_name,
-    ) {
-        (true, [file], Some(name)) if file.entry.kind == EntryKind::File => {
-            [&path[..], b"/", name].concat()
+
+    let is_in_directory = target.is_some_and(|target| target.ends_with('/'));
+    let path = match (target_path(target), own_name(results)) {
+        (Some(path), Some(name)) if is_in_directory && are_files && matches.len() == 1 => {
+            Some([&path[..], b"/", &name].concat())
         }
-        _ => path,
+        (path, name) => path.or(name),
     };
-    let path = path.map(in_directory).or(own_name.clone());
+    let names_file = path.is_some() && !is_in_directory;
+    let path = path.unwrap_or_else(|| directory_of(job));
+
     let staged = match (&matches[..], exact) {
-        ([file], Some(_)) if are_files => {
-            return Ok(vec![PlacedInput::of_file(
-                connection,
-                file,
-                path.unwrap_or_else(|| directory_of(job)),
-            )?]);
-        }
-        _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
+        ([file], Some(_)) if are_files => return PlacedInput::of_file(connection, file, path),
+        _ if are_files && names_file => connection.join_results(&found)?,
         // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
         // directory, which has no entry in the results.
         ([], Some(_)) | ([_], Some(_)) => {
@@ -184,10 +210,7 @@ pub fn as_inputs(
         }
         _ => connection.compose_results(&found)?,
     };
-    Ok(vec![PlacedInput::new(
-        staged,
-        path.unwrap_or_else(|| directory_of(job)),
-    )])
+    Ok(PlacedInput::new(staged, path))
 }
 
 /// Makes an input of each result, which the program finds in its working directory under the result's own name.
@@ -197,56 +220,9 @@ fn place_here(
     option: &str,
     found: &[ResultEntry],
 ) -> Result<Vec<PlacedInput>, Failure> {
-    let mut groups: BTreeMap<Vec<u8>, Vec<ResultEntry>> = BTreeMap::new();
-    // A selected directory comes before its files.
-    let mut prefix: Option<&[u8]> = None;
-    for result in found {
-        let below = prefix
-            .filter(|prefix| result.path.starts_with(prefix))
-            .map_or(0, <[u8]>::len);
-        let parent = match result.is_match {
-            true => result
-                .path
-                .iter()
-                .rposition(|byte| *byte == b'/')
-                .map_or(0, |at| at + 1),
-            false => below,
-        };
-        prefix = Some(&result.path[..parent]);
-        let path = &result.path[parent..];
-        let (name, inner) = match path.iter().position(|byte| *byte == b'/') {
-            Some(at) => (&path[..at], &path[at + 1..]),
-            None => (path, &b""[..]),
-        };
-        let group = groups.entry(name.to_vec()).or_default();
-        if inner.is_empty() && !group.is_empty() {
-            let message = format!("{option}: several results are named '{}'", printable(name));
-            return Err(Failure::usage(message).hint(
-                "End the option with :FILE to join them into one file, \
-                 or with :DIR/ to keep their directories",
-            ));
-        }
-        group.push(ResultEntry {
-            path: inner.to_vec(),
-            ..result.clone()
-        });
-    }
-    let in_one = "To put them in one directory, end the option with :DIR/";
-    if groups.len() > INPUTS_MAX {
-        let message = format!(
-            "{option} would add {} inputs, but the limit is {INPUTS_MAX}",
-            groups.len()
-        );
-        return Err(Failure::usage(message).hint(in_one));
-    }
-    let is_directory =
-        |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
-    if groups.values().filter(is_directory).count() > DIRECTORIES_HERE_MAX {
-        let message = format!(
-            "{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory"
-        );
-        return Err(Failure::usage(message).hint(in_one));
-    }
+    let groups = group_by_name(option, found)?;
+    check_counts(option, &groups)?;
+
     // Inputs cannot be links, so a link to another of these files is replaced by its target.
     let target_of = |link: &ResultEntry| {
         groups
@@ -256,6 +232,7 @@ fn place_here(
                 _ => None,
             })
     };
+
     let mut inputs = Vec::new();
     for (name, group) in &groups {
         let name = name.clone();
@@ -267,7 +244,8 @@ fn place_here(
                 match target_of(link) {
                     Some(file) => PlacedInput::of_file(connection, &file, name)?,
                     None => {
-                        let (name, target) = (printable(&name), printable(&link.entry.target));
+                        let name = printable(&name);
+                        let target = printable(&link.entry.target);
                         notes.warn(&format!(
                             "zg: {option}: '{name}' is left out: it is a link to '{target}'"
                         ));
@@ -286,4 +264,68 @@ fn place_here(
         });
     }
     Ok(inputs)
+}
+
+/// The results below each name of the working directory, with paths relative to that name.
+type Groups = BTreeMap<Vec<u8>, Vec<ResultEntry>>;
+
+fn group_by_name(option: &str, found: &[ResultEntry]) -> Result<Groups, Failure> {
+    let mut groups = Groups::new();
+    // A selected directory comes before its files.
+    let mut prefix: Option<&[u8]> = None;
+    for result in found {
+        let below = prefix
+            .filter(|prefix| result.path.starts_with(prefix))
+            .map_or(0, <[u8]>::len);
+        let parent = if result.is_match {
+            result
+                .path
+                .iter()
+                .rposition(|byte| *byte == b'/')
+                .map_or(0, |at| at + 1)
+        } else {
+            below
+        };
+        prefix = Some(&result.path[..parent]);
+        let path = &result.path[parent..];
+        let (name, inner) = match path.iter().position(|byte| *byte == b'/') {
+            Some(at) => (&path[..at], &path[at + 1..]),
+            None => (path, &b""[..]),
+        };
+
+        let group = groups.entry(name.to_vec()).or_default();
+        if inner.is_empty() && !group.is_empty() {
+            let message = format!("{option}: several results are named '{}'", printable(name));
+            return Err(Failure::usage(message).hint(
+                "End the option with :FILE to join them into one file, \
+                 or with :DIR/ to keep their directories",
+            ));
+        }
+        group.push(ResultEntry {
+            path: inner.to_vec(),
+            ..result.clone()
+        });
+    }
+    Ok(groups)
+}
+
+fn check_counts(option: &str, groups: &Groups) -> Result<(), Failure> {
+    let in_one = "To put them in one directory, end the option with :DIR/";
+    if groups.len() > INPUTS_MAX {
+        let message = format!(
+            "{option} would add {} inputs, but the limit is {INPUTS_MAX}",
+            groups.len()
+        );
+        return Err(Failure::usage(message).hint(in_one));
+    }
+
+    let is_directory =
+        |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
+    if groups.values().filter(is_directory).count() > DIRECTORIES_HERE_MAX {
+        let message = format!(
+            "{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory"
+        );
+        return Err(Failure::usage(message).hint(in_one));
+    }
+    Ok(())
 }

@@ -30,6 +30,7 @@ pub fn resumption(
     };
     let number = earlier.number;
     let refused = |why: String| Failure::usage(format!("cannot resume job {number}: {why}"));
+
     let definition = connection.definition(&earlier)?;
     if let Some(why) = table::difference(&connection.load_table(&definition)?, table)? {
         return Err(refused(why).hint("Use the same table, or name another job with --resume=JOB"));
@@ -44,10 +45,13 @@ pub fn resumption(
             refused(format!("its command was '{}'", printable(&earlier.command))).hint(hint),
         );
     }
-    let (kept, total) = (earlier.counts.finished, earlier.counts.total());
+
+    let kept = earlier.counts.finished;
+    let total = earlier.counts.total();
     notes.note(&format!(
         "zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"
     ));
+
     let mut changed = changed_variables(&definition, draft);
     if let Some((before, now)) = connection.chunk_files(&definition)?.zip(chunk_files) {
         changed.extend(changed_files(connection, &earlier, &before, now)?);
@@ -62,6 +66,7 @@ pub fn resumption(
             "warning: the kept results were made before {first}{others} changed"
         ));
     }
+
     Ok(Resumption {
         job: draft.job,
         earlier,

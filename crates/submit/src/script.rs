@@ -82,7 +82,9 @@ pub fn warn_of_unread(prefix: &str, path: &Path, program: &[u8], notes: &dyn Not
 fn unread(prefix: &str, program: &[u8]) -> Vec<String> {
     let comment_end = comment(program).count();
     let is_text = comment_end > 0 || !program.contains(&0);
-    let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
+
+    let mut reasons = Vec::new();
+    let mut warnings = Vec::new();
     for (number, line) in lines(program).filter(|_| is_text) {
         let why = match apparent_prefix(line) {
             None => continue,
@@ -256,6 +258,7 @@ mod tests {
             (read.retries, warned(PREFIX, spaced).len()),
             ("3".parse().ok(), 0)
         );
+
         let late = "#!/bin/sh\nset -e\n#ZG --cpus 2\n#ZG --retries 3\n";
         assert_eq!(
             warned(PREFIX, late),

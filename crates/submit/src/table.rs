@@ -49,8 +49,11 @@ impl LocalRows {
     /// Reads the sources of a request's table, and replaces them by their rows.
     pub fn read(request: &mut JobRequest, remote: &mut dyn RemoteRows) -> Result<Self, Failure> {
         check_stdin(request)?;
-        let (mut table, mut file_columns) = (LoadedTable::default(), Vec::new());
-        let (mut object_columns, mut read_files) = (Vec::new(), Vec::new());
+
+        let mut table = LoadedTable::default();
+        let mut file_columns = Vec::new();
+        let mut object_columns = Vec::new();
+        let mut read_files = Vec::new();
         for (position, source) in request.table.0.iter_mut().enumerate() {
             let (columns, cells) = match source {
                 TableSource::EachLine(word) => {
@@ -86,12 +89,14 @@ impl LocalRows {
             *source = TableSource::of(factor);
             table.stored.push(file);
         }
+
         table.table = request.table.to_table()?;
         let array = request.chunks(&table.table);
         table
             .table
             .check_array(&array)
             .map_err(client::ClientError::from)?;
+
         Ok(Self {
             table,
             array,
@@ -137,10 +142,12 @@ impl LocalRows {
 
     /// Warns of each way in which the command probably does not use the table as it was meant.
     pub fn warn(&self, request: &JobRequest, notes: &dyn Notes) {
-        let (names, command) = (self.names(), &request.command);
+        let names = self.names();
+        let command = &request.command;
         let Some(first) = names.columns.first() else {
             return;
         };
+
         let words = || command.iter().chain(&request.shell);
         let is_used =
             words().any(|word| names.is_in(&word.0) || Text::from("ZG_PARAM_").is_in(&word.0));
@@ -153,6 +160,7 @@ impl LocalRows {
                 "warning: {text} is not replaced; for this job's values, write {{{first}}}"
             ));
         }
+
         let columns = TemplateNames {
             replace: None,
             ..names.clone()
@@ -229,6 +237,7 @@ pub fn factor(
             );
         }
     }
+
     if size_of(&cells) <= LISTED_SIZE_MAX {
         return Ok((
             TableFactor {
@@ -238,10 +247,9 @@ pub fn factor(
             Vec::new(),
         ));
     }
-    let (count, file) = (
-        (cells.len() / columns.len()) as u32,
-        encode_rows(&cells, columns.len()),
-    );
+
+    let count = (cells.len() / columns.len()) as u32;
+    let file = encode_rows(&cells, columns.len());
     Ok((
         TableFactor {
             columns,
@@ -264,6 +272,7 @@ fn named(word: &Text, default: &str) -> (String, Text) {
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     refuse_url(path, TO_READ)?;
     let failed = |error: io::Error| Failure::unreadable(path, &error);
+
     let mut text = Vec::new();
     let mut length = 0;
     if is_stdin(path) {
@@ -286,6 +295,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         .read_to_end(&mut text)
         .map_err(failed)?;
     }
+
     match length.max(text.len() as u64) {
         length if length > FILE_SIZE_MAX => {
             let message = format!(
@@ -361,6 +371,7 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
         .delimiter(delimiter)
         .flexible(true)
         .from_reader(text);
+
     let names = reader.headers().map_err(|error| error.to_string())?.iter();
     // pandas and R write their row numbers under an empty name.
     let name = |(at, name): (usize, &str)| {
@@ -371,6 +382,7 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
         }
     };
     let columns: Vec<String> = names.enumerate().map(name).collect();
+
     let mut cells = Vec::new();
     for record in reader.byte_records() {
         let record = record.map_err(|error| error.to_string())?;
@@ -389,7 +401,8 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
 
 /// Reads one object for each line. A value other than a string keeps the text that it has in the file.
 fn json_lines(text: &[u8]) -> Result<Cells, String> {
-    let (mut columns, mut cells) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut cells = Vec::new();
     for (number, line) in (1..)
         .zip(text.split(|byte| *byte == b'\n'))
         .filter(|(_, line)| !line.trim_ascii().is_empty())
@@ -405,6 +418,7 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
                 .cloned()
                 .collect();
         }
+
         if values.is_empty()
             || values.len() != columns.len()
             || columns.iter().any(|name| !values.contains_key(name))
@@ -414,6 +428,7 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
                 columns.join(", ")
             ));
         }
+
         for column in &columns {
             let text = values[column].get();
             cells.push(
@@ -428,10 +443,8 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
 
 /// The first difference between the table of an earlier job and a new one.
 pub fn difference(earlier: &LoadedTable, new: &LoadedTable) -> Result<Option<String>, Failure> {
-    let (columns, new_columns) = (
-        earlier.table.columns().join(", "),
-        new.table.columns().join(", "),
-    );
+    let columns = earlier.table.columns().join(", ");
+    let new_columns = new.table.columns().join(", ");
     if columns != new_columns {
         return Ok(Some(format!(
             "its columns are [{columns}], but now they are [{new_columns}]"
@@ -440,14 +453,17 @@ pub fn difference(earlier: &LoadedTable, new: &LoadedTable) -> Result<Option<Str
     if earlier.table == new.table && earlier.stored == new.stored {
         return Ok(None);
     }
-    let (count, new_count) = (earlier.table.count(), new.table.count());
+
+    let count = earlier.table.count();
+    let new_count = new.table.count();
     for number in 1..=count.max(new_count) {
         let row = |table: &LoadedTable| {
             (number <= table.table.count())
                 .then(|| table.row(number))
                 .transpose()
         };
-        let (before, now) = (row(earlier)?, row(new)?);
+        let before = row(earlier)?;
+        let now = row(new)?;
         if before != now {
             let [before, now] = [before, now].map(|row| {
                 row.map_or("missing".into(), |row| {

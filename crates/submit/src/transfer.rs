@@ -81,6 +81,7 @@ fn checked<'a>(word: &'a Text, option: &str, schemes: &[&str]) -> Result<&'a str
             failure.hint("Use a signed URL, or fetch the file in your program with --secret")
         );
     }
+
     match schemes.iter().find_map(|scheme| url.strip_prefix(scheme)) {
         Some(rest) if rest.is_empty() || rest.starts_with('/') && !url.starts_with("hdfs:") => {
             Err(wrong("it names no bucket or host".into()))
@@ -147,6 +148,7 @@ fn split_target(word: &str) -> (&str, Option<&str>) {
     let Some((url, target)) = word.rsplit_once(':').filter(|(url, _)| url.len() >= path) else {
         return (word, None);
     };
+
     let is_digit = |character: char| character.is_ascii_digit();
     let is_of_url = url.starts_with("http") && url.contains('?')
         || url.ends_with(is_digit) && target.starts_with(is_digit);
@@ -190,6 +192,7 @@ impl Transfers {
             ..JobRequest::default()
         };
         project::settle_variables(&mut base, &TemplateNames::default())?;
+
         let is_for_store = |name: &str| {
             STORE_PREFIXES
                 .iter()
@@ -199,6 +202,7 @@ impl Transfers {
             .retain(|variable| is_for_store(&variable.name.to_string()));
         base.secret.retain(|name| is_for_store(name));
         add_store_variables(&mut base);
+
         // The program waits out the outages of the store itself, and its other errors would only be repeated.
         base.retries = Some(Count(2));
         base.retry_on = Some(
@@ -250,6 +254,7 @@ impl Transfers {
         if notes.is_watched() {
             notes.note(&format!("zg: listing {url} (job {number})"));
         }
+
         let mut errors = OutageNotes {
             notes,
             text: Vec::new(),
@@ -261,6 +266,7 @@ impl Transfers {
                 _ => cursor.restart(),
             }
         };
+
         if chunk.state != ChunkState::Finished {
             let line = errors
                 .text
@@ -277,11 +283,13 @@ impl Transfers {
                 Failure::new(ErrorCode::ChunksFailed, format!("cannot list {url}: {why}"));
             return Err(failure.hint(format!("See: zg job logs {number} --stderr")));
         }
+
         let mut lines = Vec::new();
         if let Some(address) = chunk.result.and_then(|result| result.bundle?.stdout()) {
             connection.read_to(address, &mut lines)?;
         }
         connection.forget_job(job)?;
+
         let objects = serde_json::Deserializer::from_slice(&lines)
             .into_iter()
             .collect::<Result<Vec<_>, _>>();
@@ -326,53 +334,10 @@ impl Transfers {
         let objects = self.list(connection, notes, url)?;
         let is_single = objects.iter().all(|object| object.path.is_empty());
         check_directories(&objects)?;
-        let path = |object: &ListedObject| {
-            if is_single {
-                SINGLE_NAME.to_owned()
-            } else {
-                object.path.clone()
-            }
-        };
-        let columns = object_columns(FILE_COLUMN);
-        let words: Vec<String> = columns
-            .iter()
-            .map(|column| format!("{{{column}}}"))
-            .collect();
-        let arguments: Vec<&str> = ["get"]
-            .into_iter()
-            .chain(words.iter().map(String::as_str))
-            .collect();
-        let mut request = self.request("import", url, &arguments);
-        let (factor, file) = table::factor(columns, cells(&objects, path, &self.base)?)?;
-        request.table = TableSources(vec![TableSource::of(factor)]);
-        request.cache = Some(if self.is_refresh {
-            CacheChoice::Refresh
-        } else {
-            CacheChoice::Recent
-        });
-        // Without a pattern, a file in `__pycache__` would not be kept.
-        request.output = vec![serde_json::from_value(json!(words[0])).expect("it is a pattern")];
-        if !file.is_empty() {
-            let (content, staged) = stage_reader(&file[..])?;
-            connection.store(content, &staged)?;
-            let (address, path) = (
-                FileAddress {
-                    file: staged.file,
-                    piece: None,
-                },
-                TableFactor::input_path(0),
-            );
-            request.input.push(
-                StoredSource {
-                    address,
-                    path,
-                    is_executable: false,
-                    modified_ns: None,
-                }
-                .text(),
-            );
-        }
+
+        let request = self.import_request(connection, url, &objects, is_single)?;
         let draft = connection.draft(&request, referents)?;
+
         let to = match target {
             Some(directory) if is_single && directory.ends_with('/') => {
                 format!("{directory}{}", name_of(url))
@@ -387,15 +352,14 @@ impl Transfers {
             }
             target => target.unwrap_or_else(|| name_of(url)).to_owned(),
         };
+
         let results = if is_single {
             format!(".1/{SINGLE_NAME}")
         } else {
             ".merged".into()
         };
-        let (count, size) = (
-            objects.len(),
-            size_text(objects.iter().map(|object| object.size).sum()),
-        );
+        let count = objects.len();
+        let size = size_text(objects.iter().map(|object| object.size).sum());
         let summary = if is_single {
             format!("{url} ({size})")
         } else {
@@ -406,6 +370,59 @@ impl Transfers {
             draft,
             summary,
         })
+    }
+
+    /// The request for a job with a chunk for each object. Stores its table, if that is large.
+    fn import_request(
+        &self,
+        connection: &mut Connection,
+        url: &str,
+        objects: &[ListedObject],
+        is_single: bool,
+    ) -> Result<JobRequest, Failure> {
+        let columns = object_columns(FILE_COLUMN);
+        let words: Vec<String> = columns
+            .iter()
+            .map(|column| format!("{{{column}}}"))
+            .collect();
+        let arguments: Vec<&str> = ["get"]
+            .into_iter()
+            .chain(words.iter().map(String::as_str))
+            .collect();
+        let mut request = self.request("import", url, &arguments);
+
+        let path = |object: &ListedObject| {
+            if is_single {
+                SINGLE_NAME.to_owned()
+            } else {
+                object.path.clone()
+            }
+        };
+        let (factor, file) = table::factor(columns, cells(objects, path, &self.base)?)?;
+        request.table = TableSources(vec![TableSource::of(factor)]);
+        request.cache = Some(if self.is_refresh {
+            CacheChoice::Refresh
+        } else {
+            CacheChoice::Recent
+        });
+        // Without a pattern, a file in `__pycache__` would not be kept.
+        request.output = vec![serde_json::from_value(json!(words[0])).expect("it is a pattern")];
+
+        if !file.is_empty() {
+            let (content, staged) = stage_reader(&file[..])?;
+            connection.store(content, &staged)?;
+            let source = StoredSource {
+                address: FileAddress {
+                    file: staged.file,
+                    piece: None,
+                },
+                path: TableFactor::input_path(0),
+                is_executable: false,
+                modified_ns: None,
+            };
+            request.input.push(source.text());
+        }
+        Ok(request)
     }
 }
 
@@ -498,10 +515,9 @@ pub fn put(
     url: &Text,
     is_merged: bool,
 ) -> Result<Vec<Submitted>, Failure> {
-    let (url, found) = (
-        check_destination(url)?.trim_end_matches('/'),
-        connection.job_by_id(submitted.job)?,
-    );
+    let url = check_destination(url)?.trim_end_matches('/');
+    let found = connection.job_by_id(submitted.job)?;
+
     let mut puts = Vec::new();
     for ((job, directory), draft) in parts_of(connection, &found)?.into_iter().zip(drafts) {
         let url = directory.map_or_else(
@@ -520,6 +536,7 @@ pub fn put(
         })?;
         let mut request =
             transfers.request("put", &url, &["put", "results", &url, &width.to_string()]);
+
         let (kind, chunks) = if is_merged {
             (DependencyKind::Ok, "merged")
         } else {
@@ -539,6 +556,7 @@ pub fn put(
                 ..job.array.clone()
             }));
         }
+
         let draft = connection.draft(&request, &mut Referents::default())?;
         puts.push(connection.submit(&draft)?);
     }

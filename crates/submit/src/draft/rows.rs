@@ -1,0 +1,125 @@
+//! Reads the table of a request, whose factors may be local, stored, or listings of URLs.
+
+use client::report::Failure;
+use client::request::{StoredSource, Text};
+use client::{JobRequest, stage_reader};
+use wire::FileId;
+use wire::job::TableFactor;
+
+use super::DraftBuilder;
+use crate::project::UnkeyedFiles;
+use crate::results::PlacedInput;
+use crate::table::{Cells, LocalRows, RemoteRows};
+use crate::transfer::{self, Transfers};
+
+impl DraftBuilder<'_> {
+    /// Reads the table of a request. Its large factors become inputs.
+    pub(super) fn read_table(&mut self, request: &mut JobRequest) -> Result<LocalRows, Failure> {
+        let inputs: Vec<StoredSource> = request
+            .input
+            .iter()
+            .filter_map(StoredSource::parse)
+            .collect();
+        let stored = |position| {
+            inputs
+                .iter()
+                .find(|input| input.path == TableFactor::input_path(position))
+        };
+        let options = JobRequest {
+            table: Default::default(),
+            ..request.clone()
+        };
+        let rows = LocalRows::read(
+            request,
+            &mut ClusterRows {
+                builder: self,
+                inputs: &inputs,
+                options,
+            },
+        )?;
+        if !rows.object_columns.is_empty() {
+            transfer::add_store_variables(request);
+        }
+
+        for (position, bytes) in rows.table.stored.iter().enumerate() {
+            if !bytes.is_empty() && stored(position).is_none() {
+                let (content, staged) = stage_reader(&bytes[..])?;
+                request
+                    .input
+                    .push(self.input(PlacedInput::new(staged, TableFactor::input_path(position))));
+                self.tables.push((content, staged));
+            }
+        }
+
+        if request.submit_dir.is_none() {
+            rows.warn(request, self.notes);
+            let count = rows.array.count();
+            let all = rows.table.table.count();
+            if count < all {
+                self.notes.note(&format!(
+                    "zg: --array selects {count} of the {all} rows; to repeat each row, use --param"
+                ));
+            }
+        }
+        Ok(rows)
+    }
+
+    pub(super) fn unkeyed_files(
+        &mut self,
+        request: &JobRequest,
+        rows: &LocalRows,
+    ) -> Result<UnkeyedFiles, Failure> {
+        let mut unkeyed = UnkeyedFiles::new(request, rows)?;
+        for word in request.each_parents() {
+            unkeyed.rows.inherit(
+                word.parse()
+                    .or_else(|_| self.connection.job(&word).map(|job| job.job))?,
+            );
+        }
+        Ok(unkeyed)
+    }
+}
+
+/// Reads the factors of one request from the cluster.
+struct ClusterRows<'a, 'b> {
+    builder: &'a mut DraftBuilder<'b>,
+    inputs: &'a [StoredSource],
+    /// The request, without its table.
+    options: JobRequest,
+}
+
+impl RemoteRows for ClusterRows<'_, '_> {
+    fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure> {
+        let input = self
+            .inputs
+            .iter()
+            .find(|input| input.path == TableFactor::input_path(position));
+        let missing = || {
+            Failure::usage(format!(
+                "factor {position} of the table is stored, but is not an input"
+            ))
+        };
+        let address = input.ok_or_else(missing)?.address;
+
+        // The table of an earlier job of the same graph is not stored yet.
+        let mut pending = self
+            .builder
+            .prepared
+            .tables
+            .iter()
+            .flat_map(|table| &table.stored);
+        if let Some(bytes) =
+            pending.find(|bytes| FileId::of(content::hash_bytes(bytes)) == address.file)
+        {
+            return Ok(bytes.clone());
+        }
+
+        let mut bytes = Vec::new();
+        self.builder.connection.read_to(address, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure> {
+        Transfers::of(&self.options)?.rows(self.builder.connection, self.builder.notes, column, url)
+    }
+}
