@@ -1,13 +1,13 @@
 //! A cluster started with `zg dev`.
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use xtask::DevProcess;
 
 /// Stops the cluster when dropped.
 pub struct BenchCluster {
-    dev: Child,
-    dir: PathBuf,
+    dev: DevProcess,
     zg: PathBuf,
 }
 
@@ -20,48 +20,24 @@ impl BenchCluster {
             "{} is missing; run: cargo build --release",
             zg.display()
         );
-        let mut dev = Command::new(&zg)
-            .arg("dev")
-            .args(options)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("zg dev starts");
-        let mut line = String::new();
-        BufReader::new(dev.stdout.take().expect("it is piped"))
-            .read_line(&mut line)
-            .expect("zg dev prints a line");
-        let dir = line
-            .trim()
-            .strip_prefix("ready: ZG_CLUSTER=")
-            .unwrap_or_else(|| panic!("zg dev printed: {line}"));
-        Self {
-            dev,
-            dir: dir.into(),
-            zg,
-        }
+
+        let dev =
+            DevProcess::start(Command::new(&zg).arg("dev").args(options)).expect("zg dev starts");
+        Self { dev, zg }
     }
 
     pub fn dir(&self) -> &Path {
-        &self.dir
+        self.dev.dir()
     }
 
     /// A `zg` command for this cluster, without output.
     pub fn zg(&self) -> Command {
         let mut zg = Command::new(&self.zg);
-        zg.env("ZG_CLUSTER", &self.dir)
+        zg.env("ZG_CLUSTER", self.dev.dir())
             .arg("--quiet")
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         zg
-    }
-}
-
-impl Drop for BenchCluster {
-    fn drop(&mut self) {
-        let _ = Command::new("kill")
-            .args(["-INT", &self.dev.id().to_string()])
-            .status();
-        let _ = self.dev.wait();
     }
 }
 

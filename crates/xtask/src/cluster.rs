@@ -1,16 +1,13 @@
 //! Clusters for the demo and the screenshot: `zg dev` in a temporary directory.
 
-use crate::{Result, output_of, run, shell, target};
-use serde_json::Value;
 use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::process::Command;
 
-/// How long `zg dev` may take to get a token for the web page.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+use serde_json::Value;
+use xtask::DevProcess;
+
+use crate::{Result, output_of, run, target};
 
 /// Builds `zg`, which contains all roles, and returns its directory.
 pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
@@ -30,9 +27,7 @@ pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
 
 /// A running cluster. Dropping it stops it and removes its directory.
 pub(crate) struct DevCluster {
-    dev: Child,
-    /// The lines that `zg dev` prints.
-    printed: Receiver<String>,
+    dev: DevProcess,
     zg: PathBuf,
     /// Contains the cluster directory and the log of `zg dev`.
     pub(crate) folder: PathBuf,
@@ -49,46 +44,22 @@ impl DevCluster {
             .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
         let stderr = File::create(&log)
             .map_err(|error| format!("cannot write {}: {error}", log.display()))?;
+
         let mut command = Command::new(&zg);
         command
             .arg("dev")
             .args(options)
             .arg("--dir")
-            .arg(folder.join("cluster"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
+            .arg(folder.join("cluster"))
             .stderr(stderr);
-        let mut dev = command
-            .spawn()
-            .map_err(|error| format!("cannot start {}: {error}", zg.display()))?;
-        let (sender, printed) = channel();
-        let stdout = BufReader::new(dev.stdout.take().expect("its standard output is piped"));
-        // This thread ends when `zg dev` exits. It keeps reading after the receiver is dropped, so that `zg dev` never
-        // blocks on a full pipe.
-        std::thread::spawn(move || {
-            stdout
-                .lines()
-                .map_while(std::io::Result::ok)
-                .for_each(|line| _ = sender.send(line))
-        });
-        let cluster = DevCluster {
-            dev,
-            printed,
-            zg,
-            folder,
-        };
-        if cluster
-            .printed
-            .iter()
-            .any(|line| line.starts_with("ready:"))
-        {
-            return Ok(cluster);
+        match DevProcess::start(&mut command) {
+            Ok(dev) => Ok(DevCluster { dev, zg, folder }),
+            Err(error) => {
+                let errors = errors_in(&folder);
+                remove(&folder);
+                Err(format!("cannot start a cluster: {error}: {errors}"))
+            }
         }
-        Err(format!(
-            "zg dev ended before the cluster was ready: {}",
-            cluster.errors()
-        ))
     }
 
     /// The address of the web page, with a token.
@@ -98,24 +69,14 @@ impl DevCluster {
 
     /// Waits for the next line of `zg dev` that begins with `prefix`, and returns the rest of it.
     pub(crate) fn printed_after(&self, prefix: &str) -> Result<String> {
-        while let Ok(line) = self.printed.recv_timeout(PAGE_TIMEOUT) {
-            if let Some(rest) = line.strip_prefix(prefix) {
-                return Ok(rest.to_owned());
-            }
-        }
-        Err(format!(
-            "zg dev printed no line that begins with '{prefix}': {}",
-            self.errors()
-        ))
+        self.dev
+            .printed_after(prefix)
+            .map_err(|error| format!("{error}: {}", errors_in(&self.folder)))
     }
 
     /// Runs `zg` in this cluster and returns its output.
     pub(crate) fn zg(&self, arguments: &[&str]) -> Result<String> {
-        zg(
-            Command::new(&self.zg),
-            &self.folder.join("cluster"),
-            arguments,
-        )
+        zg(Command::new(&self.zg), self.dev.dir(), arguments)
     }
 
     /// Runs `zg --json` in this cluster.
@@ -123,41 +84,40 @@ impl DevCluster {
         parse(&self.zg(&[&["--json"], arguments].concat())?)
     }
 
-    /// Stops the cluster as Ctrl-C does.
+    /// Stops the cluster, and fails unless `zg dev` ends cleanly.
     pub(crate) fn stop(mut self) -> Result {
-        let status = self.interrupt()?;
+        let status = self
+            .dev
+            .stop()
+            .map_err(|error| format!("cannot stop zg dev: {error}"))?;
         if status.success() {
             Ok(())
         } else {
-            Err(format!("zg dev failed ({status}): {}", self.errors()))
+            Err(format!(
+                "zg dev failed ({status}): {}",
+                errors_in(&self.folder)
+            ))
         }
-    }
-
-    fn interrupt(&mut self) -> Result<std::process::ExitStatus> {
-        shell("kill -INT $1", &[&self.dev.id().to_string()])?;
-        self.dev
-            .wait()
-            .map_err(|error| format!("cannot wait for zg dev: {error}"))
-    }
-
-    fn errors(&self) -> String {
-        std::fs::read_to_string(self.folder.join("dev.log"))
-            .unwrap_or_default()
-            .trim()
-            .to_owned()
     }
 }
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
-        if let Ok(None) = self.dev.try_wait()
-            && let Err(error) = self.interrupt()
-        {
-            eprintln!("warning: {error}");
+        if self.dev.stop().is_ok() {
+            remove(&self.folder);
         }
-        if let Err(error) = std::fs::remove_dir_all(&self.folder) {
-            eprintln!("warning: cannot remove {}: {error}", self.folder.display());
-        }
+    }
+}
+
+/// The standard error of the `zg dev` in `folder`.
+fn errors_in(folder: &Path) -> String {
+    let log = std::fs::read_to_string(folder.join("dev.log")).unwrap_or_default();
+    log.trim().to_owned()
+}
+
+fn remove(folder: &Path) {
+    if let Err(error) = std::fs::remove_dir_all(folder) {
+        eprintln!("warning: cannot remove {}: {error}", folder.display());
     }
 }
 

@@ -53,6 +53,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "content",
             "node",
             "wire",
+            "xtask",
         ],
     ),
     (
@@ -93,6 +94,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "content",
             "node",
             "wire",
+            "xtask",
         ],
     ),
     ("xtask", &[]),
