@@ -141,6 +141,7 @@ fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
         maximum: Some(FILES_MAX),
     };
     prlimit(Pid::from_raw(gateway), Resource::Nofile, limit).expect("the limit can be lowered");
+
     // A client that connected before the silent ones is still served.
     let mut first = TcpStream::connect(&http.address).expect("it listens");
     first
@@ -152,6 +153,7 @@ fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
     silent
         .iter()
         .for_each(|mut stream| drop(stream.write_all(b"GET / HTTP/1.1\r\nhost: ")));
+
     let rest = format!(
         "host: {}\r\nauthorization: Bearer {}\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc",
         http.address, http.token
@@ -160,6 +162,7 @@ fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
     let mut answer = String::new();
     first.read_to_string(&mut answer).expect("it answers");
     assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+
     // The gateway eventually disconnects the silent clients, which makes room for new ones.
     // `Http::get` would open a second connection, which may still be refused.
     let token = format!("Bearer {}", http.token);
@@ -184,6 +187,7 @@ fn the_api_matches_its_openapi_document(dev: &Dev) {
     );
     let job = dev.submit(&["--array", "1-2", "--", "echo", "hi"]);
     dev.wait(&job);
+
     let settings =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/cluster/schemathesis.toml");
     let programs = Path::new(env!("CARGO_BIN_EXE_zg"))
@@ -205,6 +209,7 @@ fn the_api_matches_its_openapi_document(dev: &Dev) {
         .env("ZG_TOKEN", &http.token)
         .current_dir(dev.folder()));
     assert_eq!(output.code, Some(0), "{}\n{}", output.text(), output.stderr);
+
     // The cluster still runs jobs.
     assert_eq!(
         dev.zg(&["run", "--", "echo", "still here"]).text(),

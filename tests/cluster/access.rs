@@ -51,6 +51,7 @@ pub fn a_token_allows_its_scope_until_it_is_revoked_or_expires(dev: &Dev) {
         }
     }
     assert!(opened > 80 && closed > 50, "{opened} {closed}");
+
     let shard = writer.get("/api/v1/contracts/jobs/shards/7");
     assert!(
         shard.status == 200 && shard.head.contains("application/octet-stream"),

@@ -172,6 +172,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
         2,
         &["Windows line endings (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"],
     );
+
     write("plain.sh", "#!/bin/sh\n#SBATCH --mem=4G\necho hi\n", 0o644);
     typed(dev, "zg run $PWD/plain.sh")
         .expect_error(2, &["plain.sh is not executable", "chmod +x /"]);
@@ -183,6 +184,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
             .contains("./plain.sh:2: #SBATCH lines are ignored; write options as #ZG"),
         "{foreign:?}"
     );
+
     typed(dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
     typed(dev, "zg run 'echo $ZG_CHUNK'")
         .expect_error(2, &["no program is named", "--shell 'echo $ZG_CHUNK'"]);
@@ -235,6 +237,7 @@ pub fn the_sandbox_of_nodes_and_chunks_is_shown(dev: &Dev) {
             .eq(["sandbox", level.as_str().expect("a word")])),
         "{info}"
     );
+
     let level_of_run = |flags: &[&str]| {
         dev.zg(&[&["run"], flags, &["--", "true"]].concat())
             .expect_success();

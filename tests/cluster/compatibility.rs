@@ -92,6 +92,7 @@ fn record(folder: &Path) {
     me.expect_up(3);
     let mut worker = start_worker(&me, "w");
     me.expect_up(4);
+
     fs::write(me.home().join("word"), "sesame").expect("written");
     run(me
         .command("secret set WORD")
@@ -108,6 +109,7 @@ fn record(folder: &Path) {
             .env("XDG_RUNTIME_DIR", "/nonexistent");
         run(command.args(rest.split('|'))).expect_success();
     }
+
     me.says("node drain w --wait");
     worker.stop();
     let questions = QUESTIONS.iter().chain(&["status", "node list"]);
@@ -144,6 +146,7 @@ fn the_clusters_of_all_releases_go_on() {
         me.expect_logged("a", "-storage registered");
         me.says("node forget --force first-storage");
         me.says("restore --files saved");
+
         let answers: Map<String, Value> =
             serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read"))
                 .expect("JSON");
@@ -155,6 +158,7 @@ fn the_clusters_of_all_releases_go_on() {
                 &format!("{folder:?}: zg {line}: "),
             );
         }
+
         me.says("ledger audit --accept-restore");
         let _worker = start_worker(&me, "new");
         me.says("job release 4");

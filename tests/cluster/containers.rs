@@ -73,6 +73,7 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
         "root:x:0:0::/root:/bin/sh\nweb:x:1234:1234::/srv:/bin/sh\n",
     )
     .expect("written");
+
     output_of(
         "tar",
         &[&["-cPf", "layer.tar", "-C", "root", "."], layer].concat(),
@@ -89,6 +90,7 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
         r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#,
     )
     .expect("written");
+
     output_of(
         "tar",
         &[
@@ -132,6 +134,7 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         &[],
     );
     dev.write("in.txt", "an input\n");
+
     let script = "set -e; test ! -e /mark; touch /mark; cat \"$ZG_INPUT_DIR/in.txt\"
         ! touch \"$ZG_INPUT_DIR/x\" 2> /dev/null
         echo $ZG_CHUNK > \"$ZG_OUTPUT_DIR/out\"; echo $ZG_CHUNK > here.txt; echo to error >&2
@@ -150,6 +153,7 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
     let outcome = dev
         .zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat())
         .expect_success();
+
     // Each container has its own root directory and process table, and no network interface except loopback.
     assert_eq!(outcome.text(), "an input\nyes too 1\n".repeat(8));
     assert_eq!(outcome.stderr.matches("to error").count(), 8, "{outcome:?}");
@@ -175,6 +179,7 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
             .text(),
         "its own command\n"
     );
+
     let script = "id -u; pwd; cat /proc/sys/kernel/hostname; echo x > $ZG_OUTPUT_DIR/o && echo x > $ZG_ERROR_FILE; exit 3";
     let who = dev.zg(&["run", "--image", "entry.tar", "--", script]);
     // The host name consists of job, chunk and attempt.
@@ -247,6 +252,7 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     let run = |image: &str, more: &[&str]| dev.zg(&[&["run", "--image", image], more].concat());
     run("plain.tar", &["--", "/etc/passwd"]).expect_error(126, &["ermission denied"]);
     run("plain.tar", &[]).expect_error(126, &["no command of its own"]);
+
     // A program that is sent with the job also runs inside the image.
     dev.write("program", "#!/bin/sh\nls /\necho \"$1\"; exit 4\n");
     let shipped = run("plain.tar", &["--", "./program", "an argument"]);
@@ -299,6 +305,7 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker(dev: &Dev) {
     ]);
     mark.wait_for(3);
     assert!(!mounts_below(dev.folder()).is_empty());
+
     let first = mark.processes();
     let worker =
         until(|| dev.chunks(&job)[0]["node"].as_str().map(str::to_owned)).expect("it runs");
@@ -306,6 +313,7 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker(dev: &Dev) {
     dev.wait_until("the chunk runs again, and only once", || {
         mark.processes().len() == 3 && mark.processes().iter().all(|pid| !first.contains(pid))
     });
+
     dev.zg(&["job", "cancel", &job]).expect_success();
     mark.expect_gone();
     dev.wait_until("no mount is left", || mounts_below(dev.folder()).is_empty());

@@ -30,6 +30,7 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
         "true",
     ]);
     let all = dev.submit(&["--after", &format!("{first},any:{each}"), "--", "true"]);
+
     dev.wait_until("the chunk after the ended one finishes", || {
         dev.job(&each)["chunks"]["finished"] == 1
     });
@@ -39,10 +40,12 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
         code == "dependency" && detail.contains(&first) && detail.contains(&each),
         "{code}: {detail}"
     );
+
     dev.write("go", "");
     dev.expect_finished(&all);
     dev.expect_finished(&each);
     assert_eq!(reason(dev, &all).0, "");
+
     let refused = dev.zg(&[
         "submit",
         "--array",
@@ -71,6 +74,7 @@ pub fn a_job_that_can_never_start_is_aborted_with_the_cause(dev: &Dev) {
         ),
         (Some("aborted"), Some("aborted"))
     );
+
     let ran = dev.zg(&["run", "--after", &failed, "--", "true"]);
     assert!(
         ran.code == Some(1)
@@ -139,6 +143,7 @@ pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     ];
     let job = dev.submit(&[&each[..], &["--", "sh", "-c", &script]].concat());
     assert_eq!(dev.wait(&job)["chunks"]["failed"], 2);
+
     dev.write("repaired", "");
     let again =
         dev.json(&["job", "resubmit", &format!("{job}.failed")])["job"]["number"].to_string();
@@ -149,6 +154,7 @@ pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     );
     dev.zg(&["job", "resubmit", &format!("{again}.failed")])
         .expect_error(3, &["no failed chunks"]);
+
     let whole = dev.json(&["job", "resubmit", &job])["job"]["number"].to_string();
     assert_eq!(dev.wait(&whole)["chunks"]["finished"], 3);
 }
@@ -183,6 +189,7 @@ pub fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran(dev: &Dev) {
             .expect("an hour")
     };
     assert_eq!((hour("UTC0") + 9) % 24, hour("JST-9"));
+
     let trace: serde_json::Value =
         serde_json::from_str(&dev.zg(&["job", "timeline", &job]).text()).expect("JSON");
     let events = trace["traceEvents"].as_array().expect("events").clone();

@@ -71,6 +71,7 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
             .count()
     };
     dev.wait_until("the neighbour runs", || started() == 1);
+
     let floods = [
         "head -c 400000000 /dev/zero",
         "for n in $(seq 400); do head -c 1000000 /dev/zero >\"$ZG_SCRATCH_DIR/$n\" || exit 1; done",
@@ -118,6 +119,7 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
             "next\n"
         );
     }
+
     dev.expect_finished(&neighbour);
     assert_eq!(started(), 1, "the neighbour ran once");
 }
@@ -136,6 +138,7 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
             .iter()
             .any(|name| log(name).contains("cannot upload outputs yet"))
     });
+
     // Both workers have small outputs to store.
     dev.zg(&["run", "--array", "1-8", "--", "echo", "next"])
         .expect_success();
@@ -144,6 +147,7 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
         "failed",
         "the worker gave up too soon"
     );
+
     assert_eq!(dev.wait(&large)["state"], "failed");
     assert_eq!(dev.chunks(&large)[0]["cause"], "policy");
     let logs = dev
@@ -169,6 +173,7 @@ fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
     let dev = Dev::start_with(1, &arguments);
     // Clients ask the first storage node first.
     let name = dev.name_of("role", "storage");
+
     let folder = dev.stop();
     let (before, now) = (folder.path().join("cluster").join(&name), disk.path("s"));
     assert!(

@@ -161,6 +161,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     let dev = Dev::start(1);
     use_docker(&dev, "worker1", &engine.socket);
     expect_images_run(&dev, "docker");
+
     // Files written to the image's own directories stay inside the engine, so they cannot be outputs.
     let lost = dev.zg(&[
         "run",
@@ -172,6 +173,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
         "echo x > x.txt",
     ]);
     lost.expect_error(126, &["/srv", "$ZG_OUTPUT_DIR"]);
+
     let busy = "BEGIN { for (i = 0; i < 20000000; i++) n += i }";
     dev.zg(&["run", "--image", "image.tar", "--", "awk", busy])
         .expect_success();
@@ -221,6 +223,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     );
     let logs = dev.zg(&["job", "logs", "--stderr", &job]);
     assert!(logs.text().contains("the container is lost"), "{logs:?}");
+
     // A chunk that arrives while the engine is down waits for it.
     let early = dev.submit(&["--image", "image.tar", "--", "true"]);
     std::thread::sleep(Duration::from_secs(3));
@@ -242,6 +245,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
         1,
         "the container keeps running in the engine"
     );
+
     dev.restart(&["worker1"]);
     dev.wait_until("only the next attempt's container runs", || {
         let now = engine.docker(&["ps", "--all", "--quiet", "--no-trunc"]);

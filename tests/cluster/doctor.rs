@@ -110,6 +110,7 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
             "zg node remove-master master1",
         ],
     );
+
     signal(second, libc::SIGSTOP);
     expect_named(doctor, &["no majority: 1 of 3", "zg restore"]);
     dev.zg(&["status"])
@@ -122,6 +123,7 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
         let log = fs::read_to_string(dev.cluster.join(format!("{name}.log"))).expect("a log");
         assert!((1..=2).contains(&log.matches(line).count()), "{log}");
     }
+
     [first, second]
         .into_iter()
         .for_each(|pid| signal(pid, libc::SIGCONT));
@@ -143,6 +145,7 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
             .iter()
             .all(|it| contacts(it).matches("master tcp").count() == 3)
     });
+
     let leader = dev.name_of("is_leader", true);
     let stall = |name: &str| {
         let mut strace = Command::new("strace");
@@ -162,6 +165,7 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
     let stalls = [&*leader, "worker1", "storage1"].map(stall);
     let words =
         [&*leader, "worker1", "storage1"].map(|name| format!("the disk of {name} is stalled"));
+
     expect_named(|| dev.command(&["doctor"]), &[&words[1], &words[2]]);
     let job = dev.submit(&["--array", "1-8", "--", "echo", "ran"]);
     expect_named(|| dev.command(&["doctor"]), &[&words[0], "dmesg"]);
@@ -175,6 +179,7 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
         "{:?}",
         dev.chunks(&job)
     );
+
     drop(stalls);
     dev.wait_until("all is well", || dev.zg(&["doctor"]).code == Some(0));
 }
@@ -191,6 +196,7 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
     me.says("invite worker");
     let _second = me.start("b", "join server.invitation --dir b --name b");
     me.expect_up(6);
+
     let start = |name: &str, kind: &str| {
         me.start(
             name,
@@ -204,6 +210,7 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
     me.expect_up(10);
     me.says("run -- echo before");
     small.iter_mut().for_each(Process::stop);
+
     let zeros = || {
         std::io::copy(
             &mut std::io::repeat(0),
@@ -230,6 +237,7 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
         assert_eq!(me.says("job logs 1"), "before\n");
         small.iter_mut().for_each(Process::stop);
     }
+
     let _small = [start("c", "server"), start("w", "worker")];
     fs::remove_file(disk.path("zeros")).expect("removed");
     assert_eq!(me.says("run -- echo after"), "after\n");

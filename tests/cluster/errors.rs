@@ -124,6 +124,7 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
         &["submit", "--input", UNKNOWN, "--", "true"],
         &[UNKNOWN, "zg file list"],
     );
+
     refused(
         2,
         &["submit", "--cwd", "x/%{CHNUK}", "--", "true"],
@@ -171,6 +172,7 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
         &["submit", "--each-line", "arguments", "--", "echo"],
         &["3221225472 bytes", "the limit for a table"],
     );
+
     let long = "x".repeat(100_000);
     let words: Vec<&str> = ["submit", "--", "echo"]
         .into_iter()
@@ -199,6 +201,7 @@ pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
     );
     dev.zg(&["file", "put", "no such file"])
         .expect_error(3, &["no such file", "ls -la"]);
+
     let outcome = dev.zg(&["--json", "job", "info", "7777"]);
     let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
     assert_eq!(error["error"]["code"], "unknown_job");

@@ -57,6 +57,7 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         &journal.to_string_lossy(),
     ];
     let job = dev.submit(&words);
+
     // Each chunk appends its number when it starts, so the file lists every start, even those that the cluster did not
     // record.
     let started = || std::fs::read_to_string(&journal).unwrap_or_default();
@@ -76,6 +77,7 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         "they died too late to show anything"
     );
     let meanwhile = dev.submit(&["--", "true"]);
+
     dev.expect_finished(&job);
     dev.expect_finished(&meanwhile);
 
@@ -112,6 +114,7 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped(dev: &Dev) {
     dev.write("meanwhile", "meanwhile");
     let before = dev.put("before");
     dev.wait_until("the file has two copies", || dev.copies(&before) == 2);
+
     dev.signal("storage2", libc::SIGSTOP);
     assert_eq!(
         dev.zg(&["file", "cat", &before]).expect_success().text(),
@@ -130,6 +133,7 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped(dev: &Dev) {
         "cat $ZG_INPUT_DIR/*",
     ];
     assert_eq!(dev.zg(&run).expect_success().text(), "beforemeanwhile");
+
     dev.signal("storage2", libc::SIGCONT);
     dev.wait_until("the new file has two copies", || {
         dev.copies(&meanwhile) == 2
@@ -149,6 +153,7 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &D
         (&worker["state"], &worker["chunks_running"]),
         (&"draining".into(), &0.into())
     );
+
     let primary = dev.name_of("is_primary", true);
     dev.zg(&["node", "drain", &primary, "--wait"])
         .expect_success();
@@ -178,6 +183,7 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &D
         dev.zg(&["node", "undrain", name]).expect_success();
     }
     assert_eq!(dev.node("worker1")["state"], "up");
+
     dev.zg(&["node", "drain", "master1"])
         .expect_error(2, &["master1 is a master"]);
     dev.zg(&["node", "forget", "master1"])
@@ -191,6 +197,7 @@ fn files_of_a_forgotten_storage_node_are_copied_to_its_successor(dev: &Dev) {
     dev.write("kept", "kept");
     let file = dev.put("kept");
     dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
+
     let gone = dev.node("storage1")["pid"].as_i64().expect("a pid") as libc::pid_t;
     dev.signal("storage1", libc::SIGSTOP);
     dev.wait_until("the storage node is lost", || {

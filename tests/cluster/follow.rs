@@ -64,6 +64,7 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
             &path,
         ],
     );
+
     // The program only ends once `go` exists, so these lines arrive while it is running.
     run.expect_lines(1..4);
     let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
@@ -74,9 +75,11 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
         now.starts_with("line 1\nline 2\nline 3\n") && !now.contains("end"),
         "{now}"
     );
+
     std::fs::write(&go, "").expect("written");
     run.expect_rest(4);
     logs.expect_rest(3);
+
     let submitted = dev
         .zg(&[
             "submit",
@@ -112,6 +115,7 @@ pub fn followers_miss_no_line_when_leader_load_balancer_and_worker_die(dev: &Dev
         ],
     );
     run.expect_lines(1..2);
+
     let chunk = || dev.chunks("last")[0].clone();
     let victims = [
         dev.name_of("is_leader", true),
@@ -121,10 +125,12 @@ pub fn followers_miss_no_line_when_leader_load_balancer_and_worker_die(dev: &Dev
         .iter()
         .for_each(|name| dev.signal(name, libc::SIGKILL));
     run.expect_lines(2..10);
+
     // The next attempt writes the same lines again.
     let worker = until(|| chunk()["node"].as_str().map(str::to_owned)).expect("it runs");
     dev.signal(&dev.name_of("id", worker), libc::SIGKILL);
     run.expect_lines(10..20);
+
     std::fs::write(&go, "").expect("written");
     run.expect_rest(20);
     assert_eq!(chunk()["attempt"], 2);

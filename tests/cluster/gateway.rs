@@ -205,6 +205,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
             .code(),
         "hash_mismatch"
     );
+
     let (local, header) = (
         dev.write("form.txt", "a\nb\n"),
         format!("Authorization: Bearer {}", http.token),
@@ -232,6 +233,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
     let path = format!("/api/v1/jobs/{}", submitted.json()["number"]);
     let inputs = json!([{ "path": ".zg/stdin", "file": file, "length": 13, "is_tree": false }]);
     assert_eq!(http.get(&format!("{path}/inputs")).json(), inputs);
+
     let logs = http.get(&format!("{path}/chunks/2/logs?follow=1"));
     assert_eq!(
         String::from_utf8_lossy(&logs.body),
@@ -241,6 +243,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
         http.get(&format!("{path}/chunks/2/logs?offset=13")).body,
         "chunk 2 of é\n".as_bytes()
     );
+
     let ended = http.wait(&path, |job| !job["exit"].is_null());
     assert_eq!(
         (&ended["name"], &ended["chunks"]["finished"], &ended["exit"]),
@@ -248,6 +251,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
     );
     assert_eq!(http.get(&format!("{path}/inputs")).json(), inputs);
     assert_eq!(http.get(&format!("{path}/states")).body, [2, 2, 3]);
+
     let page = http.get(&format!("{path}/chunks?limit=2"));
     assert!(page.head.contains("rel=\"next\""), "{page:?}");
     let rest = http.get(&format!("{path}/chunks?limit=2&after=2")).json();
@@ -281,6 +285,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
         b"",
     );
     assert_eq!((part.status, &part.body[..]), (206, &b"is"[..]));
+
     // `zg` prints the same.
     let told = dev.job(&submitted.json()["number"].to_string());
     assert_eq!(told, http.get(&path).json());
@@ -312,6 +317,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
         Some(1),
         "the same job"
     );
+
     for (query, status) in [("?chunks=", 400), ("?chunk=0", 400), ("", 200)] {
         assert_eq!(
             http.post(&format!("/api/v1/jobs/{first}/cancel{query}"), &json!({}))
@@ -342,6 +348,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
             &json!({ "command": ["sleep", "60"], "hold": true }),
         )
         .json();
+
     let path = format!("/api/v1/jobs/{}", long["id"].as_str().unwrap());
     assert_eq!(
         http.get(&format!("{path}/explain")).json()["reason"],
@@ -416,6 +423,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
         .output()
         .expect("it runs");
     assert!(made.status.success(), "{made:?}");
+
     write(&format!(
         "{settings}certificate = 'tls.pem'\nkey = 'tls.key'\n"
     ));
@@ -442,6 +450,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
             .concat(),
         )
     };
+
     let is_ready = || ask("/readyz", &[]).filter(|(status, _)| *status == 200);
     assert!(until(is_ready).is_some(), "{}", dev.logs());
     assert_eq!(
@@ -482,6 +491,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
     };
     let asked = || ask("/api/v1/files", &["-X", "POST", "-H", named, "-H", &all]);
     assert_eq!(asked().map(received), Some(0));
+
     // The sender is cut off in the middle.
     let sent = ask(
         "/api/v1/files",
@@ -499,6 +509,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
         ],
     );
     assert_eq!(sent, None);
+
     drop(gateway);
     let _gateway = start();
     assert!(until(is_ready).is_some(), "{}", dev.logs());
@@ -527,12 +538,14 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
         dev.zg(&["file", "cat", &file]).stdout == whole,
         "the stored file equals the original"
     );
+
     // A file that is stored already does not have to be sent.
     let path = format!("/api/v1/files/{file}");
     assert_eq!(
         ask(&path, &["-X", "PUT", "-H", &all]).map(|(status, _)| status),
         Some(200)
     );
+
     let left = std::fs::read_dir(dev.cluster.join("uploads/operator"))
         .expect("it is there")
         .flatten();
@@ -556,6 +569,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
     );
     std::fs::write(dev.cluster.join("behind.toml"), settings).expect("written");
     let _gateway = Process::start("zg-gateway", &dev.cluster, "behind.toml", &[]);
+
     let location = include_str!("../../doc/nginx.conf").replace("7700", &inner);
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path nginx;"))
@@ -567,6 +581,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
             "daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {server} }}"
         ),
     );
+
     let mut nginx = Command::new("setpriv");
     nginx
         .args([
@@ -605,6 +620,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
     dev.wait_until("the proxy answers", || {
         ask("GET", "/zg/readyz", b"").status == 200
     });
+
     assert!(String::from_utf8_lossy(&ask("GET", "/zg/", b"").body).contains("page/main.js"));
     assert_eq!(
         ask("GET", "/zg/openapi.json", b"").json()["servers"][0]["url"],
@@ -619,6 +635,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
         3 << 20
     );
     assert_eq!(ask("GET", "/zg/task", b"").header("location"), "/zg/task/");
+
     let job = ask(
         "POST",
         "/zg/api/v1/jobs",
@@ -630,6 +647,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
         ask("GET", link.split(['<', '>']).nth(1).expect("a link"), b"").json()[0]["chunk"],
         2
     );
+
     // The first line of a log arrives while the program runs.
     let mut stream = TcpStream::connect(&http.address).expect("connected");
     write!(stream, "GET {job}/chunks/1/logs?follow=1 HTTP/1.0\r\nhost: zg.example\r\nauthorization: {bearer}\r\n\r\n")
@@ -643,6 +661,7 @@ fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
             .map_while(Result::ok)
             .any(|line| line == "early")
     );
+
     assert_eq!(
         ask("POST", &format!("{job}/cancel?chunks=2"), b"").json()["canceled"],
         1
@@ -661,6 +680,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
     let with = |method: &str, path: &str, headers: &[(&str, &str)]| {
         http.send(method, path, headers, b"{}")
     };
+
     let document = http.get("/openapi.json").json();
     let paths = document["paths"].as_object().expect("it has paths");
     assert!(paths.len() > 60, "{}", paths.len());
@@ -680,6 +700,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
             }
         }
     }
+
     let jobs = "/api/v1/jobs";
     assert_eq!(
         with(
@@ -700,6 +721,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
         "origin_refused"
     );
     assert_eq!(with("GET", "/openapi.json", &[]).status, 401);
+
     // A browser sends a cookie with every request, even from other pages and to other ports of this machine. So the
     // cookie alone allows only reading.
     let begun = with("POST", "/session", &[("authorization", &bearer)]);
@@ -720,6 +742,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
         .status,
         401
     );
+
     assert_eq!(
         dev.list(&["job", "list", "--all"], "jobs").len(),
         before,
@@ -746,6 +769,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
         let start = String::from_utf8_lossy(&body[..body.len().min(50)]);
         assert_eq!(http.ask("POST", jobs, body).code(), code, "{start}");
     }
+
     assert_eq!(http.get("/api/v1/jobs/%2e%2e/%2e%2e").status, 404);
     assert_eq!(http.get("/nowhere").code(), "path_unknown");
     let moved = http.get("/task?limit=1");
@@ -764,6 +788,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
         (http.get("/task/").json(), http.get("/result/").json()),
         (json!([]), json!([]))
     );
+
     let put = |path: &Path| format!("file:{}", dev.put(path.to_str().expect("text")));
     let image = an_image(
         dev.folder(),
@@ -806,6 +831,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
         (&json!("COMPLETE"), &json!(3)),
         "{result}"
     );
+
     let details = http.get("/result/1/detail/").json();
     let ids: Vec<&Value> = details
         .as_array()
@@ -815,6 +841,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
         .collect();
     assert_eq!(ids, [1, 2, 3]);
     assert_eq!(dev.zg(&["job", "logs", "1.1"]).text(), "fast 1\n");
+
     http.post("/task/1/", &json!({ "command": "sh -c 'exit 3'" }));
     let result = http.wait("/result/2/", |result| !result["end"].is_null());
     assert_eq!(result["status"], "ERROR");
@@ -837,6 +864,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
             .code(),
         "detail_not_queued"
     );
+
     let killed = http
         .post("/result/3/", &json!({ "operation": "KILL" }))
         .json();
@@ -976,6 +1004,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
             .expect("a uuid")
             .to_owned()
     });
+
     let image = |file: &str| json!({ "repository": format!("file:{file}") });
     let id = ann.post("/task/", &image(&first)).json()["task_id"].clone();
     let (path, refresh) = (format!("/task/{id}/"), format!("/task/{id}/refresh/"));
@@ -996,6 +1025,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
     };
     let needed_by =
         |file: &str| ann.get(&format!("/api/v1/files/{file}/info")).json()["needed_by"].clone();
+
     assert_eq!(output(), b"first\n");
 
     assert_eq!(bob.post(&refresh, &json!({})).status, 403);
@@ -1024,6 +1054,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
     .expect_success();
     let runs = bob.get(&format!("/result/?task_id={id}")).json();
     assert_eq!(runs[2]["command"], json!(["echo", "none"]), "{runs}");
+
     let long = start(json!({ "command": ["sleep", "60"] }));
     bob.wait(&long, |result| result["status"] == "RUNNING");
     assert_eq!(
@@ -1034,6 +1065,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
         Some(4)
     );
     assert_eq!(bob.post(&long, &json!({ "operation": "KILL" })).status, 404);
+
     assert_eq!(ann.ask("DELETE", &path, b"").status, 200);
     assert_eq!(ann.get(&path).code(), "task_unknown");
     assert_eq!(

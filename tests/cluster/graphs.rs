@@ -43,6 +43,7 @@ after = ["fail:split"]
 command = ["false"]
 "#,
     );
+
     let graph = submit_file(
         dev,
         &[
@@ -54,6 +55,7 @@ command = ["false"]
     let waited = dev.zg(&["job", "wait", &graph, "--timeout", "60s"]);
     let info = dev.zg(&["job", "info", &graph]).text();
     assert_eq!(waited.code, Some(0), "{waited:?}\n{info}\n{}", dev.logs());
+
     let job = |position: u64| (graph.parse::<u64>().expect("a number") + position).to_string();
     let record = dev.job(&graph);
     assert_eq!(
@@ -61,6 +63,7 @@ command = ["false"]
         (Some(5), Some("finished")),
         "{record}"
     );
+
     // The jobs are numbered in dependency order, not in the order of the file, so look them up by name.
     let named = |name: &str| {
         let numbers = (1..=5).map(job);
@@ -79,6 +82,7 @@ command = ["false"]
         dev.job(&named("next"))["after"][0],
         format!("each:{}", named("part"))
     );
+
     // The list has one line for the graph.
     let list = dev.zg(&["job", "list", "--all"]).text();
     assert!(
@@ -86,6 +90,7 @@ command = ["false"]
         "{list}"
     );
     assert!(info.contains("rescue") && info.contains("split"), "{info}");
+
     let again = submit_file(
         dev,
         &[
@@ -125,6 +130,7 @@ pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
         ),
         ("[[job]\n", "TOML"),
     ];
+
     for (text, word) in cases {
         dev.write("wrong.toml", text);
         let output = dev.zg(&["submit", "--file", "wrong.toml"]);
@@ -135,6 +141,7 @@ pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
     }
     dev.zg(&["submit", "--file", "nowhere.toml"])
         .expect_error(3, &["nowhere.toml"]);
+
     let after = dev.submit(&["--noop"]);
     assert_eq!(
         after.parse::<u64>().ok(),
@@ -184,6 +191,7 @@ pub fn a_job_waits_for_the_one_that_makes_its_inputs(dev: &Dev) {
     dev.zg(&["submit", "--input", &format!("{input}/*.txt"), "--", "true"])
         .expect_error(2, &["pattern", "has not ended"]);
     assert_eq!(dev.job(&file)["reason"], "dependency");
+
     dev.zg(&["job", "release", &first]).expect_success();
     dev.expect_finished(&file);
     dev.expect_finished(&all);
@@ -229,6 +237,7 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
         format!("job:{first}.3/number:third"),
     ];
     let sum = dev.submit(&[&["--input", &inputs[0], "--input", &inputs[1]], &sum[..]].concat());
+
     dev.zg(&["job", "release", &first]).expect_success();
     assert_eq!(
         (&dev.wait(&last)["state"], &dev.wait(&sum)["state"]),
@@ -236,6 +245,7 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
     );
     dev.zg(&["job", "resubmit", &sum])
         .expect_error(2, &["--with-dependents"]);
+
     dev.write("fixed", "");
     let again = dev.json(&[
         "job",
@@ -250,6 +260,7 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
         (Some(4), Some("finished")),
         "{record}"
     );
+
     // The new jobs are whole: they include the chunks that had finished.
     assert_eq!(record["chunks"]["total"], 8);
     // The resubmitted `sum` job reads both the old and the new results.
@@ -282,6 +293,7 @@ pub fn the_definition_of_a_job_is_shown_and_can_be_submitted_again(dev: &Dev) {
         .concat(),
     );
     dev.expect_finished(&job);
+
     let text = dev.zg(&["job", "info", &job]).text();
     for word in ["A=b c", "exit=7", "90s", "64.0 MiB", "0.5"] {
         assert!(
@@ -289,6 +301,7 @@ pub fn the_definition_of_a_job_is_shown_and_can_be_submitted_again(dev: &Dev) {
             "{word}: {text}"
         );
     }
+
     dev.write("job.json", dev.job(&job)["spec"].to_string());
     let again = submit_file(dev, &["job.json"]);
     dev.expect_finished(&again);

@@ -52,6 +52,7 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: 
             .env("TMPDIR", &parent);
         Process::of(&mut command, &dev.cluster.join(format!("guest{id}.log")))
     };
+
     let (mut stopped, killed) = (start("71", "never"), start("72", "never"));
     dev.wait_until("both are up", || guests(dev).len() == 2);
     let guest = guests(dev).into_iter().find(|node| {
@@ -65,6 +66,7 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: 
         (Some(1.0), Some(500 << 20)),
         "{guest}"
     );
+
     let name = guest["name"].as_str().expect("a name");
     dev.zg(&["run", "--node", name, "--time-limit", "55m", "--", "true"])
         .expect_success();
@@ -126,10 +128,12 @@ fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death(dev: &Dev
         as_ann(dev, "whoami").code == Some(0)
     });
     as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
+
     let mut allocator = start_allocator(dev, &[]);
     as_ann(dev, "submit --cpus 7 -- true").expect_error(2, &["no worker has 7 cpus"]);
     as_ann(dev, "submit --cpus 3 --time-limit 1h -- true")
         .expect_error(2, &["left before its end"]);
+
     as_ann(dev, "submit --name wide --cpus 3 --array 1-8 -- sleep 1000").expect_success();
     dev.wait_until("two workers are up", || guests(dev).len() == 2);
     let explain = || as_ann(dev, "job explain wide").text();
@@ -143,6 +147,7 @@ fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death(dev: &Dev
     dev.wait_until("it has found both", || {
         allocator_log(dev).matches("runs the worker").count() == 2
     });
+
     as_ann(dev, "job cancel wide").expect_success();
     let output = as_ann(dev, "run --cpus 3 --array 1-200 -- echo x").expect_success();
     assert_eq!(output.text(), "x\n".repeat(200));
@@ -154,6 +159,7 @@ fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death(dev: &Dev
         "{}",
         allocator_log(dev)
     );
+
     stop(allocator);
     as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 }
@@ -177,6 +183,7 @@ fn an_allocator_reports_failures_and_refuses_our_own_sbatch(dev: &Dev) {
             .text()
             .contains("zg alloc local")
     });
+
     stop(allocator);
     let ann = dev
         .list(&["user", "list"], "users")

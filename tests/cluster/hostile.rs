@@ -119,6 +119,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine(dev: &Dev) {
     run(Command::new("sh").args(["-ec", &prepare])).expect_success();
     let listing = || run(Command::new("find").args([&top, "/etc/ssl", "-maxdepth", "3"])).text();
     let before = listing();
+
     let look = format!(
         "pwd; cat {top}/public/file; grep -rs knows {top}/closed/open/file {top}/link/ {top}/marker ../file
          find {top}/keys/ -name '*secret*' 2> /dev/null; touch ../new {top}/new 2> /dev/null; true"
@@ -133,6 +134,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine(dev: &Dev) {
             &["-q", "submit", "--follow", "--file", "folder.json"],
         )
     };
+
     for inner in [
         "closed/open/p",
         "closed/p",
@@ -152,6 +154,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine(dev: &Dev) {
         );
     }
     assert_eq!(listing(), before);
+
     for folder in [
         "/",
         "/tmp",
@@ -180,6 +183,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
     fs::write(&lease, LEASE).expect("written");
     an_image(dev.folder(), "box", r#"{"Env":["PATH=/bin"]}"#, &[]);
     dev.write("in", "data\n");
+
     let tricks = [
         ("link", format!("busybox ln -s {marker} z")),
         (
@@ -208,6 +212,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
         ("inputs", &["--input", "in"]),
         ("image", &["--image", "box.tar"]),
     ];
+
     let mut jobs = Vec::new();
     for ((kind, arguments), (name, trick)) in kinds
         .iter()
@@ -232,6 +237,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
             (&["--output", "[az]*"], trick.clone()),
             (
                 &["--save-every", "1s"],
+
                 format!("cd $ZG_OUTPUT_DIR; {trick}\nsleep 1.2"),
             ),
             (&["--retries", "1", "--retry-wait", "1ms"], again),
@@ -253,6 +259,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
             }
         }
     }
+
     for (job, what) in &jobs {
         let record = dev.wait(job);
         let fetched = dev.folder().join(format!("got-{job}"));
@@ -270,6 +277,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
                 ],
             );
         }
+
         let logs = [&[][..], &["--stderr"]]
             .map(|stream| zg(dev, "mal", &[&["job", "logs", job], stream].concat()));
         assert!(
@@ -287,6 +295,7 @@ fn no_option_makes_root_open_a_path_of_the_user(dev: &Dev) {
             );
         }
     }
+
     let metadata = fs::metadata(&marker).expect("it is there");
     assert_eq!((metadata.uid(), metadata.mode() & 0o7777), (0, 0o600));
     assert_eq!(fs::read_to_string(&marker).expect("readable"), SECRET);
@@ -299,12 +308,14 @@ fn a_directory_that_only_root_may_enter_stays_closed(dev: &Dev) {
     fs::create_dir_all(format!("{closed}/open")).expect("made");
     fs::write(format!("{closed}/open/f"), SECRET).expect("written");
     fs::set_permissions(&closed, Permissions::from_mode(0o700)).expect("it is ours");
+
     zg(
         dev,
         "mal",
         &["run", "--cwd", &format!("{closed}/open"), "--", "cat", "f"],
     )
     .expect_error(126, &["Permission denied"]);
+
     assert_ne!(
         zg(
             dev,
@@ -414,6 +425,7 @@ fn nothing_passes_from_one_account_to_the_next_in_a_slot(dev: &Dev) {
         .expect_success()
         .text()
     };
+
     let (add, search) = if cfg!(target_arch = "x86_64") {
         (248, 250)
     } else {
@@ -424,6 +436,7 @@ fn nothing_passes_from_one_account_to_the_next_in_a_slot(dev: &Dev) {
         "ann",
         &format!("assert libc.syscall({add}, b'user', b'left', b'42', 2, -3) > 0; {leave}"),
     );
+
     let look =
         "any(os.path.exists(d + '/left') for d in ['/tmp', '/var/tmp', '/dev/shm', '/run/lock'])";
     assert_eq!(
@@ -433,6 +446,7 @@ fn nothing_passes_from_one_account_to_the_next_in_a_slot(dev: &Dev) {
         ),
         "-1 False\n"
     );
+
     let names = zg(
         dev,
         "ann",
@@ -498,6 +512,7 @@ fn connect(dev: &Dev, who: &str) -> client::Connection {
 fn a_tree_shows_no_file_of_another_account(dev: &Dev) {
     fs::create_dir(dev.folder().join("private")).expect("made");
     dev.write("private/large", SECRET.repeat(400_000));
+
     // The worker caches the file.
     let script = ["--", "sh", "-c", "tail -c 20 private/large"];
     let tree = json(dev, "ann", &["file", "put", "private"])["file"]["id"]
@@ -512,6 +527,7 @@ fn a_tree_shows_no_file_of_another_account(dev: &Dev) {
         )
     };
     assert_eq!(read("ann").expect_success().text(), SECRET);
+
     // A tree is only a list of hashes, and mal has learned it.
     let mut bytes = Vec::new();
     let address = wire::FileAddress {
@@ -568,6 +584,7 @@ fn a_worker_has_no_rights_of_an_operator(dev: &Dev) {
     });
     worker.stop();
     fs::remove_file(dev.folder().join("worker.invitation")).expect("removed");
+
     let is_key = |path: &PathBuf| path.extension().is_some_and(|end| end == "key_secret");
     let path = fs::read_dir(&dir)
         .expect("its directory")
@@ -583,6 +600,7 @@ fn a_worker_has_no_rights_of_an_operator(dev: &Dev) {
         "as-worker",
         &disguised.with("node", own.node().expect("it names its node")),
     );
+
     for query in [
         &["job", "list"][..],
         &["events"],
@@ -592,6 +610,7 @@ fn a_worker_has_no_rights_of_an_operator(dev: &Dev) {
     ] {
         zg(dev, who, query).expect_error(1, &["only clients"]);
     }
+
     dev.write("idle", "no live job needs this");
     let address = wire::FileAddress {
         file: dev.put("idle").parse().expect("an id"),
@@ -625,6 +644,7 @@ fn request_file(
             node::PeerClass::Control,
         )
         .expect("connected");
+
     let request = wire::FileRequest {
         file_uuid: file,
         request: 1,
@@ -640,6 +660,7 @@ fn request_file(
         endpoint.drain(1, &mut |_, _, frames| answer = Some(frames[0].to_vec()));
         answer
     });
+
     match wire::ToClient::decode(&answer.expect("it answers")).expect("a message") {
         wire::ToClient::Error(error, _) => wire::ErrorCode::from_number(error.code),
         _ => None,
@@ -680,6 +701,7 @@ fn a_revoked_key_takes_its_tokens_and_invitations_with_it(dev: &Dev) {
             .expect("a list")
             .clone()
     };
+
     let before = keys();
     invite("ann", "first");
     zg(dev, "laptop", &["login", "first"]).expect_success();
@@ -729,6 +751,7 @@ fn a_revoked_key_takes_its_tokens_and_invitations_with_it(dev: &Dev) {
             .contains("invitation\""),
         "the invitation is gone"
     );
+
     zg(dev, "thief", &["whoami"]).expect_success();
     zg(dev, "ann", &["key", "revoke", stolen, "--joined"]).expect_success();
     zg(dev, "thief", &["whoami"]).expect_error(1, &["revoked"]);
@@ -756,6 +779,7 @@ fn the_parameters_of_a_task_run_are_private(dev: &Dev) {
     dev.wait_until("the task can be run", || {
         zg(dev, "ann", &start).code == Some(0)
     });
+
     for query in [
         &["--json", "task", "result", "info", "1"][..],
         &["--json", "task", "result", "list"],
@@ -773,6 +797,7 @@ fn the_parameters_of_a_task_run_are_private(dev: &Dev) {
                 .contains("sesame")
         );
     }
+
     zg(dev, "mal", &["ledger", "audit"]).expect_success();
     let mut connection =
         client::Connection::open(client::Cluster::load(&dev.cluster).expect("a cluster"))
@@ -792,6 +817,7 @@ fn a_worker_that_cannot_change_its_user_serves_one_account(dev: &Dev) {
     dev.zg(&["invite", "worker"]).expect_success();
     let invitation = fs::read_to_string(dev.folder().join("worker.invitation")).expect("written");
     dev.zg(&["node", "drain", "worker1"]).expect_success();
+
     let start = |options: &[&str]| {
         let mut command = Command::new(&worker);
         command
@@ -807,6 +833,7 @@ fn a_worker_that_cannot_change_its_user_serves_one_account(dev: &Dev) {
             &dev.cluster.join("own.log"),
         )
     };
+
     let mut worker = start(&[]);
     dev.wait_until("it has joined", || {
         dev.nodes().iter().any(|node| node["account"] == "operator")
@@ -818,6 +845,7 @@ fn a_worker_that_cannot_change_its_user_serves_one_account(dev: &Dev) {
         .to_owned();
     dev.zg(&["run", "--", "true"]).expect_success();
     assert_eq!(dev.job(&job)["state"], "waiting");
+
     worker.stop();
     let mut worker = start(&["--trust-all-accounts"]);
     dev.expect_finished(&job);

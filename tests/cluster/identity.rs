@@ -73,6 +73,7 @@ fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
     )
     .expect_success();
     assert_eq!(balance(dev, "ann"), "5.5000 ZIG");
+
     let keys = || {
         dev.json(&["ledger", "account", "info", "ann"])["account"]["keys"]
             .as_array()
@@ -164,6 +165,7 @@ fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
             &format!("echo '{order}' | by buyer ledger reservation create -"),
         )
     };
+
     for password in [
         json!("open_sesame"),
         json!(["KEY=open_sesame"]),
@@ -173,6 +175,7 @@ fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
         refused.expect_error(2, &["password must name a secret", "zg secret set"]);
         assert!(!refused.stderr.contains("open_sesame"));
     }
+
     let found = Command::new("grep")
         .args(["-rlsF", "--devices=skip", "open_sesame"])
         .arg(dev.folder())
@@ -208,6 +211,7 @@ fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
         .expect_success();
         Dev::start_in(folder, 1, &["--no-gateway"])
     };
+
     let dev = Dev::start_with(1, &["--no-gateway"]);
     shell(&dev, "add bob; zg ledger audit").expect_success();
     let dev = restart(dev, "cp -a cluster/master1 backup");
@@ -217,6 +221,7 @@ fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
     )
     .expect_success();
     let dev = restart(dev, "rm -r cluster/master1; mv backup cluster/master1");
+
     // Also when the new history has become longer than the old one.
     for _ in 0..2 {
         dev.zg(&["ledger", "audit"])

@@ -54,6 +54,7 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
     let script = "cd $ZG_INPUT_DIR; cat small middle >/dev/null; dd if=large of=/dev/null bs=1M skip=20 count=1 2>&1";
     dev.zg(&[&["run"], &inputs[..], &["--", "sh", "-c", script]].concat())
         .expect_success();
+
     // The worker sends its counters with the chunk's result, so they are up to date.
     let now = inputs_of(dev, "worker1");
     let count =
@@ -84,6 +85,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
     };
     let before = fetched();
     dev.write("shared", bytes(9 * MIB, 3));
+
     let go = dev.folder().join("go");
     let look = "stat -c '%d %i' \"$ZG_INPUT_DIR/$1\" && cat \"$ZG_INPUT_DIR/$1\" | sha256sum";
     // The first job keeps the file open until the second job has read it too.
@@ -105,6 +107,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
     dev.wait_until("the first job has read", || {
         go.with_extension("is").exists()
     });
+
     let second = dev
         .zg(&[
             "run",
@@ -121,6 +124,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
         .expect_success();
     fs::write(&go, "").expect("written");
     dev.expect_finished(&first);
+
     assert_eq!(
         dev.zg(&["job", "logs", &first]).text(),
         second.text(),
@@ -147,6 +151,7 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
     let hashed = String::from_utf8(hashed.stdout).expect("text");
     let id = dev.put("large");
     let input = format!("{id}:it");
+
     let hash = || {
         dev.zg(&[
             "run",
@@ -158,10 +163,12 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
             "sha256sum <\"$ZG_INPUT_DIR/it\"",
         ])
     };
+
     let fetched = || inputs_of(dev, "worker1")["bytes_fetched"].clone();
     let before = fetched();
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);
+
     // Corrupt a byte of the only copy. No job reads the damaged copy, and putting the file again repairs it, even if it
     // still has the modification time of a sealed file.
     let stored = dev

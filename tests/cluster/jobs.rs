@@ -80,6 +80,7 @@ fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
     );
     assert_eq!(dev.node("master1")["is_leader"], true);
     assert_eq!(dev.node("loadbalancer1")["is_primary"], true);
+
     dev.zg(&["run", "--", "true"]).expect_success();
     dev.zg(&["submit", "--wait", "--", "false"])
         .expect_error(1, &["1 failed"]);
@@ -89,6 +90,7 @@ fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
         1
     );
     assert_eq!(dev.json(&["job", "list"])["jobs"], json!([]));
+
     for verbs in [
         &["node", "list"][..],
         &["status"],
@@ -149,6 +151,7 @@ fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order(dev: &Dev) {
         .chain([1])
         .map(|n| format!("{n} {n} 1\n"))
         .collect();
+
     // `run` prints chunks in the order in which they end.
     let sorted = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
     assert_eq!(
@@ -160,6 +163,7 @@ fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order(dev: &Dev) {
         dev.zg(&["job", "logs", "last.[9,12]"]).text(),
         "9 9 1\n12 12 1\n"
     );
+
     let numbers: Vec<u64> = dev
         .chunks("last")
         .iter()
@@ -189,11 +193,13 @@ fn every_chunk_of_a_job_without_a_program_is_recorded(dev: &Dev) {
             "{chunk}"
         );
     }
+
     let job = dev.job("last");
     assert_eq!(
         (&job["state"], &job["command"]),
         (&json!("finished"), &json!(":noop"))
     );
+
     // With --noop a command is recorded, but does not run.
     dev.zg(&["run", "--noop", "--", "sh", "-c", "exit 3"])
         .expect_success();
@@ -326,6 +332,7 @@ fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {
     ]);
     dev.expect_finished(&job);
     assert_eq!(dev.chunks(&job)[0]["attempt"], 3);
+
     let job = dev.submit(&[
         "--array",
         "1-1000",
@@ -451,6 +458,7 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended(dev: &Dev) {
         script,
         &*path,
     ];
+
     let mut child = dev
         .command(&words)
         .stdout(Stdio::piped())
@@ -459,6 +467,7 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended(dev: &Dev) {
     let mut printed = BufReader::new(child.stdout.take().expect("piped"))
         .lines()
         .map(|line| line.expect("text"));
+
     let early: BTreeSet<String> = printed.by_ref().take(2).collect();
     assert!(early.iter().eq(["chunk 2", "chunk 3"]), "{early:?}");
     std::fs::write(&go, "").expect("written");
@@ -484,6 +493,7 @@ fn errors_of_jobs_are_json_if_asked_for(dev: &Dev) {
             .expect("a message")
             .to_owned()
     };
+
     assert!(
         told(&["run", "--", "sh", "-c", "exit 3"], 3).contains("chunk 0 ended with exit code 3")
     );

@@ -21,6 +21,7 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
     dev.zg(&["run", "--", "true"]).expect_success();
     let job = dev.submit(&["--env", mark.variable(), "--", "sleep", "1000"]);
     mark.wait_for(1);
+
     let folder = dev.stop();
     assert!(processes_of(&dir).is_empty(), "{:?}", processes_of(&dir));
     assert_eq!(mark.processes(), [0; 0]);
@@ -46,6 +47,7 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
     dev.wait_until("both jobs are listed", || {
         dev.list(&["job", "list"], "jobs").len() == 2
     });
+
     dev.kill_dev();
     let clock = Clock::new();
     let killed_at = clock.now();
@@ -61,6 +63,7 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
         clock.now().since(killed_at) < wire::Duration::from_secs(5),
         "a waiting command reports the wait promptly"
     );
+
     run.kill().expect("it runs");
     run.wait().expect("it is ours");
     dev.wait_until("no process is left", || processes_of(&dir).is_empty());
@@ -80,6 +83,7 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
         .stderr(Stdio::null())
         .spawn()
         .expect("zg starts");
+
     let found = until(|| {
         let output = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
         (output.code == Some(0)).then(|| output.text())
@@ -109,6 +113,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     [home, &temporary]
         .iter()
         .for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
+
     let own = |arguments: &[&str]| {
         let mut command = Command::new(home.join("zg"));
         command
@@ -124,6 +129,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
             .gid(NOBODY);
         command
     };
+
     let mut dev = Process::of(&mut own(&["dev", "--workers", "2"]), &home.join("log"));
     let workers = || {
         run(&mut own(&["node", "list"]))
@@ -132,6 +138,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
             .count()
     };
     assert!(until(|| (workers() == 2).then_some(())).is_some());
+
     let script = "grep Cpus_allowed_list /proc/self/status; sleep 1";
     let cpus = run(&mut own(&[
         "run", "--input", "log", "--array", "1-2", "--", "sh", "-c", script,

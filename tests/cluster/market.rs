@@ -138,6 +138,7 @@ pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
         quote.contains("0.0270 ZIG") && quote.contains("testing"),
         "{quote}"
     );
+
     let agreement = buy_and_run(
         dev,
         &["bob", "carol"],
@@ -152,6 +153,7 @@ pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
         ),
         (&json!(1), &json!(1))
     );
+
     let blocks = agreement["workers"][0]["blocks_up"]
         .as_i64()
         .expect("a number");
@@ -174,12 +176,14 @@ pub fn anybody_can_verify_the_history_and_see_who_earned_what(dev: &Dev) {
     assert!(verified["commands"].as_u64() > Some(10), "{verified}");
     let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
     assert_eq!(early["number"], 5);
+
     let earnings =
         dev.json(&["ledger", "account", "earnings", "--account", "bob"])["earnings"].clone();
     assert_eq!(
         (&earnings[0]["customer"], &earnings[0]["protocols"]),
         (&json!("alice"), &json!("0.0000 ZIG"))
     );
+
     let history = dev.json(&["ledger", "account", "history", "bob"])["history"].clone();
     let sums = history
         .as_array()
@@ -244,6 +248,7 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine(dev: &Dev) {
     );
     buy_and_run(dev, &["bob"], "1", &look);
     assert_eq!(logs(dev), "42\n");
+
     let agreement = buy(dev, &["bob"], "90");
     shell(dev, "zg user set-unix-user alice nobody:65534").expect_success();
     shell(
@@ -354,6 +359,7 @@ pub fn a_waiting_worker_exchanges_endpoints_with_its_buyer(dev: &Dev) {
             .expect_error(1, &["belongs to alice", "--as alice"]);
         shell(dev, "by bob ledger market meet").expect_error(2, &["--endpoint"]);
     });
+
     let mut connection =
         Connection::open(Cluster::load(&dev.cluster).expect("a cluster")).expect("it opens");
     assert_eq!(writers(&mut connection, "alice"), ["bob"]);

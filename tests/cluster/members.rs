@@ -37,6 +37,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
             .filter(|node| node["role"] == "master")
             .collect::<Vec<_>>()
     };
+
     let before = dev.submit(&["--array", "0-9", "--", "true"]);
     crate::commands::typed(&dev, "echo old | zg secret set KEY").expect_success();
     fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
@@ -44,6 +45,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
     dev.wait_until("master2 refuses to start", || {
         dev.logs().contains("zg node remove-master")
     });
+
     dev.zg(&["invite", "master", "--uses", "3"])
         .expect_success();
     let invitation = dev.folder().join("master.invitation");
@@ -66,6 +68,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
             .expect_success();
         expect_runs(&dev);
     }
+
     // All masters listed in the other nodes' settings have been replaced.
     assert!(masters().iter().all(|node| {
         node["name"]
@@ -84,6 +87,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
             .text(),
         "old\n"
     );
+
     assert!(
         dev.logs().contains("removed from the group"),
         "a removed master ends: {}",
@@ -93,6 +97,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
         dev.logs()
             .contains("master3 was removed from the cluster, so it is not")
     });
+
     // Nodes remember the new masters.
     for node in ["worker1", "loadbalancer1", "storage1"] {
         dev.signal(node, libc::SIGKILL);
@@ -108,12 +113,14 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let folder = short_folder();
     let dir = folder.path().join("c");
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
+
     // A master that is given a host name listens on all addresses.
     let first = address("m1").replace("127.0.0.1", "localhost");
     let output = zg(&["cluster", "init", "c", "--master", &first])
         .expect_success()
         .text();
     assert!(output.contains("zg-master m1/settings.toml"), "{output}");
+
     zg(&["cluster", "init", "c", "--master", &first])
         .expect_error(2, &["already contains a cluster"]);
     zg(&["cluster", "init", "d", "--master", "m1"]).expect_error(2, &["'m1'", "NAME=HOST"]);
@@ -151,6 +158,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
                 .any(|node| node["id"] == *id && node["state"] == *state)
         })
     };
+
     let mut processes = Vec::new();
     for role in ["storage", "loadbalancer", "worker"] {
         let ready = until(|| zg(&["invite", role]).code.filter(|code| *code == 0));
@@ -175,6 +183,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         assert!(refused.contains("was used already"), "{refused}");
         fs::remove_dir_all(other).expect("it has a key, but no settings");
     }
+
     assert_eq!(
         zg(&["run", "--", "echo", "hello"]).expect_success().text(),
         "hello\n"
@@ -195,6 +204,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         "{:?}",
         nodes()
     );
+
     let settings = data.join("settings.toml");
     let start = |masters: &str| {
         let variables = [("ZG_MASTERS", masters)];
@@ -205,6 +215,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         output.contains("'tcp://127.0.0.1:1' is not a master address"),
         "{output}"
     );
+
     let text = fs::read_to_string(settings).expect("it is there");
     let value = |name: &str| {
         text.lines()

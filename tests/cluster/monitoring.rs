@@ -73,6 +73,7 @@ pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
     dev.put("a");
     let job = dev.submit(&["--array", "1-5", "--", "sh", "-c", "exit $((ZG_CHUNK / 5))"]);
     dev.wait(&job);
+
     // Waits until each sample has at least the given value. Metrics may lag by up to a second.
     let expect = |node: &str, wanted: &[(&str, f64)]| {
         let address = &address_of(dev, node);
@@ -88,6 +89,7 @@ pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
             scrape(address)
         );
     };
+
     expect(
         "master1",
         &[
@@ -102,6 +104,7 @@ pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
             ("process_resident_memory_bytes", 1e6),
         ],
     );
+
     let outcomes = ["finished", "failed"]
         .map(|outcome| format!("ziggurat_worker_chunks_ended_total{{outcome=\"{outcome}\"}}"));
     expect("worker1", &[(&outcomes[0], 4.0), (&outcomes[1], 1.0)]);
@@ -160,6 +163,7 @@ pub fn the_alert_rules_name_metrics_that_exist(dev: &Dev) {
         .filter_map(|target| target["targets"][0].as_str())
         .flat_map(|address| scrape(address).into_keys())
         .collect();
+
     let rules = fs::read_to_string(RULES).expect("it is there");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     for name in words

@@ -116,6 +116,7 @@ fn a_job_goes_to_the_worker_that_has_its_input(dev: &Dev) {
             "cksum in",
         );
     }
+
     for worker in WORKERS {
         let fetched = fetched_by(dev, || {
             drop(run(
@@ -129,6 +130,7 @@ fn a_job_goes_to_the_worker_that_has_its_input(dev: &Dev) {
             "{fetched} bytes were fetched, although {worker} has them"
         );
     }
+
     let inputs = inputs_of(dev, "worker1");
     assert!(inputs["cache_bytes"].as_u64() >= Some(8 * MIB), "{inputs}");
     // Only mounted inputs are opened through the worker.
@@ -191,6 +193,7 @@ pub fn run_pipeline(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
         &format!("job:{first}.%{{CHUNK}}/o"),
     ];
     let second = submit(dev, &options, "cksum o; sleep 0.1");
+
     let meanwhile = fetched_by(dev, || {
         dev.zg(&["job", "release", &first]).expect_success();
         dev.expect_finished(&second);
@@ -237,6 +240,7 @@ fn the_second_run_repairs_the_only_copy(dev: &Dev) {
             .set_permissions(fs::Permissions::from_mode(0o444))
             .expect("set");
 
+
         let script = format!("cksum {name}");
         let job = submit(dev, &["--input", name], &script);
         assert_eq!(dev.wait(&job)["state"], "failed");
@@ -268,6 +272,7 @@ fn deleted_files_leave_the_caches(dev: &Dev) {
         assert!(is_cached(&file) && is_cached(&result));
         (file, job, result)
     };
+
     let (kept, _, kept_result) = read("kept");
     for (name, is_restarted) in [("before", true), ("after", false)] {
         let (file, job, result) = read(name);
@@ -302,6 +307,7 @@ pub fn read_from_two_storage_nodes(length: u64) {
     let file = dev.put("large");
     dev.wait_until("there are two copies", || dev.copies(&file) == 2);
     run(&dev, &["--input", &format!("{file}:in")], "cksum in");
+
     let sent = || {
         ["storage1", "storage2"].map(|it| {
             sample(

@@ -108,6 +108,7 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
         )
         .expect("written");
     }
+
     let submit = "XDG_CACHE_HOME=$PWD/../cache strace -f -e trace=open,openat -o ../opened zg -q submit --input . --noop";
     let stored = || dev.list(&["file", "list", "--all"], "files").len();
     in_folder(
@@ -115,6 +116,7 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
         "many",
         &format!("echo '*.o' > .gitignore; sleep 0.1; {submit}"),
     );
+
     let before = stored();
     let opened = in_folder(
         dev,
@@ -125,6 +127,7 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
         (opened.as_str(), stored()),
         ("/many/.gitignore\"\n", before)
     );
+
     in_folder(dev, "many", &format!("echo new > d7/file-new; {submit}"));
     assert!(
         (2..=3).contains(&(stored() - before)),
@@ -145,6 +148,7 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
         "away",
         &format!("{programs}; zg run --input . -- ./p1"),
     );
+
     let submit = |line: &str| {
         in_folder(
             dev,

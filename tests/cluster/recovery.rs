@@ -55,6 +55,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
     me.says("--cluster bob login bob.invitation");
     me.zg("--cluster bob backup stolen")
         .expect_error(1, &["only operators"]);
+
     me.says("backup saved");
     let daily = until(|| {
         fs::read_dir(me.home().join("daily"))
@@ -77,6 +78,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
     me.says("ledger audit");
     let _late = me.start("late", "join worker.invitation --dir late --name late");
     me.expect_up(5);
+
     me.zg("restore saved --dir a")
         .expect_error(1, &["in use", "Stop the master"]);
     server.stop();
@@ -84,6 +86,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
     fs::write(me.home().join("cut"), &cut[..cut.len() - 1]).expect("written");
     me.zg("restore cut --dir a")
         .expect_error(1, &["damaged or incomplete"]);
+
     let said = me.says("restore saved --dir a");
     assert!(
         said.contains("bob") && said.contains("is lost") && !said.contains("cluster move"),
@@ -98,6 +101,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
         .expect_error(3, &["no job"]);
     let after = runs_a_job(&me);
     assert!(after > 1_000_000);
+
     me.zg("ledger audit")
         .expect_error(1, &["restored", "were lost", "--accept-restore"]);
     me.says("ledger audit --accept-restore");
@@ -105,6 +109,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
         .expect_error(1, &["had verified them up to"]);
     crate::dev::run(me.command("ledger account issue bob").arg("1 ZIG")).expect_success();
     me.says("ledger audit");
+
     assert!(me.says("status").contains("resume-deletion"));
     me.zg("--cluster bob cluster resume-deletion")
         .expect_error(1, &["ask an operator"]);
@@ -126,6 +131,7 @@ fn a_new_storage_node_takes_over_the_address_of_a_lost_one() {
     let read = |path: &str| fs::read_to_string(me.home().join(path)).expect("settings");
     let is_bind = |line: &&str| line.contains("bind = ");
     let old = read("a/storage/settings.toml");
+
     me.says("invite storage");
     let mut new = me.start(
         "s",
@@ -134,6 +140,7 @@ fn a_new_storage_node_takes_over_the_address_of_a_lost_one() {
     me.expect_up(5);
     new.stop();
     server.stop();
+
     fs::remove_dir_all(me.home().join("a/storage")).expect("removed");
     let new = read("s/settings.toml");
     let lines: Vec<&str> = old
@@ -142,6 +149,7 @@ fn a_new_storage_node_takes_over_the_address_of_a_lost_one() {
         .chain(new.lines().filter(|line| !is_bind(line)))
         .collect();
     fs::write(me.home().join("s/settings.toml"), lines.join("\n")).expect("written");
+
     let _processes = [
         me.start("s", "storage s/settings.toml"),
         me.start("a", "server run --dir a"),
@@ -160,6 +168,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
             .stdin(fs::File::open(me.home().join("password")).expect("open")),
     )
     .expect_success();
+
     let cluster = client::Cluster::load(&me.home().join("a")).expect("a cluster");
     let mut connection = client::Connection::open(cluster).expect("it connects");
     let has_journal = || {
@@ -172,6 +181,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
         until(has_journal).is_some(),
         "the journal moves to a stored file"
     );
+
     me.says("backup bare");
     me.says("backup --files saved");
 
@@ -188,6 +198,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
         "the cluster was restored, and goes on without this master",
     );
     old.stop();
+
     let command = said
         .lines()
         .find_map(|line| line.split_once("each machine: zg "))
@@ -199,12 +210,14 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
         me.says("run --secret WORD -- printenv WORD").trim(),
         "sesame"
     );
+
     me.says("node forget --force a-storage");
     me.zg("restore --files bare")
         .expect_error(2, &["without --files"]);
     me.says("restore --files saved");
     expect_job_1(&me);
     assert_eq!(json(&me, "status")["status"]["files_lost"], 0);
+
     me.says("user add ann");
     me.says("--cluster ann login ann.invitation");
     crate::dev::run(me.command("ledger account issue ann").arg("1 ZIG")).expect_success();
@@ -219,6 +232,7 @@ fn one_survivor_of_three_goes_on_and_an_operator_gets_a_new_key() {
     me.expect_up(7);
     let mut third = me.start("c", "join server.invitation --dir c --name c");
     me.expect_up(10);
+
     // This master has joined late, and still has the whole journal.
     first.stop();
     me.says("ledger audit");

@@ -21,6 +21,7 @@ pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
         Some(2),
         "{printed}"
     );
+
     // The meaning of a printed request does not change when the jobs that it names end.
     dev.zg(&["job", "release", &parent]).expect_success();
     dev.expect_finished(&parent);
@@ -31,6 +32,7 @@ pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
         )
         .json()["number"]
         .to_string();
+
     for printed in [printed, dev.job(&by_rest)["spec"].clone()] {
         dev.write("printed.json", printed.to_string());
         for job in [
@@ -108,6 +110,7 @@ pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
             .text(),
         "7\n"
     );
+
     assert!(
         run("job resubmit idx.v2.0 --follow --get again")
             .expect_success()
@@ -173,6 +176,7 @@ pub fn every_option_of_a_graph_names_its_own_jobs_first(dev: &Dev) {
         "use.sh",
         "#!/bin/sh\n#ZG --name use --input job:prep:p\ncat p/v\n",
     );
+
     let jobs = "[[job]]\ncommand = ['./use.sh']\n[[job]]\ncommand = ['./use.sh']\n\
                 [[job]]\nname = 'prep'\ncommand = ['sh', '-c', 'echo new > v']\n\
                 [[job]]\nafter = 'prep'\ninput = 'job:prep.v2/v'\ncommand = ['cat', 'v']\n\

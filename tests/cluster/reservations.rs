@@ -46,6 +46,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     )
     .expect_success();
     let as_carol = |arguments: &[&str]| dev.zg(&[&["--cluster", "carol"], arguments].concat());
+
     dev.json(&["ledger", "account", "create-token", "1000.0000 ZIG"]);
     dev.json(&["ledger", "account", "issue", "carol", "10.0000 ZIG"]);
     let offer = [
@@ -66,6 +67,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     std::fs::write(root.join("serve"), SCRIPT).expect("written");
     an_image(dev.folder(), "page", "{}", &[]);
     let image = format!("file:{}", dev.put("page.tar"));
+
     let node = dev.json(&["ledger", "market", "workers"])["workers"][0]["node_id"].clone();
     let now = dev.json(&["ledger", "show"])["ledger"]["epoch"]
         .as_u64()
@@ -84,6 +86,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     as_carol(&["ledger", "reservation", "create", "order.json"]).expect_success();
     as_carol(&["ledger", "reservation", "create", "order.json"])
         .expect_error(1, &["identical reservation"]);
+
     // The container gets its place although the worker has no room for more chunks.
     let busy = dev.submit(&["--array", "1-1000", "--", "sleep", "300"]);
     dev.wait_until("the array runs", || {
@@ -94,6 +97,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     std::thread::sleep(std::time::Duration::from_secs(2));
     dev.zg(&["job", "cancel", &format!("{busy}.1")])
         .expect_success();
+
     let starts =
         |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
     assert!(
@@ -124,10 +128,12 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     dev.wait_until("the reservation ends", || next_action(&dev) == "DELETED");
     assert_eq!(page("/starts"), None);
     dev.expect_finished(&large);
+
     let volumes = dev.cluster.join("worker1/volumes");
     dev.wait_until("its volume is deleted", || {
         std::fs::read_dir(&volumes).is_ok_and(|mut entries| entries.next().is_none())
     });
+
     let balance = |account| {
         dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"].clone()
     };
@@ -147,6 +153,7 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     shell(&dev, "add bob; add eve").expect_success();
     let worker = worker_of(&dev, "bob");
     an_image(dev.folder(), "page", "{}", &[]);
+
     let run = "by eve service run --image ../page.tar --port 80 --for 1h --node bob-pc --";
     shell(&dev, &format!("{run} true")).expect_error(2, &["zg node offer"]);
     shell(
@@ -155,6 +162,7 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     )
     .expect_success();
     shell(&dev, &format!("{run} sh -c 'exit 7'")).expect_error(1, &["did not start", "7"]);
+
     let serve = "sh -c 'echo hello > /tmp/page; exec busybox httpd -f -h /tmp -p 80'";
     let address = shell(&dev, &format!("{run} {serve}"))
         .expect_success()
@@ -164,6 +172,7 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
         &format!("busybox wget -qO - http://{}/page", address.trim()),
     );
     assert_eq!(fetched.expect_success().text(), "hello\n");
+
     shell(&dev, "by eve service extend 2 1h").expect_success();
     shell(&dev, "by eve service extend 2 1d").expect_error(1, &["ZIG"]);
     worker.signal(libc::SIGKILL);
@@ -184,6 +193,7 @@ fn the_research_grid_example_passes_its_checks() {
         "{}",
         dev.logs()
     );
+
     let script = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../examples/research-grid/run.sh"
@@ -198,6 +208,7 @@ fn the_research_grid_example_passes_its_checks() {
         .env("ZG_CLUSTER", &dev.cluster))
     .expect_success()
     .text();
+
     for words in [
         "78498 primes",
         "70435 primes",

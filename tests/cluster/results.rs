@@ -62,6 +62,7 @@ fn the_results_of_an_array_are_a_directory(dev: &Dev) {
         "run", "--name", "parts", "--array", "1-12", "--", "sh", "-c", script,
     ])
     .expect_success();
+
     let listed = dev.list(&["job", "ls", "last"], "results");
     assert_eq!(listed.len(), 12 * 4);
     assert_eq!(
@@ -73,6 +74,7 @@ fn the_results_of_an_array_are_a_directory(dev: &Dev) {
         12
     );
     assert_eq!(dev.list(&["job", "ls", "last.3-4"], "results").len(), 8);
+
     let joined: String = (1..=12).map(|chunk| format!("part {chunk}\n")).collect();
     assert_eq!(
         dev.zg(&["job", "cat", "last/*/part.txt"])
@@ -124,6 +126,7 @@ fn results_are_inputs_without_being_copied(dev: &Dev) {
     let job = dev.zg(&["--json", "job", "info", "last"]).text();
     let number =
         serde_json::from_str::<serde_json::Value>(&job).expect("JSON")["job"]["number"].to_string();
+
     let run = |input: &str, script: &str| {
         dev.zg(&[
             "run",
@@ -137,6 +140,7 @@ fn results_are_inputs_without_being_copied(dev: &Dev) {
         .expect_success()
         .text()
     };
+
     assert_eq!(
         run(
             "",
@@ -159,6 +163,7 @@ fn results_are_inputs_without_being_copied(dev: &Dev) {
     assert_eq!(run(":.", "ls | wc -l; cat 07/part.txt"), "30\npart 7\n");
     assert_eq!(run(".4:.", "cat part.txt"), "part 4\n");
     assert_eq!(run(".4/part.txt:some/", "cat some/part.txt"), "part 4\n");
+
     dev.zg(&[
         "run",
         "--input",
@@ -197,6 +202,7 @@ fn names_modes_times_and_holes_are_kept(dev: &Dev) {
         mkdir -m 750 private; truncate -s 1G sparse; printf end >> sparse";
     dev.zg(&["run", "--get", "kept", "--", "sh", "-c", script])
         .expect_success();
+
     let look = |name: &[u8]| {
         fs::metadata(dev.folder().join("kept").join(OsStr::from_bytes(name))).expect("it is there")
     };
@@ -214,6 +220,7 @@ fn names_modes_times_and_holes_are_kept(dev: &Dev) {
         .command(&["job", "cat"])
         .arg(OsStr::from_bytes(b"last/\xfe 1")))
     .expect_error(3, &["no such result"]);
+
     let named = look(b"\xff 1");
     assert_eq!(
         (named.mode() & 0o777, named.mtime(), named.mtime_nsec()),
@@ -284,6 +291,7 @@ fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
     dev.wait_until("its files are stored", || {
         dev.zg(&["job", "cat", "last/x.bam"]).text() == "data\n"
     });
+
     assert_ne!(
         dev.zg(&[
             "run",
@@ -300,6 +308,7 @@ fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
     dev.wait_until("all its files are stored", || {
         dev.zg(&["job", "cat", "last/y.bam"]).text() == "data\n"
     });
+
     assert_ne!(
         dev.zg(&[
             "run",
@@ -359,6 +368,7 @@ fn links_are_followed_inside_the_results(dev: &Dev) {
             .text(),
         "1\n2\n3\n"
     );
+
     let job = dev.json(&["job", "info", "last"])["job"]["number"].to_string();
     let run = |input: &str, script: &str| {
         let input = format!("job:{job}{input}");
@@ -484,6 +494,7 @@ fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
         mkdir -p deep; echo $ZG_ATTEMPT > deep/er
         test $n -ge 2 && echo continued after $n && exit 0
         sleep 100 & wait";
+
     let ran = [
         "run",
         "--time-limit",
@@ -554,6 +565,7 @@ fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
     dev.wait_until("the chunk writes", || {
         dev.zg(&["job", "logs", &job]).text() == "log\n"
     });
+
     // Once a second, a worker records each run in the slot's file `run`. A first byte of 1 marks a valid record.
     let slots = || {
         fs::read_dir(dev.cluster.join("worker1/slot"))
@@ -565,6 +577,7 @@ fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
             .any(|slot| fs::read(slot.path().join("run")).is_ok_and(|run| run.first() == Some(&1)))
     };
     dev.wait_until("the worker has recorded the run", is_noted);
+
     dev.signal("worker1", libc::SIGKILL);
     let print = |path: &str| {
         dev.zg(&["job", "cat", &format!("{job}.0/{path}"), "--attempt", "1"])
@@ -573,6 +586,7 @@ fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
     dev.wait_until("its files are stored", || {
         print("result") + &print("out") == "data\nout\n"
     });
+
     let logs = |stream: &[&str]| {
         dev.zg(&[
             &["job", "logs", &format!("{job}.0"), "--attempt", "1"],
@@ -616,6 +630,7 @@ fn results_of_a_large_array_are_listed_on_first_access(dev: &Dev) {
         test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
     let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);
     dev.expect_finished(&parts);
+
     let input = format!("job:{parts}:parts");
     let script = "ls parts | wc -l; cat parts/0600/d/part; ls parts/0007; cat parts/*/d/part | sort -n | tail -1; \
                   tail -c 3 parts/0009/sparse; wc -c < parts/0009/sparse
@@ -642,6 +657,7 @@ fn results_of_a_large_array_are_listed_on_first_access(dev: &Dev) {
         );
         assert!(sandbox != "--host-tmp" || lines[4] == "2");
     }
+
     let user = dev.submit(&["--input", &input, "--", "sleep", "1000"]);
     dev.zg(&["job", "forget", &parts])
         .expect_error(2, &[&format!("job {user} uses the results of job {parts}")]);
@@ -663,6 +679,7 @@ fn a_shell_sees_the_files_of_a_chunk(dev: &Dev) {
             command,
         ])
     };
+
     dev.wait_until("the second chunk runs", || {
         shell(2, "cat state").text() == "data\n"
     });
@@ -676,11 +693,13 @@ fn a_shell_sees_the_files_of_a_chunk(dev: &Dev) {
     );
     assert_eq!(shell(2, "exit 7").code, Some(7));
     shell(2, "no-such-program").expect_error(127, &[]);
+
     let both = shell(2, "echo out; echo err >&2; sleep 777 & exit 3");
     assert_eq!(
         (both.code, both.text().as_str(), both.stderr.as_str()),
         (Some(3), "out\n", "err\n")
     );
+
     dev.wait_until("the files of the first chunk are stored", || {
         shell(1, "cat state").text() == "data\n"
     });
@@ -702,6 +721,7 @@ fn a_damaged_result_does_not_hide_its_neighbours(dev: &Dev) {
         "echo result $ZG_CHUNK > part",
     ])
     .expect_success();
+
     let chunks = dev.chunks("last");
     let place = chunks[2]["outputs"][0]["file"]
         .as_str()
@@ -719,6 +739,7 @@ fn a_damaged_result_does_not_hide_its_neighbours(dev: &Dev) {
     bytes[offset] ^= 1;
     fs::set_permissions(stored, PermissionsExt::from_mode(0o600)).expect("it is ours");
     fs::write(stored, &bytes).expect("it is ours");
+
     for _ in 0..2 {
         let check = dev.zg(&["file", "fsck", file]);
         assert!(
@@ -733,6 +754,7 @@ fn a_damaged_result_does_not_hide_its_neighbours(dev: &Dev) {
         let expected = [1, 2, 4].map(|chunk| Some(format!("result {chunk}\n")));
         assert_eq!(([1, 2, 4].map(read), read(3)), (expected, None));
     }
+
     let four = dev.job("last")["number"].to_string();
     let cat = |results: &str| {
         let input = format!("job:{four}{results}");

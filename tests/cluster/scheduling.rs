@@ -119,6 +119,7 @@ fn add_worker(
         )
         .expect("written");
     }
+
     let mut command = Command::new(program("zg-worker"));
     command
         .arg(dir.join("settings.toml"))
@@ -145,12 +146,14 @@ fn jobs_choose_workers_by_label_name_and_pool(dev: &Dev) {
         names.dedup();
         names
     };
+
     let [one, two] = ["worker1", "worker2"].map(|name| [dev.node(name)["id"].clone()]);
     assert_eq!(on("--require site=north"), one);
     assert_eq!(on("--resource fpga=1"), one);
     assert_eq!(on("--node worker2"), two);
     assert_eq!(on("--node worker2 --cpus 0.001"), two);
     assert_eq!(on("--exclude-node worker1 --exclusive"), two);
+
     for (options, why) in [
         ("--gpus 1", "no worker has 1 gpus"),
         ("--require site=south", "the label site=south"),
@@ -166,6 +169,7 @@ fn jobs_choose_workers_by_label_name_and_pool(dev: &Dev) {
             "{refused:?}"
         );
     }
+
     let waiting = dev.submit(&words("--require site=south --wait-for-workers -- true"));
     until_explained(dev, &waiting, "no worker has the label site=south");
     let mut worker = add_worker(dev, "south", "", &["--label", "site=south"], &[]);
@@ -214,6 +218,7 @@ fn lists_and_explain_tell_which_chunks_run_and_what_they_use(dev: &Dev) {
     until_running(dev, &busy, 1);
     let narrow = dev.submit(&words("--array 1-1 --time-limit 10m -- sleep 1000"));
     until_running(dev, &narrow, 1);
+
     let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
     let later = dev.submit(&words("-- sleep 1000"));
     let text = until_explained(dev, &wide, "worker kept for it: worker");
@@ -228,6 +233,7 @@ fn lists_and_explain_tell_which_chunks_run_and_what_they_use(dev: &Dev) {
         [&wide, &later].map(|job| dev.job(job)["state"].clone()),
         ["waiting", "waiting"]
     );
+
     dev.zg(&words("run --time-limit 1m -- true"))
         .expect_success();
     if has_control_groups(dev) {
@@ -243,12 +249,14 @@ fn an_account_is_held_to_its_limits(dev: &Dev) {
     let ann = |line: &str| zg_as(dev, "ann", &words(line));
     ann("user limit ann --cpus 100").expect_error(1, &["ask an operator"]);
     ann("submit --urgent -- true").expect_error(1, &["--urgent"]);
+
     dev.zg(&words("user limit default --time 1h"))
         .expect_success();
     dev.zg(&words("user limit ann --cpus 1 --jobs 1"))
         .expect_success();
     ann("submit --cpus 2 -- true").expect_error(1, &["the limit 'cpus' of ann is 1"]);
     ann("submit --time-limit 2h -- true").expect_error(1, &["the limit 'time' of ann"]);
+
     let job = submit_as(dev, "ann", &words("--priority 9 --array 1-4 -- sleep 1000"));
     until_explained(dev, &job, "the limit 'cpus' of ann is 1");
     until_running(dev, &job, 1);
@@ -262,6 +270,7 @@ fn an_account_is_held_to_its_limits(dev: &Dev) {
         dev.zg(&["job", "info", &job]).text().contains("3600s"),
         "it has the time limit of its account"
     );
+
     dev.zg(&words("user limit ann --cpus default --jobs none"))
         .expect_success();
     until_running(dev, &job, 4);
@@ -296,6 +305,7 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
             json!({ "name": index.to_string(), "containerEdits": { "deviceNodes": [node] } }),
         );
     }
+
     for name in GPUS
         .map(|(_, minor)| minor.to_string())
         .iter()
@@ -308,10 +318,12 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
             .args(["c", "1", "3"]))
         .expect_success();
     }
+
     let library = json!({ "hostPath": dev.write("libcuda.so", "driver\n"), "containerPath": "/lib/libcuda.so", "options": ["ro", "bind"] });
     let spec = json!({ "kind": "nvidia.com/gpu", "devices": devices, "containerEdits": { "mounts": [library] } });
     fs::write(dir.path().join("nvidia.json"), spec.to_string()).expect("written");
     fs::write(dir.path().join("other.yaml"), "not a CDI file").expect("written");
+
     let smi = dev.write(
         "bin/nvidia-smi",
         format!("#!/bin/sh\ncat <<END\n{report}END\n"),
@@ -339,6 +351,7 @@ fn a_chunk_gets_only_its_own_gpus(dev: &Dev) {
         (&dev.node("gpu")["gpus"], &dev.node("gpu")["labels"]),
         (&json!(2), &json!({ "gpu": "a100" }))
     );
+
     let look = |dir: &str| {
         let open = "(true < $n) 2> /dev/null && echo ${n#nvidia}";
         format!(
@@ -355,8 +368,10 @@ fn a_chunk_gets_only_its_own_gpus(dev: &Dev) {
         .concat();
         zg_as(dev, who, &arguments).expect_success().text()
     };
+
     assert_eq!(sees("ann", "--gpus 2"), "[GPU-d,GPU-c] -uvm 1 3 ctl\n");
     assert_eq!(sees("ann", "--chunk-env CUDA_VISIBLE_DEVICES=0"), "[]\n");
+
     let quarter = submit_as(dev, "ann", &words("--gpus 0.25 -- sleep 1000"));
     until_running(dev, &quarter, 1);
     assert_eq!(sees("ann", "--gpus 0.5"), "[GPU-d] -uvm 3 ctl\n");
@@ -406,6 +421,7 @@ fn a_chunk_without_a_limit_cannot_take_reserved_memory(dev: &Dev) {
     }
     let settings = format!("memory = {}\ndefault_memory = {}", 400 << 20, 50 << 20);
     let mut worker = add_worker(dev, "small", &settings, &[], &[]);
+
     let takes = |mib: u32| {
         format!(
             "import time; held = b'x' * ({mib} << 20); print('taken', flush=True); time.sleep(1000)"
@@ -429,6 +445,7 @@ fn a_chunk_without_a_limit_cannot_take_reserved_memory(dev: &Dev) {
             dev.zg(&["job", "logs", job]).text() == "taken\n"
         })
     };
+
     let ann = start("ann", "--mem 300M", 200);
     has_taken(&ann);
     let mal = start("mal", "", 240);

@@ -69,6 +69,7 @@ fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
             format!("{}\n", VALUE.len())
         );
     }
+
     let listings = "zg job info last; zg --json job info last; zg --json secret list";
     let shown = by(dev, "ann", listings).expect_success().text()
         + &dev.zg(&["events"]).expect_success().text();
@@ -76,11 +77,13 @@ fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
         shown.contains("\"KEY\"") && shown.contains("set the secret KEY") && !shown.contains(VALUE),
         "{shown}"
     );
+
     let found = Command::new("grep")
         .args(["-rlsF", "--devices=skip", VALUE])
         .arg(dev.folder())
         .output();
     assert_eq!(String::from_utf8_lossy(&found.expect("it runs").stdout), "");
+
     let token = by(dev, "ann", "zg token new")
         .expect_success()
         .text()
@@ -107,6 +110,7 @@ fn a_secret_belongs_to_one_account(dev: &Dev) {
         error.code == Some(2) && !error.stderr.contains("typed-by-mistake"),
         "{error:?}"
     );
+
     let own = "printf 'a\\nb\\n' | zg secret set KEY; zg run --secret KEY -- printenv KEY";
     assert!(
         by(dev, "bob", own)
@@ -114,6 +118,7 @@ fn a_secret_belongs_to_one_account(dev: &Dev) {
             .text()
             .ends_with("\na\nb\n")
     );
+
     let removed = "zg submit --hold --secret KEY -- true; zg secret remove KEY; zg job release last; zg job wait last";
     assert_ne!(by(dev, "bob", removed).code, Some(0));
     assert!(
@@ -196,6 +201,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
         });
         said
     };
+
     let refused = bought_run();
     assert!(
         refused.contains("belongs to bob") && refused.contains("--allow-node"),

@@ -90,6 +90,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
         .expect_error(2, &["has no server"]);
     let mut first = me.start("a", "server init --dir a --name a --address localhost");
     me.expect_up(3);
+
     me.zg("invite server --uses 2").expect_success();
     me.zg("invite worker").expect_success();
     me.zg("join server.invitation --label a=b")
@@ -104,6 +105,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
         "join worker.invitation --dir w --name w --label site=north",
     );
     me.expect_up(10);
+
     me.zg("join server.invitation --dir d")
         .expect_error(1, &["was used already"]);
     me.zg("server init --dir b --address 10.9.9.9")
@@ -112,6 +114,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
         .expect_error(1, &["is in use"]);
     let text = |path: &str| fs::read_to_string(me.home().join(path)).expect("it is there");
     assert!(!(text("b/master/settings.toml") + &text("w/settings.toml")).contains("10.9.9.9"));
+
     fs::create_dir_all(me.home().join("mine/jobs/1")).expect("made");
     me.zg("join worker.invitation --dir mine")
         .expect_error(1, &["mine is not empty"]);
@@ -123,6 +126,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
     me.zg("worker w/other.toml")
         .expect_error(1, &["would delete", "jobs"]);
     assert!(me.home().join("mine/jobs/1").exists());
+
     assert!(me.nodes().iter().any(|node| {
         node["endpoint"]
             .as_str()
@@ -168,6 +172,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
             .contains(leader["endpoint"].as_str().expect("text")),
         "{listed}"
     );
+
     let _first = me.start("a", "server init --dir a");
     me.expect_up(10);
 
@@ -184,6 +189,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
         "{}",
         me.log("c")
     );
+
     third.stop();
     for node in ["w", "c-loadbalancer", "c-storage"] {
         succeeds(&format!("node forget {node}"));
@@ -207,6 +213,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
             .text()
             .starts_with("an operator\n")
     );
+
     me.zg("cluster use other")
         .expect_error(3, &["'other'", "zg cluster list"]);
     me.zg("cluster use a").expect_success();

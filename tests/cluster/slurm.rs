@@ -75,6 +75,7 @@ fn a_script_runs_where_it_was_submitted(dev: &Dev) {
             "step 1 of 2".into()
         ]
     );
+
     let outcome = slurm(
         dev,
         &format!("sacct -X -n -P -o JobID,JobName,State,ExitCode,Timelimit -j {number}"),
@@ -88,6 +89,7 @@ fn a_script_runs_where_it_was_submitted(dev: &Dev) {
         outcome.text(),
         format!("{number}|FAILED\n{number}.batch|FAILED\n")
     );
+
     assert_eq!(
         slurm(dev, "srun -n 2 echo hi").text(),
         "hi\nhi\n",
@@ -107,6 +109,7 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
     let job = job.trim();
     dev.wait(job);
     assert_eq!(lines(&dev.folder().join(format!("out/{job}-02"))).len(), 3);
+
     let held = slurm(
         dev,
         &format!("sbatch --parsable --hold --array 0-4 --dependency afterany:{job} job.sh 0"),
@@ -120,6 +123,7 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
         .text()
     };
     assert_eq!(queue(""), format!("{held}_[0-4]-PD\n"));
+
     assert_eq!(
         slurm(dev, &format!("scancel {held}_1 {held}0000000003")).code,
         Some(0)
@@ -127,6 +131,7 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
     let rest = until(|| Some(queue("")).filter(|text| *text == format!("{held}_[0,2,4]-PD\n")));
     assert!(rest.is_some(), "{}", queue(""));
     assert_eq!(queue("-t CA"), format!("{held}_1-CA\n{held}_3-CA\n"));
+
     slurm(dev, &format!("scontrol release {held}")).expect_success();
     dev.wait(&held);
     let output = lines(&dev.folder().join(format!("slurm-{held}_4.out")));
@@ -153,6 +158,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
             .iter()
             .all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0))
     });
+
     slurm(dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
     dev.wait_until("one has finished", || {
         dev.job(&job)["chunks"]["finished"] == 1
@@ -167,6 +173,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
         "{printed:?}"
     );
     assert_eq!(lines(&output(4)).len(), 1);
+
     assert_eq!(dev.json(&["job", "requeue", &job])["job"]["requeued"], 1);
     dev.expect_finished(&job);
     slurm(dev, &format!("scontrol requeue {job}")).expect_error(1, &["resubmit"]);
@@ -214,6 +221,7 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
         assert!(id.parse::<u64>().is_ok(), "{outcome}");
         id
     };
+
     let states = |options: &[&str]| -> BTreeMap<String, String> {
         let mut squeue = Command::new(dev.folder().join("bin/squeue"));
         squeue
@@ -242,11 +250,13 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
             );
         }
     };
+
     reaches(
         &submit(&format!("#SBATCH -o {}", log.display()), "echo done"),
         "CD",
     );
     assert_eq!(lines(&log), ["done"]);
+
     let script = "case $SLURM_ARRAY_TASK_ID in 0) exit 0;; 1) exit 1;; *) sleep 60;; esac";
     let array = submit("#SBATCH --array 0-2\n#SBATCH -o /dev/null", script);
     for (element, state) in [(0, "CD"), (1, "F"), (2, "R")] {

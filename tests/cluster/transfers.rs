@@ -55,6 +55,7 @@ pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
         .flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes())
         .collect();
     dev.write("huge", &content);
+
     cut(dev, &["file", "put", "huge"], |child| {
         bytes_read(child) > LENGTH + CUT_AFTER
     });
@@ -63,6 +64,7 @@ pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
         panic!("one upload is open: {:?}", staging())
     };
     let begun = inode(part);
+
     let file = &dev.put("huge");
     let [stored] = &files_named(&dev.cluster, &format!("{file}.dat"))[..] else {
         panic!("it has one copy")
@@ -90,6 +92,7 @@ pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
         begun,
         "the download that was cut off is finished"
     );
+
     // A partial download with wrong content is replaced.
     fs::write(&part, &content[1..]).expect("written");
     dev.zg(&get).expect_success();

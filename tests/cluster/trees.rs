@@ -115,6 +115,7 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
             ran.stderr
         );
     }
+
     let default = dev
         .zg(&[
             "run",

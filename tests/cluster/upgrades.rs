@@ -119,6 +119,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     for machine in ["a", "b", "c", "w"] {
         site.install(machine, "old");
     }
+
     let mut servers = vec![site.start("a", "server init --dir a --name a --address 127.0.0.1")];
     me.expect_up(3);
     me.says("invite server --uses 2");
@@ -130,6 +131,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
         ));
         me.expect_up(up);
     }
+
     let _worker = site.start("w", "join worker.invitation --dir w --name w --cpus 2");
     me.says("run --array 1-3 -- printenv ZG_CHUNK");
     run(me
@@ -138,6 +140,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     .expect_success();
     me.zg("cluster upgrade")
         .expect_error(1, &["no other one is ready"]);
+
     let mut install = |position: usize, build: &str| {
         let name = ["a", "b", "c"][position];
         site.install(name, build);
@@ -153,12 +156,14 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     install(0, "new");
     install(2, "new");
     site.expect_status("is ready on 3 of 3 masters");
+
     me.says("user add bob");
     me.says("--cluster bob login bob.invitation");
     me.zg("--cluster bob cluster upgrade")
         .expect_error(1, &["ask an operator"]);
     me.zg("--cluster bob node restart --all")
         .expect_error(1, &["ask an operator"]);
+
     assert!(me.says("cluster upgrade").contains(".old to "));
     for server in ["a-", "b-", "c-"] {
         site.expect_running(server, 3, ".new");
@@ -182,10 +187,12 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     me.says("node restart w");
     me.says("node undrain w");
     assert_eq!(me.says("run -- echo still"), "still\n");
+
     me.says("node restart --all");
     assert!(me.says("node list").contains("restarting"));
     me.says("submit -- echo later");
     site.expect_running("w", 1, ".old");
+
     let worker = me
         .nodes()
         .into_iter()
@@ -200,6 +207,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     }
     me.says("job wait 2");
     assert_eq!(me.says("job logs 2"), "1\n");
+
     site.expect_running("w", 1, ".new");
     me.says("job wait last");
 
@@ -218,6 +226,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
         me.zg("node restart w --wait")
             .expect_error(1, &["runs its old program", why]);
     }
+
     assert!(me.zg("doctor").text().contains("runs its old program"));
     assert_eq!(me.says("run -- echo alive"), "alive\n");
     site.install("w", "old");
@@ -236,6 +245,7 @@ fn a_master_needs_the_program_of_its_log() {
     fs::create_dir(site.path("bin-a")).expect("created");
     // This overwrites the file in place.
     let install = |build: &str| fs::copy(site.path(build), site.path("bin-a/zg")).expect("copied");
+
     install("old");
     let mut server = start("server init --dir a --name a --address 127.0.0.1");
     me.expect_up(3);
@@ -255,6 +265,7 @@ fn a_master_needs_the_program_of_its_log() {
         fs::write(site.path(&settings), text).expect("written");
     }
     run(&mut site.command("a", "restore a")).expect_error(1, &["only build", ".old"]);
+
     let programs = || {
         fs::read_dir(site.path("a/master/programs"))
             .expect("listed")
@@ -279,6 +290,7 @@ fn a_master_needs_the_program_of_its_log() {
     let mut server = start("server run --dir a");
     site.expect_status("is ready on 1 of 1 masters");
     site.expect_running("a-", 3, ".old");
+
     site.prepend("a/storage/settings.toml", "colour = 1");
     let storage = me
         .nodes()
@@ -303,6 +315,7 @@ fn a_master_needs_the_program_of_its_log() {
         .expect_error(1, &["nothing has changed", "cannot run"]);
     me.says("user add ann");
     fs::rename(site.path("away"), &new).expect("moved");
+
     // A master that joins with the next build follows when the others have switched.
     site.install("m", "new");
     me.says("invite master");
@@ -314,6 +327,7 @@ fn a_master_needs_the_program_of_its_log() {
     me.says("cluster upgrade");
     site.expect_running("a-", 3, ".new");
     me.expect_up(4);
+
     joiner.stop();
     server.stop();
     let backup = fs::read_dir(site.path("a/master/switches"))

@@ -81,6 +81,7 @@ fn only_members_charge_a_project(dev: &Dev) {
         "by head project add-member genome student; by student run --project genome -- sleep 1",
     )
     .expect_success();
+
     shell(dev, "zg user set-unix-user student nobody:65534").expect_success();
     for account in ["genome", "unknown"] {
         shell(
@@ -109,6 +110,7 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &D
         "by eve project fund primes '5 ZIG' --pay '36 ZIG/cpu-hour'",
     )
     .expect_success();
+
     let _worker = worker_of(dev, "bob");
     shell(dev, "by eve project admit primes bob-pc")
         .expect_error(3, &["is offered to project primes"]);
@@ -120,6 +122,7 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &D
     shell(dev, "by eve project admit primes bob-pc").expect_error(1, &["costs 40.0000"]);
     let admit = "by bob node offer bob-pc --to primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob-pc --cpus 1";
     shell(dev, &format!("{admit}; zg node drain worker1")).expect_success();
+
     let run = "by eve run --project primes --array 1-4 --shell 'sleep 0.5; exit 1'";
     assert_ne!(shell(dev, run).code, Some(0));
     // A hundredth of a ZIG for each second.
@@ -129,6 +132,7 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &D
         (money(dev, "bob") - 10.0 - seconds(&row) / 100.0).abs() < 0.0002,
         "{row}"
     );
+
     let statement = shell(dev, "by eve ledger statement").text();
     assert!(
         statement.contains("fund of primes") && statement.contains("bob"),

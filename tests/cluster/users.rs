@@ -103,6 +103,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
         }
     };
     let (ann, bob) = (http("ann"), http("bob"));
+
     let command =
         json!({ "command": ["sh", "-c", "echo said; sleep 1000"], "env": { "SECRET": "42" } });
     let job = ann.post("/api/v1/jobs", &command).json()["number"].to_string();
@@ -116,6 +117,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
         "said\n",
         "it is a job of ann"
     );
+
     assert!(
         ![&path, &logs]
             .iter()
@@ -125,6 +127,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     );
     assert_eq!(bob.post(&format!("{path}/cancel"), &json!({})).status, 404);
     assert_eq!(Http::of(dev).get(&path).status, 200, "operators see it");
+
     dev.zg(&["job", "share", &job, "bob"]).expect_success();
     assert!(
         bob.get(&path).status == 200
@@ -139,6 +142,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     // A token gives no more rights than its scope, even if it is used to connect to the masters directly.
     zg(dev, "ann", &["token", "new", "admin"]).expect_error(1, &["only operators", "use 'write'"]);
     zg(dev, "ann", &["token", "new", "--as", "bob"]).expect_error(1, &["ask an operator"]);
+
     let (reader, dir) = (
         zg(dev, "ann", &["token", "new", "read"]).text(),
         dev.folder().join("thief"),
@@ -151,6 +155,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
         .with("node", wire::NodeId([7; 16]));
     own.save_secret(dir.join("keys/client.key_secret"))
         .expect("saved");
+
     let stolen = |arguments: &[&str]| zg(dev, "thief", arguments);
     assert!(
         stolen(&["whoami"])
@@ -186,6 +191,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     dev.wait_until("it runs", || {
         zg(dev, "ann", &["job", "logs", &job]).text() == "said\n"
     });
+
     for what in [
         &["job", "logs", &job][..],
         &["job", "info", &job],
@@ -201,6 +207,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     );
     let all = zg(dev, "bob", &["job", "list", "--all", "--all-users"]).text();
     assert!(all.contains("ann") && !all.contains("sleep"), "{all}");
+
     assert_eq!(
         zg(dev, "ann", &["job", "shell", &job, "--", "echo", "beside"]).text(),
         "beside\n"
@@ -223,6 +230,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     }
     zg(dev, "bob", &["file", "rm", &file]).expect_error(3, &[]);
     zg(dev, "bob", &["run", "--input", &file, "--", "true"]).expect_error(3, &[]);
+
     // Bob gains access by storing the same content.
     assert_eq!(
         zg(dev, "bob", &["--quiet", "file", "put", "secret"])
@@ -236,6 +244,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
             .text(),
         "42"
     );
+
     zg(dev, "ann", &["file", "rm", &file]).expect_success();
     assert_eq!(
         zg(dev, "bob", &["file", "cat", &file])
@@ -263,6 +272,7 @@ fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
         serde_json::from_str(&zg(dev, "ann", &["--json", "job", "info", "last"]).text())
             .expect("JSON");
     let job = info["job"]["number"].to_string();
+
     zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
     zg(dev, "ann", &["job", "share", &job, "bob"]).expect_success();
     assert_eq!(
@@ -284,12 +294,14 @@ fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
         &["run", "--input", &input, "--", "cat", "before/out"],
     );
     assert_eq!(used.expect_success().text(), "data\n");
+
     zg(dev, "bob", &["job", "forget", &job]).expect_error(1, &["only ann may change it"]);
     assert!(
         !zg(dev, "bob", &["--json", "job", "info", &job])
             .text()
             .contains("SECRET")
     );
+
     zg(dev, "ann", &["job", "share", &job, "eva", "--stop"]).expect_error(2, &["no account eva"]);
     zg(dev, "ann", &["job", "share", &job, "bob", "--stop"]).expect_success();
     zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
@@ -312,6 +324,7 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
     dev.wait_until("the worker of bob is up", || {
         nodes().contains("\"account\":\"bob\"")
     });
+
     dev.zg(&["node", "drain", "worker1"]).expect_success();
     assert_eq!(
         zg(dev, "bob", &["run", "--", "echo", "hello"])
@@ -319,6 +332,7 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
             .text(),
         "hello\n"
     );
+
     let job = zg(dev, "ann", &["--quiet", "submit", "--", "true"])
         .text()
         .trim()
@@ -352,6 +366,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         ann != bob && ann != operator && bob != operator && operator != "0\n",
         "{ann}{bob}{operator}"
     );
+
     let name = zg(
         dev,
         "ann",
@@ -368,6 +383,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         "ziggurat\n",
         "the id has no entry in the user database"
     );
+
     // A program can change its inputs, even if they are read-only.
     dev.write("mine", "a\n");
     let edit = [
@@ -404,6 +420,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         .expect_error(2, &["belong to the system"]);
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"])
         .expect_success();
+
     // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
     assert_ne!(zg(dev, "ann", &write).code, Some(0));
     let output = zg(
@@ -415,6 +432,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         output.code == Some(126) && output.stderr.contains("Permission denied"),
         "{output:?}"
     );
+
     std::os::unix::fs::chown(&home, Some(65_534), None).expect("we are root");
     std::fs::set_permissions(
         dev.folder(),
@@ -422,6 +440,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     )
     .expect("it is ours");
     assert_eq!(zg(dev, "ann", &write).expect_success().text(), "nobody\n");
+
     dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"])
         .expect_success();
     let output = zg(dev, "ann", &["run", "--", "true"]);

@@ -36,6 +36,7 @@ fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest(dev: &Dev) {
             .text(),
         "42\n"
     );
+
     dev.zg(&[
         "run",
         "--",
@@ -113,6 +114,7 @@ fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
             .text()
     };
     let numbers: String = (1..=200).map(|number| format!("{number}\n")).collect();
+
     let job = dev.submit(&[
         "--array",
         "1-200",
@@ -123,6 +125,7 @@ fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
         "-c",
         "echo N > count.txt",
     ]);
+
     // The first starts while the job runs, the others after its end.
     for _ in 0..3 {
         let input = format!("job:{job}.%{{CHUNK}}/count.txt");
@@ -138,6 +141,7 @@ fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
         dev.expect_finished(&next);
         assert_eq!(dev.zg(&["job", "logs", &next]).text(), numbers);
     }
+
     assert_eq!(
         run(&[
             "--input",
@@ -159,6 +163,7 @@ fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
         ]),
         numbers
     );
+
     dev.zg(&["job", "get", &format!("{job}/*/count.txt"), "counts"])
         .expect_success();
     dev.write(
@@ -196,6 +201,7 @@ pub fn signal_all(dev: &Dev, rounds: u32) {
         "-c",
         script,
     ]);
+
     for round in 0..rounds {
         mark.wait_for(4);
         sleep(Duration::from_secs(2));
@@ -220,6 +226,7 @@ pub fn signal_all(dev: &Dev, rounds: u32) {
             "round {round}: {counts}"
         );
     }
+
     mark.wait_for(4);
     dev.zg(&["job", "cancel", &job]).expect_success();
     mark.expect_gone();
@@ -268,6 +275,7 @@ pub fn stop_storage(dev: &Dev, away: Duration) {
             .collect::<Vec<u8>>(),
     );
     let large = format!("{}:large", dev.put("large"));
+
     let mark = Mark::new();
     let read = "sleep 1; cksum large > sum; cat sum";
     let job = dev.submit(&[
@@ -283,11 +291,13 @@ pub fn stop_storage(dev: &Dev, away: Duration) {
         read,
     ]);
     let late = dev.submit(&["--hold", "--input", "dev.log", "--", "wc", "dev.log"]);
+
     mark.wait_for(1);
     dev.signal("storage1", libc::SIGSTOP);
     dev.zg(&["job", "release", &late]).expect_success();
     sleep(away);
     dev.signal("storage1", libc::SIGCONT);
+
     dev.expect_finished(&job);
     dev.expect_finished(&late);
     assert_eq!(
@@ -341,6 +351,7 @@ pub fn stream(files: u32, large: u32) {
             .expect("ran")
             .success()
     );
+
     let go = dev.folder().join("go");
     let wait = format!(
         "head -c 3M /dev/zero > own; until [ -e {} ]; do sleep 0.1; done",
@@ -364,6 +375,7 @@ pub fn stream(files: u32, large: u32) {
         lines(&sums),
         lines(&fs::read_to_string(dev.folder().join("sums")).expect("written"))
     );
+
     fs::write(go, "").expect("written");
     dev.expect_finished(&neighbour);
     assert_eq!(dev.chunks(&neighbour)[0]["attempt"], 1);
@@ -441,6 +453,7 @@ fn too_many_open_inputs_fail_only_their_reader(dev: &Dev) {
         "-c",
         "while head -c 1M /dev/zero > f; do sleep 0.1; done",
     ]);
+
     let read = |count: u32| {
         let script =
             format!("[f.read(1) for f in [open(f'small/{{n}}', 'rb') for n in range({count})]]");
@@ -474,6 +487,7 @@ fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
         "{output:?}"
     );
     assert_eq!(dev.chunks("last")[0]["attempt"], 1);
+
     // The copies of ended jobs give way.
     for number in 0..3 {
         dev.write("large", vec![number; 100 << 20]);
