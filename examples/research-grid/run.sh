@@ -28,7 +28,7 @@ zg ledger account issue alice '1000 ZIG' > /dev/null
 for name in bob carol dave; do
   by $name --quiet invite worker > /dev/null
   mv worker.invitation $name.worker
-  zg-worker --join $name.worker --dir "$work/$name-pc" --name $name-pc > $name.log 2>&1 &
+  zg worker --join $name.worker --dir "$work/$name-pc" --name $name-pc > $name.log 2>&1 &
   workers="$workers $!"
   until zg node list | grep -q "up.* $name-pc\|$name-pc .* up"; do sleep 0.2; done
 done
