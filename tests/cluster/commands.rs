@@ -2,42 +2,14 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::dev::{CommandOutput, Dev, PATH, run, wait_for, zg};
+use crate::support::{Dev, typed, wait_for};
 
-/// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and `fa/c.fa`.
-pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
-    let directory = dev.folder().join("typed");
-    if !directory.exists() {
-        fs::create_dir_all(directory.join("fa")).expect("made");
-        for (name, lines) in [("a.fa", "1\n"), ("b.fa", "1\n2\n"), ("c.fa", "1\n2\n3\n")] {
-            fs::write(directory.join("fa").join(name), lines).expect("written");
-        }
-    }
-    let programs = Path::new(env!("CARGO_BIN_EXE_zg"))
-        .parent()
-        .expect("it is in a directory");
-    let mut shell = Command::new("bash");
-    // Use the same environment as `dev::zg`, which hides the settings of the person who runs the tests.
-    shell.envs(
-        zg(&[])
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
-    shell
-        .env("PATH", format!("{}:{PATH}", programs.display()))
-        .env("ZG_CLUSTER", &dev.cluster);
-    shell
-        .args(["-c", line])
-        .current_dir(directory)
-        .stdin(Stdio::null());
-    run(&mut shell)
-}
-
-pub fn arguments_reach_the_program_as_they_were_typed(dev: &Dev) {
-    let printed = |line: &str| typed(dev, line).expect_success().text();
+#[test]
+fn arguments_reach_the_program_as_they_were_typed() {
+    let dev = Dev::start(1);
+    let printed = |line: &str| typed(&dev, line).expect_success().text();
     assert_eq!(
         printed(r#"zg run -- python3 -c 'print("{} green bottles".format(10))'"#),
         "10 green bottles\n"
@@ -58,9 +30,11 @@ pub fn arguments_reach_the_program_as_they_were_typed(dev: &Dev) {
     );
 }
 
-pub fn a_placeholder_in_the_arguments_is_replaced_on_request(dev: &Dev) {
+#[test]
+fn a_placeholder_in_the_arguments_is_replaced_on_request() {
+    let dev = Dev::start(1);
     let sorted = |line: &str| {
-        typed(dev, &format!("set -o pipefail; {line} | sort"))
+        typed(&dev, &format!("set -o pipefail; {line} | sort"))
             .expect_success()
             .text()
     };
@@ -81,20 +55,23 @@ pub fn a_placeholder_in_the_arguments_is_replaced_on_request(dev: &Dev) {
         "1: a\n1: b\n2: a\n2: b\n"
     );
 
-    typed(dev, "zg run -I {} -- true").expect_error(2, &["no argument and no input contains '{}'"]);
+    typed(&dev, "zg run -I {} -- true")
+        .expect_error(2, &["no argument and no input contains '{}'"]);
     assert_eq!(
         sorted("ls $PWD/fa/* | zg run --each-line - -I {} --input {} -- grep -c . {}"),
         "1\n2\n3\n"
     );
     typed(
-        dev,
+        &dev,
         "echo none | zg run --each-line - -I {} --input {} -- cat {}",
     )
     .expect_error(3, &["no file none"]);
 }
 
-pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
-    let unread = typed(dev, "echo hello | zg run -- cat").expect_success();
+#[test]
+fn standard_input_is_passed_on_request_and_noted_if_unread() {
+    let dev = Dev::start(1);
+    let unread = typed(&dev, "echo hello | zg run -- cat").expect_success();
     assert_eq!(
         (
             unread.text().as_str(),
@@ -103,19 +80,19 @@ pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
         ("", 1),
         "{unread:?}"
     );
-    let read = typed(dev, "echo hello | zg run --stdin - -- cat").expect_success();
+    let read = typed(&dev, "echo hello | zg run --stdin - -- cat").expect_success();
     assert_eq!(
         (read.text().as_str(), read.stderr.contains("--stdin")),
         ("hello\n", false),
         "{read:?}"
     );
     assert_eq!(
-        typed(dev, "zg run --stdin - -- cat < fa/b.fa")
+        typed(&dev, "zg run --stdin - -- cat < fa/b.fa")
             .expect_success()
             .text(),
         "1\n2\n"
     );
-    typed(dev, "zg run --stdin - --each-line - -- cat < fa/b.fa")
+    typed(&dev, "zg run --stdin - --each-line - -- cat < fa/b.fa")
         .expect_error(2, &["--each-line and --stdin"]);
 
     // An inherited pipe that stays open and empty does not block the command.
@@ -132,19 +109,21 @@ pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
     assert_eq!(String::from_utf8_lossy(&stderr), "");
 }
 
-pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
-    typed(dev, "zg run --input fa/*.fa -- wc -l")
+#[test]
+fn a_pattern_is_expanded_if_quoted_and_explained_if_not() {
+    let dev = Dev::start(1);
+    typed(&dev, "zg run --input fa/*.fa -- wc -l")
         .expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
-    typed(dev, "cd fa && zg run --input *.fa wc -l").expect_error(2, &["--input '*.fa' -- wc -l"]);
+    typed(&dev, "cd fa && zg run --input *.fa wc -l").expect_error(2, &["--input '*.fa' -- wc -l"]);
     assert_eq!(
-        typed(dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'")
+        typed(&dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'")
             .expect_success()
             .text(),
         "1\n1\n2\n1\n2\n3\n"
     );
-    typed(dev, "zg run --input '*.bam' -- true").expect_error(3, &["no file matches '*.bam'"]);
+    typed(&dev, "zg run --input '*.bam' -- true").expect_error(3, &["no file matches '*.bam'"]);
 
-    let unsent = typed(dev, "zg run --no-input -- cat fa/a.fa");
+    let unsent = typed(&dev, "zg run --no-input -- cat fa/a.fa");
     unsent.expect_error(
         1,
         &[
@@ -152,7 +131,7 @@ pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
             "add --input fa/a.fa:fa/a.fa\n",
         ],
     );
-    let sent = typed(dev, "zg run --input fa/a.fa:fa/a.fa -- cat fa/a.fa").expect_success();
+    let sent = typed(&dev, "zg run --input fa/a.fa:fa/a.fa -- cat fa/a.fa").expect_success();
     assert_eq!(
         (sent.text().as_str(), sent.stderr.contains("may be missing")),
         ("1\n", false),
@@ -160,23 +139,25 @@ pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
     );
 }
 
-pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
-    typed(dev, "true").expect_success();
+#[test]
+fn a_command_that_cannot_work_is_refused_with_its_cause() {
+    let dev = Dev::start(1);
+    typed(&dev, "true").expect_success();
     let write = |name: &str, text: &str, mode| {
         let path = dev.folder().join("typed").join(name);
         fs::write(&path, text).expect("written");
         fs::set_permissions(&path, Permissions::from_mode(mode)).expect("ours");
     };
     write("crlf.sh", "#!/bin/sh\r\necho hi\r\n", 0o755);
-    typed(dev, "zg run ./crlf.sh").expect_error(
+    typed(&dev, "zg run ./crlf.sh").expect_error(
         2,
         &["Windows line endings (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"],
     );
 
     write("plain.sh", "#!/bin/sh\n#SBATCH --mem=4G\necho hi\n", 0o644);
-    typed(dev, "zg run $PWD/plain.sh")
+    typed(&dev, "zg run $PWD/plain.sh")
         .expect_error(2, &["plain.sh is not executable", "chmod +x /"]);
-    let foreign = typed(dev, "zg run ./plain.sh").expect_success();
+    let foreign = typed(&dev, "zg run ./plain.sh").expect_success();
     assert_eq!(foreign.text(), "hi\n");
     assert!(
         foreign
@@ -185,28 +166,30 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
         "{foreign:?}"
     );
 
-    typed(dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
-    typed(dev, "zg run 'echo $ZG_CHUNK'")
+    typed(&dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
+    typed(&dev, "zg run 'echo $ZG_CHUNK'")
         .expect_error(2, &["no program is named", "--shell 'echo $ZG_CHUNK'"]);
 
     write("tool", "#!/bin/sh\necho hi\n", 0o755);
-    typed(dev, "zg run tool").expect_error(
+    typed(&dev, "zg run tool").expect_error(
         127,
         &["tool is not installed on the worker", "write ./tool"],
     );
-    let ended = typed(dev, "zg run -- sh -c 'exit 127'");
+    let ended = typed(&dev, "zg run -- sh -c 'exit 127'");
     assert_eq!(
         (ended.code, ended.stderr.contains("not installed")),
         (Some(127), false),
         "{ended:?}"
     );
     write("interpreted", "#!/opt/no-such-interpreter\n", 0o755);
-    typed(dev, "zg run ./interpreted").expect_error(127, &["needs /opt/no-such-interpreter"]);
+    typed(&dev, "zg run ./interpreted").expect_error(127, &["needs /opt/no-such-interpreter"]);
 }
 
-pub fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker(dev: &Dev) {
+#[test]
+fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
+    let dev = Dev::start(1);
     let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
-    let output = typed(dev, line).expect_success();
+    let output = typed(&dev, line).expect_success();
     assert_eq!(
         (output.text().as_str(), output.stderr.contains("e\n")),
         ("", false),
@@ -219,11 +202,13 @@ pub fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker(dev: &Dev) {
         [read("out-1%"), read("out-2%"), read("err")],
         ["1\n", "2\n", "e\ne\n"]
     );
-    typed(dev, "zg run --stdout 'out-%{NUMBER}' -- true")
+    typed(&dev, "zg run --stdout 'out-%{NUMBER}' -- true")
         .expect_error(2, &["%{NUMBER}", "%{CHUNK}"]);
 }
 
-pub fn the_sandbox_of_nodes_and_chunks_is_shown(dev: &Dev) {
+#[test]
+fn the_sandbox_of_nodes_and_chunks_is_shown() {
+    let dev = Dev::start(1);
     let level = dev.node("worker1")["sandbox"].clone();
     assert!(
         ["full", "user", "none"].contains(&level.as_str().expect("a word")),

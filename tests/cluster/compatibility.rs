@@ -1,4 +1,5 @@
 //! This version restores the backup of every release, and then answers as that release did. It may add fields.
+//! The age of a backup does not matter, because a restored cluster deletes nothing.
 //!
 //! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets the backup and the answers of this version.
 
@@ -7,9 +8,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use crate::dev::{PATH, run};
-use crate::processes::Process;
-use crate::servers::Operator;
+use crate::support::{Operator, PATH, Process, run};
 
 /// Commands that fill most tables. Their words are separated by `|`.
 const HISTORY: &[&str] = &[
@@ -74,10 +73,6 @@ fn expect_within(old: &Value, new: &Value, is_exact: bool, place: &str) {
     }
 }
 
-fn json(me: &Operator, line: &str) -> Value {
-    serde_json::from_str(&me.says(&format!("--json {line}"))).expect("JSON")
-}
-
 fn start_worker(me: &Operator, name: &str) -> Process {
     me.says("invite worker");
     me.start(
@@ -87,7 +82,7 @@ fn start_worker(me: &Operator, name: &str) -> Process {
 }
 
 fn record(folder: &Path) {
-    let me = Operator::apart();
+    let me = Operator::new();
     let _server = me.start("a", "server init --dir a --name first --address 127.0.0.1");
     me.expect_up(3);
     let mut worker = start_worker(&me, "w");
@@ -114,7 +109,7 @@ fn record(folder: &Path) {
     worker.stop();
     let questions = QUESTIONS.iter().chain(&["status", "node list"]);
     let answers: Map<String, Value> = questions
-        .map(|line| ((*line).to_owned(), json(&me, line)))
+        .map(|line| ((*line).to_owned(), me.json(line)))
         .collect();
     fs::write(
         folder.join("answers.json"),
@@ -139,7 +134,7 @@ fn the_clusters_of_all_releases_go_on() {
         .map(|entry| entry.path())
         .filter(|path| path.is_dir())
     {
-        let me = Operator::apart();
+        let me = Operator::new();
         fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
         me.says("restore saved --dir a --address 127.0.0.1");
         let _server = me.start("a", "server run --dir a");
@@ -153,7 +148,7 @@ fn the_clusters_of_all_releases_go_on() {
         for (line, old) in &answers {
             expect_within(
                 old,
-                &json(&me, line),
+                &me.json(line),
                 true,
                 &format!("{folder:?}: zg {line}: "),
             );

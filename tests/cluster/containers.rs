@@ -1,108 +1,17 @@
 //! Jobs in container images: the programs' environment, their exit status, and cleanup.
 //!
-//! The images are built here from busybox. Without busybox, crun or root, these tests are skipped with a message.
+//! These tests need busybox, crun and root.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use crate::dev::{Dev, cases, run_cases, until};
-use crate::processes::Mark;
+use crate::support::{Dev, Mark, an_image, until};
 
-/// The path in Debian's busybox-static package.
-const BUSYBOX: &str = "/bin/busybox";
-const PROGRAMS: &[&str] = &[
-    "awk", "cat", "echo", "env", "grep", "id", "ls", "pwd", "sh", "sleep", "touch", "true", "wc",
-];
-
-#[test]
-fn on_one_cluster() {
-    if !can_run_containers() {
-        return;
-    }
-    let cases = cases![
-        crun_runs_images,
-        programs_do_not_affect_each_other_and_start_errors_are_clear,
-        a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed,
-        nothing_of_a_container_outlives_its_chunk_or_its_worker,
-        a_hostile_image_fails_its_chunks_and_says_why,
-        // Last, because no worker runs containers after it.
-        a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others,
-    ];
-    run_cases(Dev::start(2), cases);
-}
-
-pub fn can_run_containers() -> bool {
-    let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
-    let can =
-        rustix::process::geteuid().is_root() && is_there("crun") && Path::new(BUSYBOX).exists();
-    if !can {
-        eprintln!("skipped: containers need root, crun and {BUSYBOX}");
-    }
-    can
-}
-
-/// Runs a program that must succeed, and returns its output.
-fn output_of(program: &str, arguments: &[&str], folder: &Path) -> String {
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(folder)
-        .output()
-        .expect("it starts");
-    assert!(
-        output.status.success(),
-        "{program} {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).expect("text")
-}
-
-/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of `docker save`. `layer` holds
-/// further arguments for the `tar` command that packs the image's only layer.
-pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
-    let folder = folder.join(name);
-    let programs = folder.join("root/bin");
-    fs::create_dir_all(&programs).expect("made");
-    fs::copy(BUSYBOX, programs.join("busybox")).expect("copied");
-    for program in PROGRAMS {
-        std::os::unix::fs::symlink("busybox", programs.join(program)).expect("linked");
-    }
-    fs::create_dir(folder.join("root/etc")).expect("made");
-    fs::write(
-        folder.join("root/etc/passwd"),
-        "root:x:0:0::/root:/bin/sh\nweb:x:1234:1234::/srv:/bin/sh\n",
-    )
-    .expect("written");
-
-    output_of(
-        "tar",
-        &[&["-cPf", "layer.tar", "-C", "root", "."], layer].concat(),
-        &folder,
-    );
-    let hash = output_of("sha256sum", &["layer.tar"], &folder);
-    let hash = hash.split(' ').next().expect("a hash comes first");
-    let config = format!(
-        r#"{{"os":"linux","config":{settings},"rootfs":{{"diff_ids":["sha256:{hash}"]}}}}"#
-    );
-    fs::write(folder.join("config.json"), config).expect("written");
-    fs::write(
-        folder.join("manifest.json"),
-        r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#,
-    )
-    .expect("written");
-
-    output_of(
-        "tar",
-        &[
-            "-cf",
-            &format!("../{name}.tar"),
-            "config.json",
-            "layer.tar",
-            "manifest.json",
-        ],
-        &folder,
-    );
-    folder.with_extension("tar")
+/// Starts a cluster whose folder has the image `plain.tar`.
+fn with_plain_image(workers: u32) -> Dev {
+    let dev = Dev::start(workers);
+    an_image(dev.folder(), "plain", "{}", &[]);
+    dev
 }
 
 /// Lists the container mounts below `folder`, in the mount namespaces of all processes on this machine.
@@ -225,12 +134,17 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
     assert_eq!(cause(&["--mem", "64MiB", "--", "awk", grow]), "oom");
 }
 
-fn crun_runs_images(dev: &Dev) {
-    expect_images_run(dev, "crun");
+#[test]
+#[ignore = "needs root"]
+fn crun_runs_images() {
+    let dev = Dev::start(1);
+    expect_images_run(&dev, "crun");
 }
 
-fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
-    an_image(dev.folder(), "plain", "{}", &[]);
+#[test]
+#[ignore = "needs root"]
+fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
+    let dev = with_plain_image(1);
     // If a program changes no file, the next program reuses the container's directories, with modes and owners reset.
     let script =
         "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
@@ -263,7 +177,11 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     );
 }
 
-fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed() {
+    let dev = with_plain_image(1);
+
     // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their time limit.
     let script = "test $ZG_CHUNK -gt 2 || exec sleep 1000";
     let run = [
@@ -289,7 +207,10 @@ fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed(dev: &Dev) {
     );
 }
 
-fn nothing_of_a_container_outlives_its_chunk_or_its_worker(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
+    let dev = with_plain_image(1);
     let mark = Mark::new();
     // One process is left behind in a session of its own.
     let script = "busybox setsid sleep 1000 & sleep 1000; exit";
@@ -319,7 +240,10 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker(dev: &Dev) {
     dev.wait_until("no mount is left", || mounts_below(dev.folder()).is_empty());
 }
 
-fn a_hostile_image_fails_its_chunks_and_says_why(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn a_hostile_image_fails_its_chunks_and_says_why() {
+    let dev = with_plain_image(1);
     fs::create_dir_all(dev.folder().join("hostile")).expect("made");
     dev.write("hostile/harm", "harm");
     an_image(dev.folder(), "hostile", "{}", &["../harm"]);
@@ -357,8 +281,11 @@ pub fn use_docker(dev: &Dev, worker: &str, socket: &Path) {
     });
 }
 
-fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others(dev: &Dev) {
-    use_docker(dev, "worker1", Path::new("/nowhere/docker.sock"));
+#[test]
+#[ignore = "needs root"]
+fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others() {
+    let dev = with_plain_image(2);
+    use_docker(&dev, "worker1", Path::new("/nowhere/docker.sock"));
     let able = dev.node("worker2")["id"].clone();
     dev.zg(&[
         "run",
@@ -378,7 +305,7 @@ fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others(dev: &Dev
         "{chunks:?}"
     );
 
-    use_docker(dev, "worker2", Path::new("/nowhere/docker.sock"));
+    use_docker(&dev, "worker2", Path::new("/nowhere/docker.sock"));
     let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
     outcome.expect_error(2, &["no worker has a container runtime", "docker_socket"]);
 }

@@ -1,33 +1,25 @@
 //! Unreferenced files are deleted from every disk, and a damaged copy is replaced.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use crate::dev::{Dev, cases, run_cases};
+use crate::support::Dev;
 
 const STORAGES: [&str; 2] = ["storage1", "storage2"];
 
-#[test]
-fn on_one_cluster_that_deletes_within_seconds() {
-    let dev = Dev::start_with(1, &["--phase", "3", "--no-borrow"]);
-    dev.configure(
-        &["storage1", "storage2", "master1", "master2", "master3"],
-        |settings| {
-            if settings.contains("raft_bind") {
-                format!("{settings}\n[retention]\nidle_files_s = 2\n")
-            } else {
-                format!("lease_s = 2\ntrash_s = 2\n{settings}")
-            }
-        },
-    );
-    run_cases(
-        dev,
-        cases![
-            unreferenced_files_are_deleted_from_every_disk,
-            a_damaged_copy_is_found_and_replaced
-        ],
-    );
+/// Starts a cluster with two storage nodes that deletes unreferenced files within seconds.
+fn with_quick_deletion() -> Dev {
+    let dev = Dev::start_with(1, &["--phase", "3", "--no-borrow", "--no-gateway"]);
+    let nodes = ["storage1", "storage2", "master1", "master2", "master3"];
+    dev.configure(&nodes, |settings| {
+        if settings.contains("raft_bind") {
+            format!("{settings}\n[retention]\nidle_files_s = 2\n")
+        } else {
+            format!("lease_s = 2\ntrash_s = 2\n{settings}")
+        }
+    });
+    dev
 }
 
 fn put(dev: &Dev, name: &str, pinned: &str) -> String {
@@ -39,17 +31,10 @@ fn put(dev: &Dev, name: &str, pinned: &str) -> String {
 }
 
 /// The paths of all copies of a file.
-pub fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
-    let path = |name: &str| {
-        dev.cluster
-            .join(name)
-            .join("files")
-            .join(&file[0..2])
-            .join(&file[2..4])
-    };
+fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
     STORAGES
         .iter()
-        .map(|name| path(name).join(format!("{file}.dat")))
+        .map(|name| dev.path_in(name, file))
         .filter(|path| path.exists())
         .collect()
 }
@@ -60,12 +45,18 @@ fn expect_gone(dev: &Dev, file: &str) {
         .expect_error(3, &["no file", file]);
 }
 
-fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
-    let (pinned, removed) = (put(dev, "pinned", "1h"), put(dev, "removed", "1h"));
-    // Last, because it is deleted within seconds unless a job needs it by then.
-    let read = put(dev, "read", "0s");
-    let script = "sleep 6; cp $ZG_INPUT_DIR/* $ZG_OUTPUT_DIR";
-    let job = dev.submit(&["--input", &read, "--", "sh", "-c", script]);
+#[test]
+fn unreferenced_files_are_deleted_from_every_disk() {
+    let dev = with_quick_deletion();
+    let (pinned, removed) = (put(&dev, "pinned", "1h"), put(&dev, "removed", "1h"));
+    let read = put(&dev, "read", "1h");
+    let go = dev.folder().join("go");
+    let script = format!(
+        "until [ -e {} ]; do sleep 0.1; done; cp $ZG_INPUT_DIR/* $ZG_OUTPUT_DIR",
+        go.display()
+    );
+    let job = dev.submit(&["--host-tmp", "--input", &read, "--", "sh", "-c", &script]);
+    dev.zg(&["file", "unpin", &read]).expect_success();
     dev.zg(&["job", "forget", &job])
         .expect_error(1, &["has not ended", "cancel"]);
 
@@ -76,45 +67,53 @@ fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
         outcome.contains(&format!("{removed} deleted\n{read} not deleted")),
         "{outcome}"
     );
-    expect_gone(dev, &removed);
+    expect_gone(&dev, &removed);
+
+    // The input outlives a younger file that no job needs.
+    expect_gone(&dev, &put(&dev, "younger than the input", "0s"));
+    fs::write(go, "").expect("written");
     dev.expect_finished(&job);
-    expect_gone(dev, &read);
+    expect_gone(&dev, &read);
 
     // An output is kept until its job is forgotten.
     let output = dev.chunks(&job)[0]["outputs"][0]["file"]
         .as_str()
         .expect("an output")
         .to_owned();
-    std::thread::sleep(Duration::from_secs(6));
+    expect_gone(&dev, &put(&dev, "younger than the output", "0s"));
     assert_eq!(
         dev.zg(&["file", "cat", &output]).expect_success().text(),
         "read".repeat(1_000)
     );
     dev.zg(&["job", "forget", &job]).expect_success();
-    expect_gone(dev, output.split('@').next().expect("a file"));
+    expect_gone(&dev, output.split('@').next().expect("a file"));
     dev.zg(&["job", "info", &job]).expect_error(3, &["no job"]);
 
-    assert_eq!(copies(dev, &pinned).len(), 2);
+    assert_eq!(copies(&dev, &pinned).len(), 2);
     dev.zg(&["file", "unpin", &pinned]).expect_success();
-    expect_gone(dev, &pinned);
+    expect_gone(&dev, &pinned);
 }
 
-fn a_damaged_copy_is_found_and_replaced(dev: &Dev) {
-    let file = put(dev, "precious", "1h");
-    dev.wait_until("there are two copies", || copies(dev, &file).len() == 2);
+#[test]
+fn a_damaged_copy_is_found_and_replaced() {
+    let dev = with_quick_deletion();
+    let file = put(&dev, "precious", "1h");
+    dev.wait_until("there are two copies", || copies(&dev, &file).len() == 2);
     let all = dev.zg(&["file", "fsck"]).expect_success().text();
     assert!(all.contains("all copies are intact"), "{all}");
     // Corrupt a copy without changing its modification time.
-    let damaged = &copies(dev, &file)[1];
+    let damaged = &copies(&dev, &file)[1];
     let (mut bytes, metadata) = (
         fs::read(damaged).expect("read"),
         fs::metadata(damaged).expect("there"),
     );
     bytes[77] ^= 1;
-    fs::write(damaged, &bytes).expect("written by root, or its owner");
+    fs::set_permissions(damaged, fs::Permissions::from_mode(0o600)).expect("it is ours");
+    fs::write(damaged, &bytes).expect("written");
     let open = fs::File::options().write(true).open(damaged);
     open.and_then(|open| open.set_modified(metadata.modified()?))
         .expect("set");
+    fs::set_permissions(damaged, metadata.permissions()).expect("it is ours");
 
     let found = dev.zg(&["file", "fsck", &file]).expect_success().text();
     assert!(found.contains("1 of 2 copies are intact"), "{found}");

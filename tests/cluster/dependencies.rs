@@ -1,6 +1,6 @@
 //! Jobs that wait: `--after`, `--hold`, `--begin` and `zg job explain`. Jobs that run again: `zg job resubmit`.
 
-use crate::dev::{Dev, run};
+use crate::support::{Dev, run};
 
 /// Returns a shell command that waits until the file `name` exists.
 fn until_there_is(dev: &Dev, name: &str) -> String {
@@ -16,8 +16,10 @@ fn reason(dev: &Dev, job: &str) -> (String, String) {
     (text("reason"), text("detail"))
 }
 
-pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
-    let wait = until_there_is(dev, "go");
+#[test]
+fn a_job_starts_when_its_dependencies_have_ended() {
+    let dev = Dev::start(1);
+    let wait = until_there_is(&dev, "go");
     // Chunk 1 ends at once, chunk 2 when the file exists.
     let script = format!("[ $ZG_CHUNK = 1 ] || {{ {wait}; }}");
     let first = dev.submit(&["--array", "1-2", "--no-sandbox", "--", "sh", "-c", &script]);
@@ -35,7 +37,7 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
         dev.job(&each)["chunks"]["finished"] == 1
     });
     assert_eq!(dev.job(&each)["chunks"]["waiting"], 1);
-    let (code, detail) = reason(dev, &all);
+    let (code, detail) = reason(&dev, &all);
     assert!(
         code == "dependency" && detail.contains(&first) && detail.contains(&each),
         "{code}: {detail}"
@@ -44,7 +46,7 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
     dev.write("go", "");
     dev.expect_finished(&all);
     dev.expect_finished(&each);
-    assert_eq!(reason(dev, &all).0, "");
+    assert_eq!(reason(&dev, &all).0, "");
 
     let refused = dev.zg(&[
         "submit",
@@ -60,7 +62,9 @@ pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
         .expect_error(3, &["99999"]);
 }
 
-pub fn a_job_that_can_never_start_is_aborted_with_the_cause(dev: &Dev) {
+#[test]
+fn a_job_that_can_never_start_is_aborted_with_the_cause() {
+    let dev = Dev::start(1);
     let failed = dev.submit(&["--", "false"]);
     let after =
         |kind: &str, job: &str| dev.submit(&["--after", &format!("{kind}:{job}"), "--", "true"]);
@@ -83,16 +87,18 @@ pub fn a_job_that_can_never_start_is_aborted_with_the_cause(dev: &Dev) {
                 .contains(&format!("aborted: it needs job {failed}")),
         "{ran:?}"
     );
-    let (code, detail) = reason(dev, &next);
+    let (code, detail) = reason(&dev, &next);
     assert!(
         code == "dependency" && detail.contains(&format!("job {ok},")),
         "{code}: {detail}"
     );
 }
 
-pub fn a_held_job_starts_when_it_is_released(dev: &Dev) {
+#[test]
+fn a_held_job_starts_when_it_is_released() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--hold", "--", "true"]);
-    assert_eq!(reason(dev, &job).0, "held");
+    assert_eq!(reason(&dev, &job).0, "held");
     dev.zg(&["job", "set", &job, "--priority", "3", "--running-max", "2"])
         .expect_success();
     assert_eq!(dev.job(&job)["state"], "waiting");
@@ -102,7 +108,9 @@ pub fn a_held_job_starts_when_it_is_released(dev: &Dev) {
         .expect_error(1, &["has already ended"]);
 }
 
-pub fn a_job_waits_for_its_begin_time(dev: &Dev) {
+#[test]
+fn a_job_waits_for_its_begin_time() {
+    let dev = Dev::start(1);
     dev.zg(&["submit", "--begin", "99999999999h", "--", "true"])
         .expect_error(2, &["99999999999h", "ten years"]);
     let waited = dev
@@ -110,13 +118,15 @@ pub fn a_job_waits_for_its_begin_time(dev: &Dev) {
         .expect_success();
     assert!(waited.stderr.contains("it begins at"), "{waited:?}");
     let job = dev.submit(&["--begin", "1h", "--", "true"]);
-    assert_eq!(reason(dev, &job).0, "begin");
+    assert_eq!(reason(&dev, &job).0, "begin");
     dev.zg(&["job", "set", &job, "--begin", "1s"])
         .expect_success();
     dev.expect_finished(&job);
 }
 
-pub fn failures_are_explained_by_their_cause(dev: &Dev) {
+#[test]
+fn failures_are_explained_by_their_cause() {
+    let dev = Dev::start(1);
     let script = "[ $ZG_CHUNK -lt 3 ] || exit 0; echo \"no file $ZG_CHUNK\" >&2; exit 4";
     let job = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
     dev.wait(&job);
@@ -127,7 +137,9 @@ pub fn failures_are_explained_by_their_cause(dev: &Dev) {
     );
 }
 
-pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
+#[test]
+fn failed_chunks_run_again_with_their_numbers_and_lines() {
+    let dev = Dev::start(1);
     dev.write("names", "ann\nbob\neve\n");
     let marker = dev.folder().join("repaired");
     let script = format!(
@@ -159,7 +171,9 @@ pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     assert_eq!(dev.wait(&whole)["chunks"]["finished"], 3);
 }
 
-pub fn some_chunks_of_a_job_are_canceled(dev: &Dev) {
+#[test]
+fn some_chunks_of_a_job_are_canceled() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-9", "--hold", "--", "true"]);
     assert_eq!(
         dev.zg(&["job", "cancel", &format!("{job}.[2-4,7]")]).text(),
@@ -173,7 +187,9 @@ pub fn some_chunks_of_a_job_are_canceled(dev: &Dev) {
     );
 }
 
-pub fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran(dev: &Dev) {
+#[test]
+fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-3", "--", "sleep", "0.05"]);
     dev.expect_finished(&job);
     let hour = |zone: &str| {

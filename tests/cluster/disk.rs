@@ -1,66 +1,33 @@
 //! Full disks: a job that fills a disk fails, and other jobs are not affected. Each cluster has a small disk of its
 //! own.
 
-use std::ffi::CString;
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
 
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use crate::support::{Dev, SmallDisk, short_folder};
 
-use crate::dev::{Dev, cases, run_cases, short_folder};
-
-/// A file system in memory, unmounted when it is dropped.
-pub struct SmallDisk {
-    folder: tempfile::TempDir,
-}
-
-impl SmallDisk {
-    /// Returns `None` if this process may not mount file systems.
-    pub fn mount(mebibytes: u32) -> Option<SmallDisk> {
-        let folder = short_folder();
-        let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
-        let mounted = mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data);
-        mounted
-            .inspect_err(|error| eprintln!("skipped: cannot mount: {error}"))
-            .ok()?;
-        Some(SmallDisk { folder })
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // If this fails, a directory is left in /tmp.
-        let _ = unmount(self.folder.path(), UnmountFlags::DETACH);
-    }
-}
-
-#[test]
-fn on_one_cluster_with_a_small_disk() {
-    let Some(disk) = SmallDisk::mount(256) else {
-        return;
-    };
+/// Starts a cluster of two workers whose nodes all share this disk.
+fn start_on(disk: &SmallDisk) -> Dev {
     let folder = short_folder();
     fs::create_dir(disk.path("c")).expect("made");
     symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
-    let cases = cases![
-        a_chunk_that_fills_the_disk_fails_alone_and_says_why,
-        outputs_too_large_for_storage_fail_only_their_own_chunk,
-    ];
-    let dev = Dev::start_in(folder, 2, &[]);
-    // The cases need a known amount of free space, and the size of the program that a master keeps depends on its build.
+    let dev = Dev::start_in(folder, 2, &["--no-gateway"]);
+
+    // The tests need a known amount of free space, and the size of the program that a master keeps
+    // depends on its build.
     fs::remove_dir_all(dev.cluster.join("master1/programs")).ok();
-    run_cases(dev, cases);
+    dev
 }
 
-fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
+    let disk = SmallDisk::mount(256);
+    let dev = start_on(&disk);
+
     let starts = dev.write("starts", "");
     let script = format!("echo start >>{}; sleep 3; echo neighbour", starts.display());
     let neighbour = dev.submit(&["--host-tmp", "--", "sh", "-c", &script]);
@@ -124,7 +91,12 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
     assert_eq!(started(), 1, "the neighbour ran once");
 }
 
-fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
+    let disk = SmallDisk::mount(256);
+    let dev = start_on(&disk);
+
     // The disk has room for one copy of the output, but not for two plus the reserve.
     let large = dev.submit(&[
         "--",
@@ -165,10 +137,9 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
-    let Some(disk) = SmallDisk::mount(150) else {
-        return;
-    };
+    let disk = SmallDisk::mount(150);
     let arguments = ["--phase", "3", "--no-borrow"];
     let dev = Dev::start_with(1, &arguments);
     // Clients ask the first storage node first.
@@ -190,7 +161,7 @@ fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
     let dev = Dev::start_in(folder, 1, &arguments);
     dev.write("large", vec![7; 40_000_000]);
     let id = dev.put("large");
-    assert_eq!(dev.copies(&id), 1, "{}", dev.logs());
+    assert_eq!(dev.copies(&id), 1);
     assert_eq!(
         dev.zg(&["file", "cat", &id]).expect_success().stdout.len(),
         40_000_000

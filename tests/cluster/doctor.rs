@@ -4,10 +4,7 @@ use std::fs;
 use std::net::UdpSocket;
 use std::process::Command;
 
-use crate::dev::{Dev, run, short_folder, until};
-use crate::disk::SmallDisk;
-use crate::processes::{Process, program, signal};
-use crate::servers::Operator;
+use crate::support::{Dev, Operator, Process, SmallDisk, ZG, run, signal, until};
 
 /// Waits until the doctor has found a problem, and has said all of these words.
 fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
@@ -20,18 +17,9 @@ fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
     assert!(found.is_some(), "{words:?}: {said}");
 }
 
-fn pid(dev: &Dev, name: &str) -> i32 {
-    dev.node(name)["pid"].as_i64().expect("a pid") as i32
-}
-
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 #[test]
-fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
-    let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
-    let doctor = || dev.command(&["doctor"]);
+fn a_missing_backup_and_a_wrong_clock_are_named() {
+    let dev = Dev::start(1);
     let said = dev.zg(&["doctor"]).expect_success().text();
     assert!(
         ["no backup", "only one operator's key", "no problems"]
@@ -51,7 +39,7 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
         let mut command = Command::new("faketime");
         command
             .args(["-f", offset])
-            .arg(program("zg"))
+            .arg(ZG)
             .arg("doctor")
             .env("ZG_CLUSTER", &dev.cluster);
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -61,7 +49,12 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
         || at("+2d"),
         &["the clock of this machine is", "ahead", "timedatectl"],
     );
+}
 
+#[test]
+fn a_wrong_address_is_named_until_it_is_corrected() {
+    let dev = Dev::start(1);
+    let doctor = || dev.command(&["doctor"]);
     dev.configure(&["storage1"], |settings| {
         format!("endpoint = \"tcp://127.0.0.1:1\"\n{settings}")
     });
@@ -72,36 +65,48 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
             "set address",
         ],
     );
-    dev.configure(&["storage1"], |settings| {
-        settings.replace("127.0.0.1:1\"", "storage.example:1\"")
-    });
-    if is_root() {
-        let _silent = UdpSocket::bind("127.53.53.53:53").expect("the port is free");
-        let servers = dev.write("resolv.conf", "nameserver 127.53.53.53\n");
-        let without_dns = || {
-            let mut command = Command::new("unshare");
-            command.args([
-                "--mount",
-                "sh",
-                "-c",
-                "mount --bind \"$0\" /etc/resolv.conf && exec \"$1\" doctor",
-            ]);
-            command
-                .arg(&servers)
-                .arg(program("zg"))
-                .env("ZG_CLUSTER", &dev.cluster);
-            command
-        };
-        expect_named(
-            without_dns,
-            &["storage.example", "the DNS server is silent"],
-        );
-    }
+
     dev.configure(&["storage1"], |settings| {
         settings.split_once('\n').expect("two lines").1.into()
     });
+    dev.wait_until("all is well", || dev.zg(&["doctor"]).code == Some(0));
+}
 
-    let [first, second] = ["master1", "master2"].map(|name| pid(&dev, name));
+#[test]
+#[ignore = "needs root"]
+fn a_silent_dns_server_is_named() {
+    let dev = Dev::start(1);
+    dev.configure(&["storage1"], |settings| {
+        format!("endpoint = \"tcp://storage.example:1\"\n{settings}")
+    });
+
+    let _silent = UdpSocket::bind("127.53.53.53:53").expect("the port is free");
+    let servers = dev.write("resolv.conf", "nameserver 127.53.53.53\n");
+    let without_dns = || {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--mount",
+            "sh",
+            "-c",
+            "mount --bind \"$0\" /etc/resolv.conf && exec \"$1\" doctor",
+        ]);
+        command
+            .arg(&servers)
+            .arg(ZG)
+            .env("ZG_CLUSTER", &dev.cluster);
+        command
+    };
+    expect_named(
+        without_dns,
+        &["storage.example", "the DNS server is silent"],
+    );
+}
+
+#[test]
+fn dead_masters_are_named() {
+    let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
+    let doctor = || dev.command(&["doctor"]);
+    let [first, second] = ["master1", "master2"].map(|name| dev.pid(name));
     signal(first, libc::SIGSTOP);
     expect_named(
         doctor,
@@ -131,10 +136,8 @@ fn dead_masters_wrong_addresses_and_wrong_clocks_are_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nodes_with_stalled_disks_take_no_work_and_are_named() {
-    if !is_root() {
-        return eprintln!("skipped: only root may trace other processes");
-    }
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     // A node that saves a new list of masters meanwhile would hang, and count as lost instead.
     let contacts = |name: &str| {
@@ -158,7 +161,7 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
             "-p",
         ]);
         Process::of(
-            strace.arg(pid(&dev, name).to_string()),
+            strace.arg(dev.pid(name).to_string()),
             &dev.folder().join(format!("{name}.strace")),
         )
     };
@@ -185,12 +188,11 @@ fn nodes_with_stalled_disks_take_no_work_and_are_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
-    let Some(disk) = SmallDisk::mount(400) else {
-        return;
-    };
-    let me = Operator(short_folder());
-    let _first = me.start("a", "server init --dir a --name a");
+    let disk = SmallDisk::mount(400);
+    let me = Operator::new();
+    let _first = me.start("a", "server init --dir a --name a --address 127.0.0.1");
     me.expect_up(3);
     me.says("invite server --uses 2");
     me.says("invite worker");

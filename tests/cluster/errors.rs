@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::dev::{Dev, run, zg};
+use crate::support::{Dev, run, zg};
 
 const UNKNOWN: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff";
 
@@ -93,7 +93,9 @@ fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
     );
 }
 
-pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
+#[test]
+fn a_refused_submission_leaves_no_job() {
+    let dev = Dev::start(1);
     let jobs_and_files = || {
         [
             dev.list(&["job", "list", "--all"], "jobs").len(),
@@ -182,7 +184,9 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
     assert_eq!(jobs_and_files(), before);
 }
 
-pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
+#[test]
+fn errors_name_the_missing_job_node_or_file() {
+    let dev = Dev::start(1);
     dev.zg(&["job", "info", "7777"])
         .expect_error(3, &["7777", "zg job list --all"]);
     dev.zg(&["chunk", "list", "7777"])
@@ -207,7 +211,13 @@ pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
     assert_eq!(error["error"]["code"], "unknown_job");
 }
 
-pub fn a_closed_pipe_ends_a_list_without_an_error(dev: &Dev) {
+#[test]
+fn a_closed_pipe_ends_a_list_without_an_error() {
+    let dev = Dev::start(1);
+    for _ in 0..10 {
+        dev.submit(&["--noop"]);
+    }
+
     let mut command = dev.command(&["job", "list", "--all"]);
     let mut child = command
         .stdout(Stdio::piped())

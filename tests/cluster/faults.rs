@@ -7,25 +7,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::dev::{Dev, cases, run_cases};
-use crate::follow;
-use crate::processes::{Mark, Process};
+use crate::support::{Dev, Mark, Process, signal};
 
 const CHUNKS: u64 = 200;
-
-#[test]
-fn on_one_cluster() {
-    let cases = cases![
-        every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die,
-        follow::followers_miss_no_line_when_leader_load_balancer_and_worker_die,
-        files_are_stored_and_read_while_a_storage_node_is_stopped,
-        a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over,
-        a_chunk_survives_repeated_restarts_of_its_worker,
-        // Last, because it replaces one of the cluster's storage nodes.
-        files_of_a_forgotten_storage_node_are_copied_to_its_successor,
-    ];
-    run_cases(Dev::start_with(2, &["--phase", "3"]), cases);
-}
 
 fn all_are_up(dev: &Dev) {
     dev.wait_until("all nodes are up", || {
@@ -40,9 +24,13 @@ fn all_are_up(dev: &Dev) {
     });
 }
 
-fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &Dev) {
+#[test]
+fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die() {
+    let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     let (journal, mark) = (dev.folder().join("journal"), Mark::new());
-    let script = r#"echo "$ZG_CHUNK" >>"$0"; sleep 0.1; echo out"#;
+    // The last chunks wait for the file `journal.go`, so the job cannot end before the nodes die.
+    let script = r#"echo "$ZG_CHUNK" >>"$0"; sleep 0.1; echo out
+        until [ $ZG_CHUNK -lt 150 ] || [ -e "$0.go" ]; do sleep 0.1; done"#;
     let array = format!("1-{CHUNKS}");
     let words = [
         "--host-tmp",
@@ -69,13 +57,14 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         dev.name_of("is_primary", true),
         "storage1".to_owned(),
     ];
-    victims
-        .iter()
-        .for_each(|name| dev.signal(name, libc::SIGKILL));
+    for pid in victims.map(|name| dev.pid(&name)) {
+        signal(pid, libc::SIGKILL);
+    }
     assert!(
         (started().lines().count() as u64) < CHUNKS,
         "they died too late to show anything"
     );
+    dev.write("journal.go", "");
     let meanwhile = dev.submit(&["--", "true"]);
 
     dev.expect_finished(&job);
@@ -94,22 +83,25 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         "out\n".repeat(CHUNKS as usize)
     );
     mark.expect_gone();
-    all_are_up(dev);
+    all_are_up(&dev);
 }
 
-fn a_chunk_survives_repeated_restarts_of_its_worker(dev: &Dev) {
+#[test]
+fn a_chunk_survives_repeated_restarts_of_its_worker() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--", "sleep", "1000"]);
     let is_running = || dev.job(&job)["chunks"]["running"] == 1;
     for _ in 0..4 {
         dev.wait_until("it runs", is_running);
-        dev.restart_by(libc::SIGTERM, &["worker1", "worker2"]);
+        dev.restart_by(libc::SIGTERM, &["worker1"]);
     }
     dev.wait_until("it runs again", is_running);
     dev.zg(&["job", "cancel", &job]).expect_success();
 }
 
-fn files_are_stored_and_read_while_a_storage_node_is_stopped(dev: &Dev) {
-    all_are_up(dev);
+#[test]
+fn files_are_stored_and_read_while_a_storage_node_is_stopped() {
+    let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
     dev.write("before", "before");
     dev.write("meanwhile", "meanwhile");
     let before = dev.put("before");
@@ -140,8 +132,9 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped(dev: &Dev) {
     });
 }
 
-fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &Dev) {
-    all_are_up(dev);
+#[test]
+fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over() {
+    let dev = Dev::start_with(2, &["--phase", "2", "--no-gateway"]);
     let job = dev.submit(&["--array", "1-16", "--", "sleep", "0.5"]);
     dev.wait_until("the worker runs chunks", || {
         dev.node("worker1")["chunks_running"].as_u64() > Some(0)
@@ -192,13 +185,14 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &D
         .expect_error(2, &["worker1 is running", "stop it first"]);
 }
 
-fn files_of_a_forgotten_storage_node_are_copied_to_its_successor(dev: &Dev) {
-    all_are_up(dev);
+#[test]
+fn files_of_a_forgotten_storage_node_are_copied_to_its_successor() {
+    let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
     dev.write("kept", "kept");
     let file = dev.put("kept");
     dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
 
-    let gone = dev.node("storage1")["pid"].as_i64().expect("a pid") as libc::pid_t;
+    let gone = dev.pid("storage1");
     dev.signal("storage1", libc::SIGSTOP);
     dev.wait_until("the storage node is lost", || {
         dev.node("storage1")["state"] == "lost"
@@ -213,6 +207,6 @@ fn files_of_a_forgotten_storage_node_are_copied_to_its_successor(dev: &Dev) {
     );
     let successor = Process::join("zg-storage", &invitation, &dir);
     dev.wait_until("the file has two copies again", || dev.copies(&file) == 2);
-    crate::processes::signal(gone, libc::SIGCONT);
+    signal(gone, libc::SIGCONT);
     drop(successor);
 }

@@ -7,24 +7,12 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use crate::dev::{Dev, cases, run_cases};
-use crate::{inputs, transfers, trees};
+use crate::support::Dev;
 
 #[test]
-fn on_one_cluster() {
-    let cases = cases![
-        a_stored_file_is_restored_unchanged,
-        get_writes_into_a_pipe_or_through_a_link_without_replacing_it,
-        standard_input_is_stored,
-        trees::a_stored_directory_is_restored_unchanged_and_jobs_read_it,
-        trees::grep_and_python_read_a_directory_of_a_thousand_files,
-        transfers::a_killed_put_or_get_resumes_where_it_was,
-        inputs::a_large_input_is_read_from_the_storage_node_of_this_machine,
-    ];
-    run_cases(Dev::start(1), cases);
-}
+fn a_stored_file_is_restored_unchanged() {
+    let dev = Dev::start(1);
 
-fn a_stored_file_is_restored_unchanged(dev: &Dev) {
     // Larger than the window of a transfer, and not a whole number of blocks.
     let content: Vec<u8> = (0..20_000_003u32)
         .map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8)
@@ -71,7 +59,9 @@ fn a_stored_file_is_restored_unchanged(dev: &Dev) {
         .expect_error(2, &["20000000+9", "zg file info"]);
 }
 
-fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it(dev: &Dev) {
+#[test]
+fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
+    let dev = Dev::start(1);
     dev.write("five", "five\n");
     let file = &dev.put("five");
     let pipe = dev.folder().join("pipe");
@@ -113,7 +103,9 @@ fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it(dev: &Dev) {
     wrong.expect_error(1, &["cannot write nowhere/x: No such file", "ls -la ."]);
 }
 
-fn standard_input_is_stored(dev: &Dev) {
+#[test]
+fn standard_input_is_stored() {
+    let dev = Dev::start(1);
     for content in ["from a pipe\n", ""] {
         let mut command = dev.command(&["file", "put", "-"]);
         let mut child = command

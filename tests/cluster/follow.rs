@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
-use crate::dev::{Dev, until, wait_for};
+use crate::support::{Dev, until, wait_for};
 
 /// Writes a line every 200 ms until the file `$0` exists.
 const SCRIPT: &str = r#"i=0; while [ ! -e "$0" ]; do i=$((i+1)); echo "line $i"; sleep 0.2; done; echo end; echo told >&2"#;
@@ -48,11 +48,13 @@ impl Reader {
     }
 }
 
-pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
+#[test]
+fn followers_read_lines_as_they_are_written() {
+    let dev = Dev::start(1);
     let go = dev.folder().join("end of lines");
     let path = go.to_string_lossy().into_owned();
     let mut run = Reader::start(
-        dev,
+        &dev,
         &[
             "run",
             "--host-tmp",
@@ -67,7 +69,7 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
 
     // The program only ends once `go` exists, so these lines arrive while it is running.
     run.expect_lines(1..4);
-    let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
+    let mut logs = Reader::start(&dev, &["job", "logs", "last", "--follow"]);
     logs.expect_lines(1..3);
     // Without --follow the command prints the output so far.
     let now = dev.zg(&["job", "logs", "last"]).expect_success().text();
@@ -99,10 +101,12 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     );
 }
 
-pub fn followers_miss_no_line_when_leader_load_balancer_and_worker_die(dev: &Dev) {
+#[test]
+fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
+    let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     let go = dev.folder().join("end of lines");
     let mut run = Reader::start(
-        dev,
+        &dev,
         &[
             "run",
             "--host-tmp",

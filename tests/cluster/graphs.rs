@@ -1,12 +1,14 @@
 //! Graphs of jobs from files, and inputs that do not exist when their job is submitted.
 
-use crate::dev::Dev;
+use crate::support::Dev;
 
 fn submit_file(dev: &Dev, arguments: &[&str]) -> String {
     dev.json(&[&["submit", "--file"], arguments].concat())["job"]["number"].to_string()
 }
 
-pub fn jobs_of_a_graph_run_in_dependency_order_and_pass_on_results(dev: &Dev) {
+#[test]
+fn jobs_of_a_graph_run_in_dependency_order_and_pass_on_results() {
+    let dev = Dev::start(1);
     dev.write("words", "one two three\n");
     dev.write(
         "graph.toml",
@@ -45,7 +47,7 @@ command = ["false"]
     );
 
     let graph = submit_file(
-        dev,
+        &dev,
         &[
             "graph.toml",
             "--idempotency-key",
@@ -54,7 +56,7 @@ command = ["false"]
     );
     let waited = dev.zg(&["job", "wait", &graph, "--timeout", "60s"]);
     let info = dev.zg(&["job", "info", &graph]).text();
-    assert_eq!(waited.code, Some(0), "{waited:?}\n{info}\n{}", dev.logs());
+    assert_eq!(waited.code, Some(0), "{waited:?}\n{info}");
 
     let job = |position: u64| (graph.parse::<u64>().expect("a number") + position).to_string();
     let record = dev.job(&graph);
@@ -92,7 +94,7 @@ command = ["false"]
     assert!(info.contains("rescue") && info.contains("split"), "{info}");
 
     let again = submit_file(
-        dev,
+        &dev,
         &[
             "graph.toml",
             "--idempotency-key",
@@ -109,7 +111,9 @@ command = ["false"]
         .expect_error(2, &["is a graph", &job(1), &job(5)]);
 }
 
-pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
+#[test]
+fn an_invalid_graph_file_submits_nothing() {
+    let dev = Dev::start(1);
     let before = dev.submit(&["--noop"]);
     let cases = [
         ("[[job]]\ncommand = ['true']\ncpu = 2", "unknown field cpu"),
@@ -150,11 +154,13 @@ pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
     );
 }
 
-pub fn a_canceled_graph_starts_nothing(dev: &Dev) {
+#[test]
+fn a_canceled_graph_starts_nothing() {
+    let dev = Dev::start(1);
     let jobs = "[[job]]\nname = 'a'\nhold = true\ncommand = ['true']\n\
                 [[job]]\nafter = 'any:a'\ncommand = ['true']\n[[job]]\nafter = 'fail:a'\ncommand = ['true']\n";
     dev.write("held.toml", jobs);
-    let graph = submit_file(dev, &["held.toml"]);
+    let graph = submit_file(&dev, &["held.toml"]);
     assert_eq!(dev.job(&graph)["chunks"]["waiting"], 3);
     dev.zg(&["job", "cancel", &graph]).expect_success();
     let counts = dev.job(&graph)["chunks"].clone();
@@ -167,7 +173,9 @@ pub fn a_canceled_graph_starts_nothing(dev: &Dev) {
     dev.zg(&["job", "info", &graph]).expect_error(3, &[&graph]);
 }
 
-pub fn a_job_waits_for_the_one_that_makes_its_inputs(dev: &Dev) {
+#[test]
+fn a_job_waits_for_the_one_that_makes_its_inputs() {
+    let dev = Dev::start(1);
     let first = dev.submit(&[
         "--hold",
         "--output",
@@ -201,7 +209,9 @@ pub fn a_job_waits_for_the_one_that_makes_its_inputs(dev: &Dev) {
     assert_eq!(dev.chunks(&missing)[0]["cause"], "input_missing");
 }
 
-pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
+#[test]
+fn a_resubmitted_job_reruns_its_aborted_dependents() {
+    let dev = Dev::start(1);
     let marker = dev.folder().join("fixed");
     let script = format!(
         "[ $ZG_CHUNK = 1 ] || [ -e '{}' ] && echo $ZG_CHUNK > number",
@@ -271,7 +281,9 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
     );
 }
 
-pub fn the_definition_of_a_job_is_shown_and_can_be_submitted_again(dev: &Dev) {
+#[test]
+fn the_definition_of_a_job_is_shown_and_can_be_submitted_again() {
+    let dev = Dev::start(1);
     let options = [
         "--mem",
         "64M",
@@ -303,13 +315,15 @@ pub fn the_definition_of_a_job_is_shown_and_can_be_submitted_again(dev: &Dev) {
     }
 
     dev.write("job.json", dev.job(&job)["spec"].to_string());
-    let again = submit_file(dev, &["job.json"]);
+    let again = submit_file(&dev, &["job.json"]);
     dev.expect_finished(&again);
     assert_eq!(dev.job(&again)["spec"], dev.job(&job)["spec"]);
     assert_eq!(dev.zg(&["job", "logs", &again]).text(), "b c\nb c\n");
 }
 
-pub fn the_time_limit_of_a_running_chunk_is_changed(dev: &Dev) {
+#[test]
+fn the_time_limit_of_a_running_chunk_is_changed() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--time-limit", "1h", "--", "sleep", "60"]);
     dev.wait_until("the chunk runs", || dev.job(&job)["chunks"]["running"] == 1);
     dev.zg(&["job", "set", &job, "--time-limit", "1s"])
@@ -318,7 +332,10 @@ pub fn the_time_limit_of_a_running_chunk_is_changed(dev: &Dev) {
     assert_eq!(dev.chunks(&job)[0]["cause"], "timeout");
 }
 
-pub fn a_chunk_that_runs_out_of_memory_is_retried_with_more(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn a_chunk_that_runs_out_of_memory_is_retried_with_more() {
+    let dev = Dev::start(1);
     let script = "echo $ZG_MEM; head -c 60M /dev/zero | tail -c 60M > /dev/null";
     let job = dev.submit(&[
         "--mem",
@@ -333,15 +350,13 @@ pub fn a_chunk_that_runs_out_of_memory_is_retried_with_more(dev: &Dev) {
         script,
     ]);
     let record = dev.wait(&job);
-    // Without control groups, no program runs out of memory.
-    if record["memory_bytes"] != 32 << 20 {
-        assert_eq!(record["state"], "finished", "{record}");
-        let given: u64 = dev
-            .zg(&["job", "logs", &job])
-            .text()
-            .trim()
-            .parse()
-            .expect("a number");
-        assert!(given >= 64 << 20, "{given}");
-    }
+    assert_ne!(record["memory_bytes"], 32 << 20, "{record}");
+    assert_eq!(record["state"], "finished", "{record}");
+    let given: u64 = dev
+        .zg(&["job", "logs", &job])
+        .text()
+        .trim()
+        .parse()
+        .expect("a number");
+    assert!(given >= 64 << 20, "{given}");
 }

@@ -1,30 +1,23 @@
-//! Guest workers, and `zg alloc` with a back end of local processes. The release check has a real Slurm and Kubernetes.
+//! Guest workers, and `zg alloc` with a back end of local processes. `tests/deploy` has a real Slurm and Kubernetes.
 
-use std::fs::{self, File};
-use std::process::Child;
+use std::fs;
 
 use serde_json::Value;
 
-use crate::dev::{Dev, cases, run, run_cases, wait_for};
-use crate::processes::{Process, signal};
+use crate::support::{CommandOutput, Dev, Process, run};
 
 const LOCAL: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../examples/alloc/local.toml"
 );
 
-#[test]
-fn on_one_cluster() {
-    let dev = Dev::start_with(1, &["--no-gateway", "--user", "ann"]);
+/// Starts a cluster with the account `ann` that forgets a silent guest after five seconds.
+fn with_short_guest_timeout() -> Dev {
+    let dev = Dev::start_with(1, &["--user", "ann", "--no-gateway"]);
     dev.configure(&["master1"], |settings| {
         format!("{settings}[timings]\nguest_silence_ms = 5000\n")
     });
-    let cases = cases![
-        a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job,
-        an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death,
-        an_allocator_reports_failures_and_refuses_our_own_sbatch,
-    ];
-    run_cases(dev, cases);
+    dev
 }
 
 fn guests(dev: &Dev) -> Vec<Value> {
@@ -34,7 +27,9 @@ fn guests(dev: &Dev) -> Vec<Value> {
         .collect()
 }
 
-fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: &Dev) {
+#[test]
+fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job() {
+    let dev = with_short_guest_timeout();
     dev.zg(&["invite", "worker", "--uses", "3"])
         .expect_success();
     let keys = || dev.list(&["key", "list"], "keys").len();
@@ -54,8 +49,8 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: 
     };
 
     let (mut stopped, killed) = (start("71", "never"), start("72", "never"));
-    dev.wait_until("both are up", || guests(dev).len() == 2);
-    let guest = guests(dev).into_iter().find(|node| {
+    dev.wait_until("both are up", || guests(&dev).len() == 2);
+    let guest = guests(&dev).into_iter().find(|node| {
         node["name"]
             .as_str()
             .is_some_and(|name| name.ends_with("-71"))
@@ -77,7 +72,7 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: 
     drop(killed);
     assert_eq!(start("73", "2s").exit_code(), Some(0));
     dev.wait_until("the masters have forgotten all three", || {
-        guests(dev).is_empty() && keys() <= keys_before
+        guests(&dev).is_empty() && keys() <= keys_before
     });
     assert_eq!(
         fs::read_dir(parent).expect("it exists").count(),
@@ -87,9 +82,8 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job(dev: 
 }
 
 /// Starts `zg alloc` as Ann, and waits until it is ready.
-fn start_allocator(dev: &Dev, more: &[&str]) -> Child {
+fn start_allocator(dev: &Dev, more: &[&str]) -> Process {
     let queue = dev.folder().join("queue");
-    let log = File::create(dev.cluster.join("alloc.log")).expect("a log");
     let options = "--cluster cluster/users/ann alloc --cpus 6 --mem 1G --time 1h --max 2 --idle 4s --log-dir logs";
     let mut command = dev.command(&options.split(' ').collect::<Vec<_>>());
     command
@@ -97,89 +91,86 @@ fn start_allocator(dev: &Dev, more: &[&str]) -> Child {
         .args([LOCAL, "--"])
         .arg(queue)
         .env("TMPDIR", dev.folder());
-    let child = command
-        .stdout(log.try_clone().expect("a file"))
-        .stderr(log)
-        .spawn()
-        .expect("it starts");
+    let allocator = Process::of(&mut command, &dev.cluster.join("alloc.log"));
     dev.wait_until("the allocator is ready", || {
         allocator_log(dev).contains("ready:")
     });
-    child
+    allocator
 }
 
 fn allocator_log(dev: &Dev) -> String {
     fs::read_to_string(dev.cluster.join("alloc.log")).unwrap_or_default()
 }
 
-fn as_ann(dev: &Dev, line: &str) -> crate::dev::CommandOutput {
+fn as_ann(dev: &Dev, line: &str) -> CommandOutput {
     dev.zg(&format!("--cluster cluster/users/ann {line}")
         .split(' ')
         .collect::<Vec<_>>())
 }
 
-fn stop(mut allocator: Child) {
-    signal(allocator.id() as libc::pid_t, libc::SIGINT);
-    assert!(wait_for(&mut allocator).success());
+fn stop(mut allocator: Process) {
+    allocator.signal(libc::SIGINT);
+    assert_eq!(allocator.exit_code(), Some(0));
 }
 
-fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death(dev: &Dev) {
-    dev.wait_until("Ann has logged in", || {
-        as_ann(dev, "whoami").code == Some(0)
-    });
-    as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
+#[test]
+fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death() {
+    let dev = with_short_guest_timeout();
+    as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 
-    let mut allocator = start_allocator(dev, &[]);
-    as_ann(dev, "submit --cpus 7 -- true").expect_error(2, &["no worker has 7 cpus"]);
-    as_ann(dev, "submit --cpus 3 --time-limit 1h -- true")
+    let allocator = start_allocator(&dev, &[]);
+    as_ann(&dev, "submit --cpus 7 -- true").expect_error(2, &["no worker has 7 cpus"]);
+    as_ann(&dev, "submit --cpus 3 --time-limit 1h -- true")
         .expect_error(2, &["left before its end"]);
 
-    as_ann(dev, "submit --name wide --cpus 3 --array 1-8 -- sleep 1000").expect_success();
-    dev.wait_until("two workers are up", || guests(dev).len() == 2);
-    let explain = || as_ann(dev, "job explain wide").text();
+    as_ann(
+        &dev,
+        "submit --name wide --cpus 3 --array 1-8 -- sleep 1000",
+    )
+    .expect_success();
+    dev.wait_until("two workers are up", || guests(&dev).len() == 2);
+    let explain = || as_ann(&dev, "job explain wide").text();
     dev.wait_until("explain names the allocator", || {
         explain().contains("has its maximum of 2 allocations")
     });
 
-    allocator.kill().expect("it runs");
-    allocator.wait().expect("it is ours");
-    let allocator = start_allocator(dev, &[]);
+    drop(allocator);
+    let allocator = start_allocator(&dev, &[]);
     dev.wait_until("it has found both", || {
-        allocator_log(dev).matches("runs the worker").count() == 2
+        allocator_log(&dev).matches("runs the worker").count() == 2
     });
 
-    as_ann(dev, "job cancel wide").expect_success();
-    let output = as_ann(dev, "run --cpus 3 --array 1-200 -- echo x").expect_success();
+    as_ann(&dev, "job cancel wide").expect_success();
+    let output = as_ann(&dev, "run --cpus 3 --array 1-200 -- echo x").expect_success();
     assert_eq!(output.text(), "x\n".repeat(200));
     dev.wait_until("both have left", || {
-        allocator_log(dev).matches("has ended").count() == 2 && guests(dev).is_empty()
+        allocator_log(&dev).matches("has ended").count() == 2 && guests(&dev).is_empty()
     });
     assert!(
-        !allocator_log(dev).contains("submitted"),
+        !allocator_log(&dev).contains("submitted"),
         "{}",
-        allocator_log(dev)
+        allocator_log(&dev)
     );
 
     stop(allocator);
-    as_ann(dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
+    as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 }
 
-fn an_allocator_reports_failures_and_refuses_our_own_sbatch(dev: &Dev) {
-    dev.wait_until("Ann has logged in", || {
-        as_ann(dev, "whoami").code == Some(0)
-    });
-    let allocator = start_allocator(dev, &["--program", "/nowhere/zg"]);
-    as_ann(dev, "submit --name stuck --cpus 3 -- true").expect_success();
+#[test]
+fn an_allocator_reports_failures_and_refuses_our_own_sbatch() {
+    let dev = with_short_guest_timeout();
+    let allocator = start_allocator(&dev, &["--program", "/nowhere/zg"]);
+    as_ann(&dev, "submit --name stuck --cpus 3 -- true").expect_success();
     dev.wait_until("it has failed twice", || {
-        allocator_log(dev).contains("without a worker; pausing for 10 s")
+        allocator_log(&dev).contains("without a worker; pausing for 10 s")
     });
     assert!(
-        allocator_log(dev).contains("/nowhere/zg: not found"),
+        allocator_log(&dev).contains("/nowhere/zg: not found"),
         "{}",
-        allocator_log(dev)
+        allocator_log(&dev)
     );
     dev.wait_until("the job names its allocator", || {
-        as_ann(dev, "job explain stuck")
+        as_ann(&dev, "job explain stuck")
             .text()
             .contains("zg alloc local")
     });

@@ -4,75 +4,19 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::commands::typed;
-use crate::dev::{CommandOutput, Dev, cases, run, run_cases};
-use crate::processes::{Process, program};
+use crate::support::{Dev, Process, balance, run, shell};
 
 #[test]
-fn on_one_cluster() {
-    let cases = cases![
-        each_login_signs_with_its_own_key_until_it_is_revoked,
-        a_removed_person_leaves_the_money_to_the_heir,
-        a_second_operator_signs_as_the_operator,
-        a_token_does_not_get_the_money_of_its_account,
-        an_order_holds_only_the_names_of_secrets,
-        an_operator_invites_a_worker_for_its_owner,
-    ];
-    run_cases(Dev::start_with(1, &["--no-gateway"]), cases);
-}
-
-/// Runs a line of a shell. `by NAME ARGUMENTS` runs `zg` with the login in the directory NAME, and `add NAME` makes one
-/// for a new person with 10 ZIG.
-pub fn shell(dev: &Dev, line: &str) -> CommandOutput {
-    let functions = r#"by() { zg --cluster "$@"; }
-        add() { zg user add $1; by $1 login $1.invitation; rm $1.invitation; zg ledger account issue $1 '10 ZIG'; } >&2"#;
-    typed(dev, &format!("set -e\n{functions}\n{line}"))
-}
-
-pub fn balance(dev: &Dev, account: &str) -> String {
-    dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"]
-        .as_str()
-        .expect("a balance")
-        .into()
-}
-
-/// Starts a worker that `owner` invites, and that has the name `OWNER-pc`. It ends when the result is dropped.
-pub fn worker_of(dev: &Dev, owner: &str) -> Process {
-    let invitation = format!("{owner}.worker");
-    shell(
-        dev,
-        &format!("by {owner} invite worker; mv worker.invitation ../{invitation}"),
-    )
-    .expect_success();
-    let (name, dir) = (
-        format!("{owner}-pc"),
-        dev.folder().join(format!("{owner}-pc")),
-    );
-    let mut command = Command::new(program("zg-worker"));
-    command
-        .arg("--join")
-        .arg(dev.folder().join(invitation))
-        .arg("--dir")
-        .arg(&dir)
-        .args(["--name", &name]);
-    let worker = Process::of(&mut command, &dir.with_extension("log"));
-    dev.wait_until("it is up", || {
-        dev.nodes()
-            .iter()
-            .any(|node| node["name"] == name && node["state"] == "up")
-    });
-    worker
-}
-
-fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
+fn each_login_signs_with_its_own_key_until_it_is_revoked() {
+    let dev = Dev::start(1);
     let pay = "ledger account transfer operator '1.5 ZIG'";
     let second = "add ann; zg user add ann; by laptop login ann.invitation";
     shell(
-        dev,
+        &dev,
         &format!("{second}; by ann {pay}; by laptop {pay}; rm ann/accounts/*; by ann {pay}"),
     )
     .expect_success();
-    assert_eq!(balance(dev, "ann"), "5.5000 ZIG");
+    assert_eq!(balance(&dev, "ann"), "5.5000 ZIG");
 
     let keys = || {
         dev.json(&["ledger", "account", "info", "ann"])["account"]["keys"]
@@ -91,46 +35,52 @@ fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
     ])
     .expect_success();
     shell(
-        dev,
+        &dev,
         &format!("add thief; cp -p laptop/accounts/* thief/accounts; by thief {pay} --as ann"),
     )
     .expect_error(1, &["not signed by a valid key of 'ann'"]);
-    shell(dev, &format!("by ann {pay}; zg ledger audit")).expect_success();
+    shell(&dev, &format!("by ann {pay}; zg ledger audit")).expect_success();
 }
 
-fn a_removed_person_leaves_the_money_to_the_heir(dev: &Dev) {
+#[test]
+fn a_removed_person_leaves_the_money_to_the_heir() {
+    let dev = Dev::start(1);
     let before =
         "add gone; add heir; by gone ledger protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
     shell(
-        dev,
+        &dev,
         &format!("{before}; zg user remove gone --to heir; cp -p gone/accounts/* heir/accounts"),
     )
     .expect_success();
     assert_eq!(
-        [balance(dev, "gone"), balance(dev, "heir")],
+        [balance(&dev, "gone"), balance(&dev, "heir")],
         ["0.0000 ZIG", "20.0000 ZIG"]
     );
     shell(
-        dev,
+        &dev,
         "by heir ledger account transfer heir '1 ZIG' --as gone",
     )
     .expect_error(1, &["not signed by a valid key"]);
     dev.zg(&["ledger", "audit"]).expect_success();
 }
 
-fn a_second_operator_signs_as_the_operator(dev: &Dev) {
+#[test]
+fn a_second_operator_signs_as_the_operator() {
+    let dev = Dev::start(1);
     let line = "add paid; zg invite operator; by second login operator.invitation; by second ledger account issue paid '1 ZIG'";
-    shell(dev, line).expect_success();
-    assert_eq!(balance(dev, "paid"), "11.0000 ZIG");
+    shell(&dev, line).expect_success();
+    assert_eq!(balance(&dev, "paid"), "11.0000 ZIG");
 }
 
-fn a_token_does_not_get_the_money_of_its_account(dev: &Dev) {
-    shell(dev, "add rich; add other").expect_success();
+#[test]
+fn a_token_does_not_get_the_money_of_its_account() {
+    let dev = Dev::start(1);
+    shell(&dev, "add rich; add other").expect_success();
     let steal = |token: &str, command: &str| {
         format!("token=$({token} write); ZG_AS_TOKEN=$token by other ledger {command}")
     };
     shell(
-        dev,
+        &dev,
         &steal(
             "by rich -q token new",
             "account transfer other '1 ZIG' --as rich",
@@ -138,20 +88,22 @@ fn a_token_does_not_get_the_money_of_its_account(dev: &Dev) {
     )
     .expect_error(1, &["already exists"]);
     shell(
-        dev,
+        &dev,
         &steal(
             "zg -q token new",
             "account issue other '1 ZIG' --as operator",
         ),
     )
     .expect_error(1, &["may register other names"]);
-    assert_eq!(balance(dev, "other"), "10.0000 ZIG");
-    shell(dev, &steal("zg -q token new", "account new future"))
+    assert_eq!(balance(&dev, "other"), "10.0000 ZIG");
+    shell(&dev, &steal("zg -q token new", "account new future"))
         .expect_error(1, &["may register other names"]);
 }
 
-fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
-    shell(dev, "add buyer; echo value | by buyer secret set PASSWORD").expect_success();
+#[test]
+fn an_order_holds_only_the_names_of_secrets() {
+    let dev = Dev::start(1);
+    shell(&dev, "add buyer; echo value | by buyer secret set PASSWORD").expect_success();
     let soon = dev.json(&["ledger", "show"])["ledger"]["epoch"]
         .as_u64()
         .expect("a time")
@@ -161,7 +113,7 @@ fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
             json!({ "workload_id": 1, "node_id": "none", "size": 1, "password": password });
         let order = json!({ "zdbs": [database], "expiration_provisioning": soon, "expiration_reservation": u32::MAX });
         shell(
-            dev,
+            &dev,
             &format!("echo '{order}' | by buyer ledger reservation create -"),
         )
     };
@@ -184,10 +136,12 @@ fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
     order(json!("PASSWORD")).expect_error(1, &["nobody offers a node"]);
 }
 
-fn an_operator_invites_a_worker_for_its_owner(dev: &Dev) {
+#[test]
+fn an_operator_invites_a_worker_for_its_owner() {
+    let dev = Dev::start(1);
     dev.zg(&["invite", "worker", "--owner", "nobody"])
         .expect_error(3, &["no account nobody"]);
-    shell(dev, "add owner").expect_success();
+    shell(&dev, "add owner").expect_success();
     dev.zg(&["invite", "worker", "--owner", "owner"])
         .expect_success();
     let folder = dev.folder();
@@ -212,7 +166,7 @@ fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
         Dev::start_in(folder, 1, &["--no-gateway"])
     };
 
-    let dev = Dev::start_with(1, &["--no-gateway"]);
+    let dev = Dev::start(1);
     shell(&dev, "add bob; zg ledger audit").expect_success();
     let dev = restart(dev, "cp -a cluster/master1 backup");
     shell(

@@ -1,14 +1,10 @@
 //! How workers fetch input files, and the metrics that nodes report.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use serde_json::Value;
-
-use crate::dev::{Dev, cases, run_cases};
-use crate::monitoring;
+use crate::support::Dev;
 
 const MIB: usize = 1 << 20;
 
@@ -19,32 +15,11 @@ fn bytes(length: usize, seed: u32) -> Vec<u8> {
         .collect()
 }
 
-fn may_mount() -> bool {
-    let may = Path::new("/dev/fuse").exists() && rustix::process::geteuid().is_root();
-    if !may {
-        eprintln!("skipped: this needs /dev/fuse and root");
-    }
-    may
-}
-
-fn inputs_of(dev: &Dev, node: &str) -> Value {
-    dev.json(&["node", "info", node])["node"]["inputs"].clone()
-}
-
 #[test]
-fn on_one_cluster_whose_worker_shares_no_disk_with_storage() {
-    let cases = cases![
-        // First, because it expects a cluster without jobs.
-        monitoring::every_role_serves_metrics_at_its_listed_address,
-        monitoring::the_alert_rules_name_metrics_that_exist,
-        a_node_reports_how_its_programs_have_read_their_inputs,
-        jobs_that_share_a_file_have_one_inode_and_fetch_it_once,
-    ];
-    run_cases(Dev::start_with(1, &["--no-borrow", "--metrics"]), cases);
-}
-
-fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
-    let before = inputs_of(dev, "worker1");
+#[ignore = "needs root"]
+fn a_node_reports_how_its_programs_have_read_their_inputs() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+    let before = dev.inputs_of("worker1");
     dev.write("small", bytes(1000, 1));
     dev.write("middle", bytes(3 * MIB, 1));
     dev.write("large", bytes(40 * MIB, 1));
@@ -56,7 +31,7 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
         .expect_success();
 
     // The worker sends its counters with the chunk's result, so they are up to date.
-    let now = inputs_of(dev, "worker1");
+    let now = dev.inputs_of("worker1");
     let count =
         |name: &str| now[name].as_u64().expect("a number") - before[name].as_u64().unwrap_or(0);
     // Where the kernel does not allow passthrough, everything is read through the worker.
@@ -73,13 +48,12 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
     assert!(outcome.text().contains("passthrough"), "{outcome:?}");
 }
 
-fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
-    let two_slots = std::thread::available_parallelism().is_ok_and(|count| count.get() >= 2);
-    if !may_mount() || !two_slots {
-        return;
-    }
+#[test]
+#[ignore = "needs root"]
+fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let fetched = || {
-        inputs_of(dev, "worker1")["bytes_fetched"]
+        dev.inputs_of("worker1")["bytes_fetched"]
             .as_u64()
             .expect("a number")
     };
@@ -138,10 +112,10 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
     );
 }
 
-pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
-    if !may_mount() {
-        return;
-    }
+#[test]
+#[ignore = "needs root"]
+fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
+    let dev = Dev::start(1);
     let large = dev.write("large", bytes(20 * MIB, 4));
     let stdin = fs::File::open(large).expect("it is there");
     let hashed = Command::new("sha256sum")
@@ -164,19 +138,14 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
         ])
     };
 
-    let fetched = || inputs_of(dev, "worker1")["bytes_fetched"].clone();
+    let fetched = || dev.inputs_of("worker1")["bytes_fetched"].clone();
     let before = fetched();
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);
 
     // Corrupt a byte of the only copy. No job reads the damaged copy, and putting the file again repairs it, even if it
     // still has the modification time of a sealed file.
-    let stored = dev
-        .cluster
-        .join("storage1/files")
-        .join(&id[..2])
-        .join(&id[2..4])
-        .join(format!("{id}.dat"));
+    let stored = dev.path_in("storage1", &id);
     let script = r#"chmod 600 "$0" && printf X | dd of="$0" bs=1 seek=9000000 conv=notrunc 2>&1"#;
     for is_seen in [true, false] {
         assert!(

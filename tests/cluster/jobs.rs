@@ -6,61 +6,11 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::dev::{Dev, cases, run, run_cases, until, wait_for};
-use crate::processes::{Mark, command_lines, signal};
-use crate::{commands, dependencies, errors, follow, graphs};
+use crate::support::{Dev, Mark, command_lines, run, signal, until, wait_for};
 
 #[test]
-fn on_one_cluster() {
-    let cases = cases![
-        // First, because it expects a cluster without jobs.
-        lists_and_status_show_the_state_of_the_cluster,
-        a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on,
-        an_array_gives_each_chunk_its_number_and_its_logs_are_in_order,
-        every_chunk_of_a_job_without_a_program_is_recorded,
-        names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged,
-        outputs_of_one_job_are_inputs_of_the_next,
-        a_script_is_sent_along_with_its_flags,
-        lines_and_standard_input_reach_the_chunks,
-        a_failure_is_retried_according_to_the_retry_flags,
-        the_same_submit_twice_is_one_job,
-        a_canceled_job_leaves_nothing_running,
-        interrupting_a_run_cancels_its_job,
-        interrupting_a_run_whose_job_has_ended_cancels_nothing,
-        a_run_prints_a_chunk_as_soon_as_it_has_ended,
-        errors_of_jobs_are_json_if_asked_for,
-        commands::arguments_reach_the_program_as_they_were_typed,
-        commands::a_placeholder_in_the_arguments_is_replaced_on_request,
-        commands::standard_input_is_passed_on_request_and_noted_if_unread,
-        commands::a_pattern_is_expanded_if_quoted_and_explained_if_not,
-        commands::a_command_that_cannot_work_is_refused_with_its_cause,
-        commands::stdout_and_stderr_can_be_redirected_to_files_on_the_worker,
-        commands::the_sandbox_of_nodes_and_chunks_is_shown,
-        dependencies::a_job_starts_when_its_dependencies_have_ended,
-        dependencies::a_job_that_can_never_start_is_aborted_with_the_cause,
-        dependencies::a_held_job_starts_when_it_is_released,
-        dependencies::a_job_waits_for_its_begin_time,
-        dependencies::failures_are_explained_by_their_cause,
-        dependencies::failed_chunks_run_again_with_their_numbers_and_lines,
-        dependencies::some_chunks_of_a_job_are_canceled,
-        graphs::jobs_of_a_graph_run_in_dependency_order_and_pass_on_results,
-        graphs::an_invalid_graph_file_submits_nothing,
-        graphs::a_canceled_graph_starts_nothing,
-        graphs::a_job_waits_for_the_one_that_makes_its_inputs,
-        graphs::a_resubmitted_job_reruns_its_aborted_dependents,
-        graphs::the_definition_of_a_job_is_shown_and_can_be_submitted_again,
-        graphs::the_time_limit_of_a_running_chunk_is_changed,
-        graphs::a_chunk_that_runs_out_of_memory_is_retried_with_more,
-        dependencies::lists_have_local_times_and_a_timeline_shows_where_chunks_ran,
-        follow::followers_read_lines_as_they_are_written,
-        errors::a_refused_submission_leaves_no_job,
-        errors::errors_name_the_missing_job_node_or_file,
-        errors::a_closed_pipe_ends_a_list_without_an_error,
-    ];
-    run_cases(Dev::start(2), cases);
-}
-
-fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
+fn lists_and_status_show_the_state_of_the_cluster() {
+    let dev = Dev::start(2);
     let nodes = dev.nodes();
     let names: BTreeSet<&str> = nodes
         .iter()
@@ -103,7 +53,9 @@ fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
     assert_eq!(dev.json(&["status"])["status"]["jobs"]["total"], 2);
 }
 
-fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on(dev: &Dev) {
+#[test]
+fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on() {
+    let dev = Dev::start(1);
     let outcome = dev.zg(&["run", "--", "sh", "-c", "echo out; echo err >&2; exit 7"]);
     assert_eq!((outcome.code, outcome.text().as_str()), (Some(7), "out\n"));
     assert!(outcome.stderr.contains("err\n"), "{outcome:?}");
@@ -139,7 +91,9 @@ fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on(dev: &Dev)
     dev.zg(&["run", "--", "/etc"]).expect_error(126, &["/etc"]);
 }
 
-fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order(dev: &Dev) {
+#[test]
+fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order() {
+    let dev = Dev::start(1);
     let script = "echo $ZG_CHUNK $0 $ZG_ATTEMPT";
     let outcome = dev
         .zg(&[
@@ -174,7 +128,9 @@ fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order(dev: &Dev) {
         .expect_error(3, &["chunk 2"]);
 }
 
-fn every_chunk_of_a_job_without_a_program_is_recorded(dev: &Dev) {
+#[test]
+fn every_chunk_of_a_job_without_a_program_is_recorded() {
+    let dev = Dev::start(1);
     dev.zg(&["submit", "--wait", "--noop", "--array", "5-20004"])
         .expect_success();
     let chunks = dev.chunks("last");
@@ -206,7 +162,9 @@ fn every_chunk_of_a_job_without_a_program_is_recorded(dev: &Dev) {
     dev.zg(&["submit"]).expect_error(2, &["COMMAND"]);
 }
 
-fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged(dev: &Dev) {
+#[test]
+fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged() {
+    let dev = Dev::start(1);
     let name = "häuser und\nwege";
     dev.write(name, "content\n");
     let script = r#"cat "$ZG_INPUT_DIR/$1" "$ZG_INPUT_DIR/dir/$1"; printf '%s|' "$@" "$K"
@@ -257,7 +215,9 @@ fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged(dev: &Dev)
     assert_eq!(outputs.collect::<BTreeSet<_>>(), BTreeSet::from(expected));
 }
 
-fn outputs_of_one_job_are_inputs_of_the_next(dev: &Dev) {
+#[test]
+fn outputs_of_one_job_are_inputs_of_the_next() {
+    let dev = Dev::start(1);
     let script = "seq $ZG_CHUNK > $ZG_OUTPUT_DIR/numbers; echo chunk $ZG_CHUNK of $ZG_CHUNK_COUNT";
     let map = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
     dev.expect_finished(&map);
@@ -276,7 +236,9 @@ fn outputs_of_one_job_are_inputs_of_the_next(dev: &Dev) {
     assert_eq!(dev.zg(&arguments).expect_success().text().trim(), "10");
 }
 
-fn a_script_is_sent_along_with_its_flags(dev: &Dev) {
+#[test]
+fn a_script_is_sent_along_with_its_flags() {
+    let dev = Dev::start(1);
     let script = "#!/bin/sh\n#ZG --name 'my job' --array 1-2 --env GREETING=hello\necho $GREETING $ZG_CHUNK \"$@\"\n";
     dev.write("job.sh", script);
     let outcome = dev
@@ -295,7 +257,9 @@ fn a_script_is_sent_along_with_its_flags(dev: &Dev) {
     assert_eq!(outcome.text().trim(), large.len().to_string());
 }
 
-fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
+#[test]
+fn lines_and_standard_input_reach_the_chunks() {
+    let dev = Dev::start(1);
     let input = "one\ntwo words\n\nfour\n";
     dev.write("lines", input);
     let script = "printf '%s:%s:' \"$ZG_CHUNK\" \"$ZG_ENTRY\"; cat";
@@ -318,7 +282,9 @@ fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
     );
 }
 
-fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {
+#[test]
+fn a_failure_is_retried_according_to_the_retry_flags() {
+    let dev = Dev::start(1);
     let script = "[ $ZG_ATTEMPT = 3 ]";
     let job = dev.submit(&[
         "--retries",
@@ -349,7 +315,9 @@ fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {
     assert_eq!(dev.chunks(&job)[0]["attempt"], 1);
 }
 
-fn the_same_submit_twice_is_one_job(dev: &Dev) {
+#[test]
+fn the_same_submit_twice_is_one_job() {
+    let dev = Dev::start(1);
     let key = "01927a3e-0000-7000-8000-000000000001";
     let first = dev.json(&["submit", "--idempotency-key", key, "--", "echo", "once"]);
     assert_eq!(first["job"]["id"], key);
@@ -370,7 +338,9 @@ fn the_same_submit_twice_is_one_job(dev: &Dev) {
     assert_eq!(dev.job("01927a")["id"], key, "a unique prefix names a job");
 }
 
-fn a_canceled_job_leaves_nothing_running(dev: &Dev) {
+#[test]
+fn a_canceled_job_leaves_nothing_running() {
+    let dev = Dev::start(1);
     let mark = Mark::new();
     let job = dev.submit(&[
         "--array",
@@ -394,7 +364,9 @@ fn a_canceled_job_leaves_nothing_running(dev: &Dev) {
     mark.expect_gone();
 }
 
-fn interrupting_a_run_cancels_its_job(dev: &Dev) {
+#[test]
+fn interrupting_a_run_cancels_its_job() {
+    let dev = Dev::start(1);
     let mark = Mark::new();
     let mut command = dev.command(&["run", "--env", mark.variable(), "--", "sleep", "1000"]);
     let thread = std::thread::spawn(move || run(&mut command));
@@ -415,7 +387,10 @@ fn interrupting_a_run_cancels_its_job(dev: &Dev) {
     mark.expect_gone();
 }
 
-fn interrupting_a_run_whose_job_has_ended_cancels_nothing(dev: &Dev) {
+#[test]
+fn interrupting_a_run_whose_job_has_ended_cancels_nothing() {
+    let dev = Dev::start(1);
+
     // The output is larger than a pipe buffer and a block, so `zg` is still printing when the signal arrives.
     let mut command = dev.command(&["run", "--", "head", "-c", "16777216", "/dev/zero"]);
     let mut child = command
@@ -439,7 +414,10 @@ fn interrupting_a_run_whose_job_has_ended_cancels_nothing(dev: &Dev) {
     assert_eq!(job["state"], "finished");
 }
 
-fn a_run_prints_a_chunk_as_soon_as_it_has_ended(dev: &Dev) {
+#[test]
+fn a_run_prints_a_chunk_as_soon_as_it_has_ended() {
+    let dev = Dev::start(1);
+
     // The first chunk waits for a file that is made once the lines of the others have been read.
     let go = dev.folder().join("printed");
     let script =
@@ -475,7 +453,9 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended(dev: &Dev) {
     assert!(wait_for(&mut child).success());
 }
 
-fn errors_of_jobs_are_json_if_asked_for(dev: &Dev) {
+#[test]
+fn errors_of_jobs_are_json_if_asked_for() {
+    let dev = Dev::start(1);
     let told = |arguments: &[&str], code: i32| {
         let outcome = dev.zg(&[&["--json"], arguments].concat());
         assert_eq!(outcome.code, Some(code), "{outcome:?}");

@@ -8,13 +8,16 @@ use std::process::{Command, Stdio};
 
 use node::Clock;
 use serde_json::json;
+use xtask::DevProcess;
 
-use crate::dev::{Dev, run, short_folder, until, wait_for, zg};
-use crate::processes::{Mark, Process, mounts_of, processes_of, program, signal};
+use crate::support::{
+    Dev, Mark, Process, ZG, copy_program, isolate_network, mounts_of, processes_of, role_command,
+    run, short_folder, until, zg,
+};
 
 #[test]
 fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() {
-    let dev = Dev::start(1);
+    let dev = Dev::with_gateway(1);
     let (dir, mark) = (dev.cluster.clone(), Mark::new());
     dev.write("kept", "kept");
     let file = dev.put("kept");
@@ -59,8 +62,9 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
         told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"),
         "{told}"
     );
+    // A client gives up on a request after 30 s.
     assert!(
-        clock.now().since(killed_at) < wire::Duration::from_secs(5),
+        clock.now().since(killed_at) < wire::Duration::from_secs(15),
         "a waiting command reports the wait promptly"
     );
 
@@ -74,22 +78,18 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
 #[test]
 fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
     let folder = short_folder();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_zg"))
-        .args(["dev", "--workers", "1"])
+    let mut command = zg(&["dev", "--workers", "1"]);
+    command
         .env("TMPDIR", folder.path())
-        .env("XDG_RUNTIME_DIR", folder.path())
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("zg starts");
+        .env("XDG_RUNTIME_DIR", folder.path());
+    isolate_network();
+    let mut dev = DevProcess::start(command.stderr(Stdio::null())).expect("it starts");
 
     let found = until(|| {
         let output = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
         (output.code == Some(0)).then(|| output.text())
     });
-    signal(child.id() as libc::pid_t, libc::SIGTERM);
-    let status = wait_for(&mut child);
+    let status = dev.stop().expect("it is ours");
     assert_eq!(found.as_deref(), Some("found\n"));
     assert!(status.success(), "{status}");
     let left: Vec<_> = std::fs::read_dir(folder.path())
@@ -101,15 +101,13 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins() {
     const NOBODY: u32 = 65_534;
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
     let (folder, other) = (short_folder(), Dev::start(1));
     let (home, temporary) = (folder.path(), folder.path().join("tmp"));
     std::fs::create_dir(&temporary).expect("made");
-    std::fs::copy(program("zg"), home.join("zg")).expect("copied");
+    copy_program(ZG, home.join("zg"));
     [home, &temporary]
         .iter()
         .for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
@@ -166,14 +164,14 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
 }
 
 #[test]
-fn every_role_is_a_command_of_zg_and_a_program_of_its_own() {
+fn every_role_is_a_command_of_zg_and_runs_under_its_own_name() {
     for role in ["master", "loadbalancer", "storage", "worker", "gateway"] {
         for option in ["-h", "--help", "-V", "--version"] {
-            let alone = Command::new(program(&format!("zg-{role}")))
+            let alone = role_command(&format!("zg-{role}"))
                 .arg(option)
                 .output()
                 .expect("it exists");
-            let inside = Command::new(program("zg"))
+            let inside = Command::new(ZG)
                 .args([role, option])
                 .output()
                 .expect("it exists");

@@ -1,19 +1,16 @@
 //! Tests with clusters of real processes, driven through `zg` as a user would drive them.
 //!
-//! Cases that do not disturb each other share a cluster: each `on_one_cluster` starts a cluster and runs its cases one
-//! after the other (`dev::run_cases`). The cases do not repeat the checks of the simulator (`crates/sim/tests`) or of the
-//! tests of a single role. They cover sockets, mounts, disks, signals, and the texts that people read.
+//! Each test starts the smallest cluster that it needs (`support::Dev`), so tests can run in any
+//! order and side by side. They do not repeat the checks of the simulator (`crates/sim/tests`) or
+//! of the tests of a single role. They cover sockets, mounts, disks, signals, and the texts that
+//! people read.
 
-mod abuse;
-mod access;
 mod commands;
 mod compatibility;
 mod containers;
 mod deletion;
 mod dependencies;
-mod dev;
 mod disk;
-mod docker;
 mod doctor;
 mod errors;
 mod faults;
@@ -30,13 +27,10 @@ mod lifecycle;
 mod market;
 mod members;
 mod monitoring;
-mod openapi;
 mod placement;
-mod processes;
 mod projects;
 mod recovery;
 mod reference;
-mod release;
 mod requests;
 mod reservations;
 mod results;
@@ -45,6 +39,8 @@ mod secrets;
 mod segments;
 mod servers;
 mod slurm;
+mod soak;
+mod support;
 mod terminal;
 mod transfers;
 mod trees;

@@ -1,34 +1,13 @@
 //! The market, used from the command line by buyers and sellers.
 
-use client::{Cluster, Connection};
+use client::Connection;
 use serde_json::{Value, json};
 
-use crate::dev::{Dev, cases, run_cases, until};
-use crate::identity::{shell, worker_of};
-use crate::processes::Process;
+use crate::support::{Dev, Process, check_all_lists, connect, shell, until, worker_of};
 
 const ENDPOINT: &str = "tcp://10.0.0.5:7021";
 /// Each of these accounts offers the time of one worker, for 3 units (0.0003 ZIG) per block. dave also tests.
 const SELLERS: [&str; 3] = ["bob", "carol", "dave"];
-
-#[test]
-fn on_a_cluster_with_a_market() {
-    let dev = Dev::start(1);
-    let _workers = open_market(&dev);
-    let cases = cases![
-        bought_workers_run_the_job_and_are_paid_for_it,
-        anybody_can_verify_the_history_and_see_who_earned_what,
-        two_workers_decide_when_the_third_never_finishes,
-        a_program_that_differs_everywhere_costs_no_seller_anything,
-        a_bought_job_sees_nothing_of_the_sellers_machine,
-        a_failed_check_ends_the_lease,
-        the_majority_of_three_copies_decides_and_the_differing_copy_is_kept,
-        following_a_job_ends_with_its_agreement,
-        a_waiting_worker_exchanges_endpoints_with_its_buyer,
-        crate::openapi::all_lists_match_the_openapi_document,
-    ];
-    run_cases(dev, cases);
-}
 
 /// Adds alice and the sellers, who offer their own workers.
 fn open_market(dev: &Dev) -> [Process; 3] {
@@ -129,10 +108,14 @@ fn logs(dev: &Dev) -> String {
     shell(dev, "by alice job logs last").text()
 }
 
-pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
+#[test]
+fn bought_workers_run_the_job_and_are_paid_for_it() {
+    let dev = Dev::with_gateway(1);
+    let _workers = open_market(&dev);
+
     let (before, quote) = (
-        units(dev, "alice"),
-        shell(dev, "by alice ledger market quote 90 --workers bob").text(),
+        units(&dev, "alice"),
+        shell(&dev, "by alice ledger market quote 90 --workers bob").text(),
     );
     assert!(
         quote.contains("0.0270 ZIG") && quote.contains("testing"),
@@ -140,7 +123,7 @@ pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
     );
 
     let agreement = buy_and_run(
-        dev,
+        &dev,
         &["bob", "carol"],
         "1-12",
         "sleep 0.3; echo $ZG_CHUNK | tee $ZG_OUTPUT_DIR/n",
@@ -157,21 +140,26 @@ pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
     let blocks = agreement["workers"][0]["blocks_up"]
         .as_i64()
         .expect("a number");
-    let earned = SELLERS.map(|seller| units(dev, seller) - 100_000);
+    let earned = SELLERS.map(|seller| units(&dev, seller) - 100_000);
     assert_eq!(
         (earned[0], earned.iter().sum::<i64>()),
-        (3 * blocks, before - units(dev, "alice"))
+        (3 * blocks, before - units(&dev, "alice"))
     );
-    let usage = json_of(dev, "alice", &["usage", "--by", "node"])["usage"].to_string();
+    let usage = json_of(&dev, "alice", &["usage", "--by", "node"])["usage"].to_string();
     assert!(
         usage.contains("bob-pc") && !usage.contains("dave-pc"),
         "the tester has run nothing of hers: {usage}"
     );
+
+    check_all_lists(&dev);
 }
 
-/// This case works alone, but has more history to verify if it runs after the others.
-pub fn anybody_can_verify_the_history_and_see_who_earned_what(dev: &Dev) {
-    buy_and_run(dev, &["bob", "carol"], "1-3", "sleep 1");
+#[test]
+fn anybody_can_verify_the_history_and_see_who_earned_what() {
+    let dev = Dev::with_gateway(1);
+    let _workers = open_market(&dev);
+
+    buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
     let verified = dev.json(&["ledger", "audit"])["audit"].clone();
     assert!(verified["commands"].as_u64() > Some(10), "{verified}");
     let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
@@ -198,28 +186,38 @@ pub fn anybody_can_verify_the_history_and_see_who_earned_what(dev: &Dev) {
         })
         .sum();
     assert_eq!(earnings[0]["sum"], format!("{sum:.4} ZIG"));
+
+    check_all_lists(&dev);
 }
 
-pub fn two_workers_decide_when_the_third_never_finishes(dev: &Dev) {
-    let before = SELLERS.map(|seller| units(dev, seller));
+#[test]
+fn two_workers_decide_when_the_third_never_finishes() {
+    let dev = Dev::start(1);
+    let _workers = open_market(&dev);
+
+    let before = SELLERS.map(|seller| units(&dev, seller));
     let hangs = format!(
         "test $ZG_NODE_ID = {} && sleep 1000; sleep 1; echo $ZG_CHUNK",
-        uuid_of(dev, "dave-pc")
+        uuid_of(&dev, "dave-pc")
     );
-    buy_and_run(dev, &SELLERS, "1-3", &hangs);
+    buy_and_run(&dev, &SELLERS, "1-3", &hangs);
     assert!(
         SELLERS
             .iter()
             .zip(before)
-            .all(|(seller, before)| units(dev, seller) > before)
+            .all(|(seller, before)| units(&dev, seller) > before)
     );
-    assert_eq!(logs(dev), "1\n2\n3\n");
+    assert_eq!(logs(&dev), "1\n2\n3\n");
 }
 
-fn a_program_that_differs_everywhere_costs_no_seller_anything(dev: &Dev) {
-    let before = SELLERS.map(|seller| units(dev, seller));
+#[test]
+fn a_program_that_differs_everywhere_costs_no_seller_anything() {
+    let dev = Dev::start(1);
+    let _workers = open_market(&dev);
+
+    let before = SELLERS.map(|seller| units(&dev, seller));
     let agreement = buy_and_run(
-        dev,
+        &dev,
         &SELLERS,
         "1",
         "sleep 2; echo $ZG_NODE_ID > $ZG_OUTPUT_DIR/who",
@@ -229,16 +227,20 @@ fn a_program_that_differs_everywhere_costs_no_seller_anything(dev: &Dev) {
         SELLERS
             .iter()
             .zip(before)
-            .all(|(seller, before)| units(dev, seller) > before)
+            .all(|(seller, before)| units(&dev, seller) > before)
     );
-    let explained = shell(dev, "by alice job explain last").text();
+    let explained = shell(&dev, "by alice job explain last").text();
     assert!(
         explained.contains("who") && explained.contains("differ"),
         "{explained}"
     );
 }
 
-fn a_bought_job_sees_nothing_of_the_sellers_machine(dev: &Dev) {
+#[test]
+fn a_bought_job_sees_nothing_of_the_sellers_machine() {
+    let dev = Dev::start(1);
+    let _workers = open_market(&dev);
+
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let look = format!(
@@ -246,43 +248,53 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine(dev: &Dev) {
         bash -c 'echo > /dev/tcp/127.0.0.1/{port}' && echo connected; python3 -c 'print(6 * 7)'",
         env!("CARGO_MANIFEST_DIR")
     );
-    buy_and_run(dev, &["bob"], "1", &look);
-    assert_eq!(logs(dev), "42\n");
+    buy_and_run(&dev, &["bob"], "1", &look);
+    assert_eq!(logs(&dev), "42\n");
 
-    let agreement = buy(dev, &["bob"], "90");
-    shell(dev, "zg user set-unix-user alice nobody:65534").expect_success();
+    let agreement = buy(&dev, &["bob"], "90");
+    shell(&dev, "zg user set-unix-user alice nobody:65534").expect_success();
     shell(
-        dev,
+        &dev,
         &format!("by alice submit --agreement {agreement} --cwd /usr -- true"),
     )
     .expect_error(2, &["--cwd"]);
-    shell(dev, &format!("by bob ledger market end {agreement}")).expect_success();
-    settled(dev, &agreement);
+    shell(&dev, &format!("by bob ledger market end {agreement}")).expect_success();
+    settled(&dev, &agreement);
 }
 
-fn a_failed_check_ends_the_lease(dev: &Dev) {
+#[test]
+fn a_failed_check_ends_the_lease() {
+    let dev = Dev::with_gateway(1);
+    let _workers = open_market(&dev);
+
     let check = format!(
         "test $ZG_NODE_ID != {} && echo $CHECK_SEED",
-        uuid_of(dev, "carol-pc")
+        uuid_of(&dev, "carol-pc")
     );
     dev.json(&["ledger", "market", "set-check", "--", "sh", "-c", &check]);
-    let agreement = settled(dev, &buy(dev, &["carol"], "90"));
+    let agreement = settled(&dev, &buy(&dev, &["carol"], "90"));
     dev.json(&["ledger", "market", "set-check"]);
     assert_eq!(verdicts(&agreement), ["fail"], "{agreement}");
     assert_eq!(
         dev.json(&["ledger", "market", "worker", "carol"])["worker"]["reputation"]["failed"],
         1
     );
+
+    check_all_lists(&dev);
 }
 
-pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: &Dev) {
+#[test]
+fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
+    let dev = Dev::with_gateway(1);
+    let _workers = open_market(&dev);
+
     let lie = format!(
         "test $ZG_NODE_ID = {} && echo 4 || {{ sleep 1; echo 5; }}",
-        uuid_of(dev, "bob-pc")
+        uuid_of(&dev, "bob-pc")
     );
-    buy_and_run(dev, &SELLERS, "1-4", &lie);
-    assert_eq!(logs(dev), "5\n".repeat(4));
-    let job = json_of(dev, "alice", &["job", "info", "last"])["job"].clone();
+    buy_and_run(&dev, &SELLERS, "1-4", &lie);
+    assert_eq!(logs(&dev), "5\n".repeat(4));
+    let job = json_of(&dev, "alice", &["job", "info", "last"])["job"].clone();
     let [kept] = &job["kept_copies"].as_array().expect("a list")[..] else {
         panic!("equal copies are deleted: {job}")
     };
@@ -293,21 +305,27 @@ pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: 
     );
     dev.zg(&["submit", "--redundancy", "2", "--", "true"])
         .expect_error(2, &["2 different owners", "the maximum here is 1"]);
+
+    check_all_lists(&dev);
 }
 
-fn following_a_job_ends_with_its_agreement(dev: &Dev) {
+#[test]
+fn following_a_job_ends_with_its_agreement() {
+    let dev = Dev::start(1);
+    let _workers = open_market(&dev);
+
     let followed = shell(
-        dev,
+        &dev,
         &format!(
             "by alice submit --agreement {} --follow -- sleep 1000",
-            buy(dev, &["bob"], "8")
+            buy(&dev, &["bob"], "8")
         ),
     );
     followed.expect_error(
         1,
         &["the agreement ended before job", "zg ledger market attach"],
     );
-    shell(dev, "by alice job cancel last").expect_success();
+    shell(&dev, "by alice job cancel last").expect_success();
 }
 
 /// Returns the senders of the letters in an account's mailbox.
@@ -329,17 +347,21 @@ fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
         .collect()
 }
 
-pub fn a_waiting_worker_exchanges_endpoints_with_its_buyer(dev: &Dev) {
+#[test]
+fn a_waiting_worker_exchanges_endpoints_with_its_buyer() {
+    let dev = Dev::with_gateway(1);
+    let _workers = open_market(&dev);
+
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| {
             json_of(
-                dev,
+                &dev,
                 "bob",
                 &["ledger", "market", "meet", "--endpoint", ENDPOINT],
             )
         });
-        let agreement = &buy(dev, &["bob"], "40");
-        let seen = json_of(dev, "alice", &["ledger", "market", "meet", agreement]);
+        let agreement = &buy(&dev, &["bob"], "40");
+        let seen = json_of(&dev, "alice", &["ledger", "market", "meet", agreement]);
         assert_eq!(
             seen["workers"],
             json!([{ "account": "bob", "endpoint": ENDPOINT }])
@@ -355,17 +377,18 @@ pub fn a_waiting_worker_exchanges_endpoints_with_its_buyer(dev: &Dev) {
             (&served["state"], &served["workers"][0]["port"]),
             (&json!("ACTIVE"), &json!(7021))
         );
-        shell(dev, &format!("by bob ledger market meet {agreement}"))
+        shell(&dev, &format!("by bob ledger market meet {agreement}"))
             .expect_error(1, &["belongs to alice", "--as alice"]);
-        shell(dev, "by bob ledger market meet").expect_error(2, &["--endpoint"]);
+        shell(&dev, "by bob ledger market meet").expect_error(2, &["--endpoint"]);
     });
 
-    let mut connection =
-        Connection::open(Cluster::load(&dev.cluster).expect("a cluster")).expect("it opens");
+    let mut connection = connect(&dev.cluster);
     assert_eq!(writers(&mut connection, "alice"), ["bob"]);
     assert!(
         writers(&mut connection, "bob")
             .iter()
             .all(|writer| writer == "alice")
     );
+
+    check_all_lists(&dev);
 }

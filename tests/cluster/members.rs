@@ -5,8 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::dev::{Dev, run, short_folder, until, zg};
-use crate::processes::{Process, address};
+use crate::support::{Dev, Process, free_port, run, short_folder, typed, until, zg};
 
 fn expect_runs(dev: &Dev) {
     let job = dev.submit(&["--array", "0-3", "--", "true"]);
@@ -39,7 +38,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
     };
 
     let before = dev.submit(&["--array", "0-9", "--", "true"]);
-    crate::commands::typed(&dev, "echo old | zg secret set KEY").expect_success();
+    typed(&dev, "echo old | zg secret set KEY").expect_success();
     fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
     dev.signal("master2", libc::SIGKILL);
     dev.wait_until("master2 refuses to start", || {
@@ -115,7 +114,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
 
     // A master that is given a host name listens on all addresses.
-    let first = address("m1").replace("127.0.0.1", "localhost");
+    let first = format!("m1=localhost:{}", free_port());
     let output = zg(&["cluster", "init", "c", "--master", &first])
         .expect_success()
         .text();

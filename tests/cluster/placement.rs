@@ -3,18 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
-use serde_json::Value;
-
-use crate::dev::{Dev, cases, run_cases};
-use crate::monitoring::sample;
+use crate::support::{Dev, sample};
 
 const MIB: u64 = 1 << 20;
 const WORKERS: [&str; 4] = ["worker1", "worker2", "worker3", "worker4"];
 
-/// The size of an array. `release.rs` has the full size.
+/// The size of an array. `soak/slow.rs` has the full size.
 #[derive(Clone, Copy)]
 pub struct ArraySize {
     pub chunks: u64,
@@ -30,20 +26,6 @@ const SMALL: ArraySize = ArraySize {
 /// Starts a cluster with four workers of one CPU.
 pub fn with_four_workers() -> Dev {
     Dev::start_with(4, &["--cpus", "1", "--no-borrow", "--no-gateway"])
-}
-
-#[test]
-fn on_one_cluster_of_four_workers() {
-    let cases = cases![
-        a_job_goes_to_the_worker_that_has_its_input,
-        one_hot_file_still_uses_all_workers,
-        an_array_fetches_little_when_it_runs_again,
-        a_later_stage_fetches_little,
-        a_worker_does_not_fetch_what_it_has_made,
-        the_second_run_repairs_the_only_copy,
-        deleted_files_leave_the_caches,
-    ];
-    run_cases(with_four_workers(), cases);
 }
 
 /// Writes a file whose bytes depend on its name.
@@ -62,16 +44,12 @@ fn write(dev: &Dev, name: &str, length: u64) {
     dev.write(name, (0..length / 8).flat_map(word).collect::<Vec<u8>>());
 }
 
-fn inputs_of(dev: &Dev, worker: &str) -> Value {
-    dev.json(&["node", "info", worker])["node"]["inputs"].clone()
-}
-
 /// The bytes that all workers fetch while `run` runs. They report them with their results.
 fn fetched_by(dev: &Dev, run: impl FnOnce()) -> u64 {
     let fetched = || -> u64 {
         WORKERS
             .iter()
-            .filter_map(|it| inputs_of(dev, it)["bytes_fetched"].as_u64())
+            .filter_map(|it| dev.inputs_of(it)["bytes_fetched"].as_u64())
             .sum()
     };
     let before = fetched();
@@ -97,30 +75,23 @@ fn workers_of(dev: &Dev, job: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The path of a file in the store of a storage node, or in the cache of a worker.
-fn path_in(dev: &Dev, store: &str, file: &str) -> PathBuf {
-    dev.cluster
-        .join(store)
-        .join("files")
-        .join(&file[..2])
-        .join(&file[2..4])
-        .join(format!("{file}.dat"))
-}
-
-fn a_job_goes_to_the_worker_that_has_its_input(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn a_job_goes_to_the_worker_that_has_its_input() {
+    let dev = with_four_workers();
     for worker in WORKERS {
-        write(dev, &format!("for-{worker}"), 8 * MIB);
+        write(&dev, &format!("for-{worker}"), 8 * MIB);
         run(
-            dev,
+            &dev,
             &["--node", worker, "--input", &format!("for-{worker}:in")],
             "cksum in",
         );
     }
 
     for worker in WORKERS {
-        let fetched = fetched_by(dev, || {
+        let fetched = fetched_by(&dev, || {
             drop(run(
-                dev,
+                &dev,
                 &["--input", &format!("for-{worker}:in")],
                 "cksum in",
             ))
@@ -131,32 +102,33 @@ fn a_job_goes_to_the_worker_that_has_its_input(dev: &Dev) {
         );
     }
 
-    let inputs = inputs_of(dev, "worker1");
+    let inputs = dev.inputs_of("worker1");
     assert!(inputs["cache_bytes"].as_u64() >= Some(8 * MIB), "{inputs}");
-    // Only mounted inputs are opened through the worker.
-    if !inputs["hit_rate"].is_null() {
-        assert_eq!(inputs["hit_rate"], 0.5, "{inputs}");
-        let text = dev.zg(&["node", "info", "worker1"]).expect_success().text();
-        assert!(
-            text.contains("50 % of opens") && text.contains("MiB of "),
-            "{text}"
-        );
-    }
+    assert_eq!(inputs["hit_rate"], 0.5, "{inputs}");
+    let text = dev.zg(&["node", "info", "worker1"]).expect_success().text();
+    assert!(
+        text.contains("50 % of opens") && text.contains("MiB of "),
+        "{text}"
+    );
 }
 
-fn one_hot_file_still_uses_all_workers(dev: &Dev) {
-    write(dev, "hot", 16 * MIB);
-    run(dev, &["--input", "hot"], "cksum hot");
+#[test]
+fn one_hot_file_still_uses_all_workers() {
+    let dev = with_four_workers();
+    write(&dev, "hot", 16 * MIB);
+    run(&dev, &["--input", "hot"], "cksum hot");
     let job = run(
-        dev,
+        &dev,
         &["--array", "1-8", "--input", "hot"],
         "cksum hot; sleep 0.3",
     );
-    assert_eq!(workers_of(dev, &job).len(), 4);
+    assert_eq!(workers_of(&dev, &job).len(), 4);
 }
 
-fn an_array_fetches_little_when_it_runs_again(dev: &Dev) {
-    run_array_twice(dev, SMALL);
+#[test]
+fn an_array_fetches_little_when_it_runs_again() {
+    let dev = with_four_workers();
+    run_array_twice(&dev, SMALL);
 }
 
 pub fn run_array_twice(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
@@ -174,8 +146,10 @@ pub fn run_array_twice(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
     assert!(first >= chunks * length && second < first / 10);
 }
 
-fn a_later_stage_fetches_little(dev: &Dev) {
-    run_pipeline(dev, SMALL);
+#[test]
+fn a_later_stage_fetches_little() {
+    let dev = with_four_workers();
+    run_pipeline(&dev, SMALL);
 }
 
 /// Runs a second stage while the first one runs, and another one after its end.
@@ -206,11 +180,13 @@ pub fn run_pipeline(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
     assert!(meanwhile < outputs / 5 && afterwards < outputs / 5);
 }
 
-fn a_worker_does_not_fetch_what_it_has_made(dev: &Dev) {
-    run(dev, &["--node", "worker2"], "head -c 9M /dev/urandom > o");
+#[test]
+fn a_worker_does_not_fetch_what_it_has_made() {
+    let dev = with_four_workers();
+    run(&dev, &["--node", "worker2"], "head -c 9M /dev/urandom > o");
     assert_eq!(
-        fetched_by(dev, || drop(run(
-            dev,
+        fetched_by(&dev, || drop(run(
+            &dev,
             &["--node", "worker2", "--input", "job:last/o"],
             "cksum o"
         ))),
@@ -218,12 +194,14 @@ fn a_worker_does_not_fetch_what_it_has_made(dev: &Dev) {
     );
 }
 
-fn the_second_run_repairs_the_only_copy(dev: &Dev) {
+#[test]
+fn the_second_run_repairs_the_only_copy() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let lost = || dev.json(&["status"])["status"]["files_lost"].clone();
     // A small file is fetched when it is opened, and a large one while it is read.
     for (name, length) in [("small", 2 * MIB), ("large", 12 * MIB)] {
-        write(dev, name, length);
-        let path = path_in(dev, "storage1", &dev.put(name));
+        write(&dev, name, length);
+        let path = dev.path_in("storage1", &dev.put(name));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
         let stored = fs::File::options()
             .write(true)
@@ -240,9 +218,8 @@ fn the_second_run_repairs_the_only_copy(dev: &Dev) {
             .set_permissions(fs::Permissions::from_mode(0o444))
             .expect("set");
 
-
         let script = format!("cksum {name}");
-        let job = submit(dev, &["--input", name], &script);
+        let job = submit(&dev, &["--input", name], &script);
         assert_eq!(dev.wait(&job)["state"], "failed");
         let explanation = dev.zg(&["job", "explain", &job]).text();
         assert!(
@@ -250,18 +227,20 @@ fn the_second_run_repairs_the_only_copy(dev: &Dev) {
             "{explanation}"
         );
         dev.wait_until("the file counts as lost", || lost() == 1);
-        run(dev, &["--input", name], &script);
+        run(&dev, &["--input", name], &script);
         assert_eq!(lost(), 0);
     }
 }
 
-fn deleted_files_leave_the_caches(dev: &Dev) {
-    let is_cached = |file: &str| path_in(dev, "worker1/cache", file).exists();
+#[test]
+fn deleted_files_leave_the_caches() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+    let is_cached = |file: &str| dev.path_in("worker1/cache", file).exists();
     let read = |name: &str| {
-        write(dev, name, 2 * MIB);
+        write(&dev, name, 2 * MIB);
         let file = dev.put(name);
         let job = run(
-            dev,
+            &dev,
             &["--node", "worker1", "--input", &format!("{file}:in")],
             "cat in > out; date +%N >> out",
         );
@@ -323,5 +302,4 @@ pub fn read_from_two_storage_nodes(length: u64) {
     let [one, other] = sent();
     eprintln!("the storage nodes have sent {one} and {other} bytes");
     assert!(one.max(other) <= 0.6 * (one + other));
-    dev.stop();
 }

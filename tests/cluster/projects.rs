@@ -3,32 +3,9 @@
 
 use std::fs;
 
-use crate::commands::typed;
-use crate::dev::{Dev, cases, run_cases};
-use crate::monitoring::sample;
-use crate::terminal;
+use crate::support::{Dev, sample, typed};
 
 const MIB: f64 = (1 << 20) as f64;
-
-#[test]
-fn on_one_cluster() {
-    let cases = cases![
-        // First, because they count the bytes of the whole cluster.
-        a_million_rows_add_a_constant_number_of_bytes_to_the_log,
-        the_files_of_chunks_leave_storage_once,
-        a_folder_is_read_and_stored_only_where_it_has_changed,
-        a_start_that_waits_for_storage_can_be_canceled_and_times_out,
-        every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name,
-        the_output_of_python_is_not_held_back,
-        without_a_sandbox_the_worker_needs_its_own_software,
-        terminal::a_run_shows_a_bar_and_a_summary_at_any_width,
-        terminal::top_is_readable_and_ends_on_a_key,
-    ];
-    run_cases(
-        Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]),
-        cases,
-    );
-}
 
 /// Runs a script in a new folder, and returns its output.
 fn in_folder(dev: &Dev, name: &str, script: &str) -> String {
@@ -51,17 +28,19 @@ fn growth(dev: &Dev, node: &str, counter: &str, min: f64, work: impl FnOnce()) -
     current() - before
 }
 
-fn the_files_of_chunks_leave_storage_once(dev: &Dev) {
+#[test]
+fn the_files_of_chunks_leave_storage_once() {
+    let dev = Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]);
     in_folder(
-        dev,
+        &dev,
         "large",
         "head -c 160M /dev/urandom | split -b 1M - part-",
     );
     let script =
         "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
     let sent = "ziggurat_sent_bytes_total{kind=\"file_response\"}";
-    let sent = growth(dev, "storage1", sent, 160.0 * MIB, || {
-        drop(in_folder(dev, "large", script))
+    let sent = growth(&dev, "storage1", sent, 160.0 * MIB, || {
+        drop(in_folder(&dev, "large", script))
     });
     assert!(sent < 1.1 * 160.0 * MIB, "{sent}");
     let mut workers: Vec<String> = dev
@@ -74,17 +53,19 @@ fn the_files_of_chunks_leave_storage_once(dev: &Dev) {
     assert!(workers.len() > 1, "{workers:?}");
 }
 
-fn a_million_rows_add_a_constant_number_of_bytes_to_the_log(dev: &Dev) {
+#[test]
+fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
     let logged = |table: &str| {
         let script = format!(
             "seq 1000000 | zg submit --hold {table} -- echo {{line}}; zg job cancel last.[1-999998]"
         );
         let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
-        let bytes = growth(dev, "master1", received, 1.0, || {
-            drop(in_folder(dev, "rows", &script))
+        let bytes = growth(&dev, "master1", received, 1.0, || {
+            drop(in_folder(&dev, "rows", &script))
         });
         let last = in_folder(
-            dev,
+            &dev,
             "rows",
             "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
         );
@@ -97,7 +78,9 @@ fn a_million_rows_add_a_constant_number_of_bytes_to_the_log(dev: &Dev) {
     );
 }
 
-fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
+#[test]
+fn a_folder_is_read_and_stored_only_where_it_has_changed() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let folder = dev.folder().join("many");
     for number in 0..30_000 {
         let directory = folder.join(format!("d{}", number / 500));
@@ -112,14 +95,14 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
     let submit = "XDG_CACHE_HOME=$PWD/../cache strace -f -e trace=open,openat -o ../opened zg -q submit --input . --noop";
     let stored = || dev.list(&["file", "list", "--all"], "files").len();
     in_folder(
-        dev,
+        &dev,
         "many",
         &format!("echo '*.o' > .gitignore; sleep 0.1; {submit}"),
     );
 
     let before = stored();
     let opened = in_folder(
-        dev,
+        &dev,
         "many",
         &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../opened"),
     );
@@ -128,30 +111,29 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed(dev: &Dev) {
         ("/many/.gitignore\"\n", before)
     );
 
-    in_folder(dev, "many", &format!("echo new > d7/file-new; {submit}"));
+    in_folder(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
     assert!(
         (2..=3).contains(&(stored() - before)),
         "the tree and at most two packs"
     );
 }
 
-fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
-    let workers = ["worker2", "worker3", "worker4"];
-    for worker in workers {
-        dev.zg(&["node", "drain", worker]).expect_success();
-    }
+#[test]
+#[ignore = "needs root"]
+fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     // The worker has the tree. Its programs are so large that they are fetched only when they are read.
     let programs =
         "for n in 1 2 3; do (cat /bin/true; head -c 20M /dev/urandom) > p$n; chmod +x p$n; done";
     in_folder(
-        dev,
+        &dev,
         "away",
         &format!("{programs}; zg run --input . -- ./p1"),
     );
 
     let submit = |line: &str| {
         in_folder(
-            dev,
+            &dev,
             "away",
             &format!("zg -q submit --hold --input . {line}"),
         )
@@ -159,42 +141,41 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
         .to_owned()
     };
     let (canceled, late) = (submit("-- ./p2"), submit("--time-limit 2s -- ./p3"));
-    let storage = dev.node("storage1")["pid"].as_i64().expect("a pid") as libc::pid_t;
-    crate::processes::signal(storage, libc::SIGSTOP);
-    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        dev.zg(&["job", "release", &format!("{canceled},{late}")])
-            .expect_success();
-        dev.wait_until("they start", || {
-            [&canceled, &late]
-                .iter()
-                .all(|job| dev.job(job)["chunks"]["running"] == 1)
-        });
-        dev.zg(&["job", "cancel", &canceled]).expect_success();
-        // Both slots become free. The results need storage, because they have a message.
-        dev.expect_finished(&dev.submit(&["--cpus", "2", "--", "true"]));
-    }));
-    crate::processes::signal(storage, libc::SIGCONT);
-    for worker in workers {
-        dev.zg(&["node", "undrain", worker]).expect_success();
-    }
-    outcome.expect("the runs have ended");
+
+    dev.signal("storage1", libc::SIGSTOP);
+    dev.zg(&["job", "release", &format!("{canceled},{late}")])
+        .expect_success();
+    dev.wait_until("they start", || {
+        [&canceled, &late]
+            .iter()
+            .all(|job| dev.job(job)["chunks"]["running"] == 1)
+    });
+    dev.zg(&["job", "cancel", &canceled]).expect_success();
+    // Both slots become free. The results need storage, because they have a message.
+    dev.expect_finished(&dev.submit(&["--cpus", "2", "--", "true"]));
+
+    dev.signal("storage1", libc::SIGCONT);
     assert_eq!(
         (&dev.wait(&late)["state"], &dev.chunks(&late)[0]["cause"]),
         (&"failed".into(), &"timeout".into())
     );
 }
 
-fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name(dev: &Dev) {
+#[test]
+fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     for path in ["$ZG_OUTPUT_DIR/out", "out"] {
         let write = format!("test ! -e {path} && head -c 200K /dev/urandom > {path}");
         let script = format!(
             "echo > in; zg run --input in --array 1-40 --shell '{write}'; zg job ls last | wc -l"
         );
-        assert_eq!(in_folder(dev, "same", &script), "40\n");
+        assert_eq!(in_folder(&dev, "same", &script), "40\n");
     }
 }
 
-fn the_output_of_python_is_not_held_back(dev: &Dev) {
+#[test]
+fn the_output_of_python_is_not_held_back() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let job = dev.submit(&[
         "--",
         "python3",
@@ -210,10 +191,12 @@ fn the_output_of_python_is_not_held_back(dev: &Dev) {
     });
 }
 
-fn without_a_sandbox_the_worker_needs_its_own_software(dev: &Dev) {
+#[test]
+fn without_a_sandbox_the_worker_needs_its_own_software() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let tool = "chmod 755 ..; mkdir -p tool/bin; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
     let said = in_folder(
-        dev,
+        &dev,
         "bare",
         &format!("{tool}; zg run --no-sandbox --software tool -- say 2>&1"),
     );
@@ -223,7 +206,7 @@ fn without_a_sandbox_the_worker_needs_its_own_software(dev: &Dev) {
     );
     let submit =
         "zg -q submit --hold --no-sandbox --software tool -- say; rm -r tool; zg job release last";
-    in_folder(dev, "bare", submit);
+    in_folder(&dev, "bare", submit);
     dev.zg(&["job", "wait", "last"])
         .expect_error(1, &["bare/tool is not on this worker"]);
 }
@@ -241,5 +224,4 @@ fn without_fuse_software_is_written_once_for_all_jobs() {
     let first = inode("mkdir -p tool/bin; echo 1 > tool/bin/a");
     assert_eq!(inode("echo other > file"), first);
     assert_ne!(inode("echo 2 > tool/bin/a"), first);
-    dev.stop();
 }

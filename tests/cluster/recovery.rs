@@ -3,15 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use serde_json::Value;
-
-use crate::dev::until;
-use crate::processes::Process;
-use crate::servers::Operator;
+use crate::support::{Operator, Process, connect, run, until};
 
 /// A server in `a` with these lines at the top of its master's settings, a worker in `w`, and the finished job 1.
 fn a_cluster(settings: &str) -> (Operator, Process, Process) {
-    let me = Operator::apart();
+    let me = Operator::new();
     let mut server = me.start("a", "server init --dir a --name a --address 127.0.0.1");
     me.expect_up(3);
     server.stop();
@@ -28,14 +24,10 @@ fn a_cluster(settings: &str) -> (Operator, Process, Process) {
     (me, server, worker)
 }
 
-fn json(me: &Operator, line: &str) -> Value {
-    serde_json::from_str(&me.says(&format!("--json {line}"))).expect("JSON")
-}
-
 /// Runs a new job, and returns its number.
 fn runs_a_job(me: &Operator) -> u64 {
     assert_eq!(me.says("run -- echo new"), "new\n");
-    json(me, "job info last")["job"]["number"]
+    me.json("job info last")["job"]["number"]
         .as_u64()
         .expect("a number")
 }
@@ -107,7 +99,7 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
     me.says("ledger audit --accept-restore");
     me.zg("--cluster a ledger audit")
         .expect_error(1, &["had verified them up to"]);
-    crate::dev::run(me.command("ledger account issue bob").arg("1 ZIG")).expect_success();
+    run(me.command("ledger account issue bob").arg("1 ZIG")).expect_success();
     me.says("ledger audit");
 
     assert!(me.says("status").contains("resume-deletion"));
@@ -163,14 +155,12 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
     let (me, mut old, _worker) =
         a_cluster("records = { journal_bytes = 200 }\nretention = { jobs_s = 99999999 }\n");
     fs::write(me.home().join("password"), "sesame").expect("written");
-    crate::dev::run(
-        me.command("secret set WORD")
-            .stdin(fs::File::open(me.home().join("password")).expect("open")),
-    )
+    run(me
+        .command("secret set WORD")
+        .stdin(fs::File::open(me.home().join("password")).expect("open")))
     .expect_success();
 
-    let cluster = client::Cluster::load(&me.home().join("a")).expect("a cluster");
-    let mut connection = client::Connection::open(cluster).expect("it connects");
+    let mut connection = connect(&me.home().join("a"));
     let has_journal = || {
         connection
             .ask(&wire::query::ReadJournal { position: 0 })
@@ -216,11 +206,11 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
         .expect_error(2, &["without --files"]);
     me.says("restore --files saved");
     expect_job_1(&me);
-    assert_eq!(json(&me, "status")["status"]["files_lost"], 0);
+    assert_eq!(me.json("status")["status"]["files_lost"], 0);
 
     me.says("user add ann");
     me.says("--cluster ann login ann.invitation");
-    crate::dev::run(me.command("ledger account issue ann").arg("1 ZIG")).expect_success();
+    run(me.command("ledger account issue ann").arg("1 ZIG")).expect_success();
     me.says("--cluster ann ledger audit --accept-restore");
 }
 
@@ -237,7 +227,7 @@ fn one_survivor_of_three_goes_on_and_an_operator_gets_a_new_key() {
     first.stop();
     me.says("ledger audit");
     let kept = runs_a_job(&me);
-    let poison = json(&me, "status")["status"]["commit_index"]
+    let poison = me.json("status")["status"]["commit_index"]
         .as_u64()
         .expect("an index")
         + 1;

@@ -6,9 +6,7 @@ mod page;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::dev::Dev;
-use crate::gateway::Http;
-use crate::monitoring::{address_of, fetch};
+use crate::support::{Dev, Http, address_of, fetch};
 use page::hold_equal;
 
 #[test]
@@ -22,7 +20,7 @@ fn metrics() {
     ];
     let served = |node: &str| {
         // The metrics of the role itself are missing while its loop is slow to answer.
-        let text = crate::dev::until(|| {
+        let text = crate::support::until(|| {
             Some(fetch(&address_of(&dev, node))).filter(|text| text.contains("numbers_age"))
         });
         families(&text.expect("it answers"))

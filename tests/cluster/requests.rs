@@ -2,18 +2,22 @@
 
 use serde_json::{Value, json};
 
-use crate::dev::Dev;
-use crate::gateway::Http;
+use crate::support::{Dev, Http};
 
-pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
-    let http = Http::of(dev);
+#[test]
+fn a_printed_request_gives_the_same_job_by_zg_and_by_rest() {
+    let dev = Dev::with_gateway(1);
+    let http = Http::of(&dev);
     for name in ["a.txt", "b.txt"] {
         dev.write(name, name);
     }
     dev.write("lines", b"one\n\xff\n");
     let parent = dev.submit(&["--hold", "--", "sh", "-c", "echo 1 > $ZG_OUTPUT_DIR/x"]);
-    let line = "--each-line lines --input {a,b}.txt --input /bin/true --input job:last/x --env HOME --begin 23:59 \
+    let line = "--each-line lines --input {a,b}.txt --input /bin/true --input job:last/x --env HOME \
         --stdin lines --mem 1G --retry-on oom --output {c,d} --name again --hold -- true";
+    // This time of day does not pass while the test runs.
+    let begin = chrono::Local::now() + chrono::TimeDelta::hours(12);
+    let line = format!("--begin {} {line}", begin.format("%H:%M"));
     let first = dev.submit(&line.split(' ').collect::<Vec<_>>());
     let printed = dev.job(&first)["spec"].clone();
     assert_eq!(
@@ -61,8 +65,10 @@ pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
     }
 }
 
-pub fn rest_submits_a_graph_once(dev: &Dev) {
-    let http = Http::of(dev);
+#[test]
+fn rest_submits_a_graph_once() {
+    let dev = Dev::with_gateway(1);
+    let http = Http::of(&dev);
     let graph = json!({ "name": "pair", "idempotency_key": "pair", "env": { "WORD": "hi" }, "job": [
         { "name": "read", "input": ["job:write/x"], "command": ["cat", "x"] },
         { "name": "write", "command": ["sh", "-c", "echo $WORD > $ZG_OUTPUT_DIR/x"] },
@@ -85,7 +91,9 @@ pub fn rest_submits_a_graph_once(dev: &Dev) {
     );
 }
 
-pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
+#[test]
+fn a_name_selects_a_job_in_every_verb() {
+    let dev = Dev::start(1);
     let run = |line: &str| dev.zg(&line.split(' ').collect::<Vec<_>>());
     dev.zg(&[
         "run",
@@ -141,9 +149,11 @@ pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
     run("run --after last -- true").expect_success();
 }
 
-pub fn accounts_have_ordinary_user_names(dev: &Dev) {
+#[test]
+fn accounts_have_ordinary_user_names() {
+    let dev = Dev::with_gateway(1);
     for name in ["user7", "john_doe", "maximilian.mueller"] {
-        let http = Http::of_new_user(dev, name);
+        let http = Http::of_new_user(&dev, name);
         let job = http
             .post("/api/v1/jobs", &json!({ "command": ["true"] }))
             .json()["number"]
@@ -161,7 +171,9 @@ pub fn accounts_have_ordinary_user_names(dev: &Dev) {
     }
 }
 
-pub fn every_option_of_a_graph_names_its_own_jobs_first(dev: &Dev) {
+#[test]
+fn every_option_of_a_graph_names_its_own_jobs_first() {
+    let dev = Dev::start(1);
     let run = |text: &str| {
         dev.write("own.toml", text);
         dev.zg(&["run", "--file", "own.toml"])
@@ -194,7 +206,9 @@ pub fn every_option_of_a_graph_names_its_own_jobs_first(dev: &Dev) {
         .expect_error(2, &["is a graph"]);
 }
 
-pub fn the_stronger_of_two_spellings_of_an_option_counts(dev: &Dev) {
+#[test]
+fn the_stronger_of_two_spellings_of_an_option_counts() {
+    let dev = Dev::start(1);
     dev.write(
         "show.sh",
         "#!/bin/sh\n#ZG --each-line shared --chunk-env A=script\necho $ZG_ENTRY $A\n",
@@ -217,7 +231,9 @@ pub fn the_stronger_of_two_spellings_of_an_option_counts(dev: &Dev) {
     }
 }
 
-pub fn braces_mean_the_same_in_inputs_outputs_and_results(dev: &Dev) {
+#[test]
+fn braces_mean_the_same_in_inputs_outputs_and_results() {
+    let dev = Dev::start(1);
     let pattern = "{.h,e/a,[b]}.csv";
     std::fs::create_dir(dev.folder().join("e")).expect("made");
     for name in [".h.csv", "e/a.csv", "b.csv", "other.csv"] {

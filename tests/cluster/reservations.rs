@@ -6,9 +6,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::containers::{an_image, can_run_containers};
-use crate::dev::{Dev, run, until};
-use crate::identity::{balance, shell, worker_of};
+use crate::support::{
+    Dev, an_image, balance, check_all_lists, path_with_zg, run, shell, typed, until, worker_of,
+};
 
 /// Appends a line to a file on the volume with a secret at every start of the container, then serves the volume over HTTP.
 const SERVER: &str = "sh /serve";
@@ -16,6 +16,7 @@ const SCRIPT: &str = "echo $WORD >> /data/starts; exec busybox httpd -f -h /data
 
 /// Fetches a page from the container's web server. Returns `None` if the server does not answer.
 fn page(path: &str) -> Option<String> {
+    // Each cluster gives its first container this port, but each test has a network of its own.
     let mut connection = TcpStream::connect("127.0.0.1:31000").ok()?;
     write!(connection, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
     let mut answer = String::new();
@@ -27,20 +28,12 @@ fn next_action(dev: &Dev) -> Value {
     dev.json(&["ledger", "reservation", "info", "1"])["reservation"]["next_action"].clone()
 }
 
-/// The cases cannot run in parallel, because each cluster gives its first container the same port.
 #[test]
-fn on_three_clusters() {
-    if can_run_containers() {
-        a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation();
-        a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fails();
-        the_research_grid_example_passes_its_checks();
-    }
-}
-
+#[ignore = "needs root"]
 fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation() {
-    let dev = Dev::start(1);
+    let dev = Dev::with_gateway(1);
     let login = "zg user add carol; export ZG_CLUSTER=../carol; zg --cluster ../carol login carol.invitation";
-    crate::commands::typed(
+    typed(
         &dev,
         &format!("{login}; echo start | zg secret set OF_CAROL"),
     )
@@ -116,14 +109,14 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
         .to_string();
     let large = dev.submit(&["--cpus", &cpus, "--", "true"]);
     dev.restart(&["worker1"]);
-    assert!(starts(2).is_some(), "{}", dev.logs());
+    assert!(starts(2).is_some());
     assert_eq!(dev.job(&large)["state"], "waiting");
     dev.wait_until("its node reports it", || {
         dev.json(&["ledger", "reservation", "info", "1"])["reservation"]["results"][0]["message"]
             == "reachable at 127.0.0.1:31000"
     });
 
-    crate::openapi::all_lists_match_the_openapi_document(&dev);
+    check_all_lists(&dev);
     as_carol(&["ledger", "reservation", "sign-delete", "1"]).expect_success();
     dev.wait_until("the reservation ends", || next_action(&dev) == "DELETED");
     assert_eq!(page("/starts"), None);
@@ -148,8 +141,10 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     assert_eq!(units("carol") + units("operator"), 100_000);
 }
 
+#[test]
+#[ignore = "needs root"]
 fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fails() {
-    let dev = Dev::start_with(1, &["--no-gateway"]);
+    let dev = Dev::start(1);
     shell(&dev, "add bob; add eve").expect_success();
     let worker = worker_of(&dev, "bob");
     an_image(dev.folder(), "page", "{}", &[]);
@@ -186,25 +181,18 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
 }
 
 /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is lost.
+#[test]
+#[ignore = "needs root"]
 fn the_research_grid_example_passes_its_checks() {
     let dev = Dev::start_with(1, &["--phase", "3"]);
-    assert!(
-        until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some(),
-        "{}",
-        dev.logs()
-    );
+    assert!(until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some());
 
     let script = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../examples/research-grid/run.sh"
     );
-    let programs = std::path::Path::new(env!("CARGO_BIN_EXE_zg"))
-        .parent()
-        .expect("a directory")
-        .display();
-    let path = format!("{programs}:{}", std::env::var("PATH").expect("it is set"));
     let output = run(Command::new(script)
-        .env("PATH", path)
+        .env("PATH", path_with_zg())
         .env("ZG_CLUSTER", &dev.cluster))
     .expect_success()
     .text();
@@ -218,5 +206,5 @@ fn the_research_grid_example_passes_its_checks() {
     ] {
         assert!(output.contains(words), "{words}: {output}");
     }
-    crate::openapi::all_lists_match_the_openapi_document(&dev);
+    check_all_lists(&dev);
 }

@@ -5,39 +5,11 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use crate::deletion::copies;
-use crate::dev::{Dev, cases, run, run_cases};
+use crate::support::{Dev, run};
 
 #[test]
-fn on_one_cluster() {
-    let cases = cases![
-        a_program_made_by_a_job_runs_in_the_next,
-        the_results_of_an_array_are_a_directory,
-        results_are_inputs_without_being_copied,
-        names_modes_times_and_holes_are_kept,
-        an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input,
-        everything_that_a_canceled_chunk_wrote_can_be_read,
-        other_files_can_be_read_if_a_declared_output_is_missing,
-        an_output_that_is_a_link_resolves_to_its_target,
-        files_of_the_working_and_output_directories_are_kept,
-        links_are_followed_inside_the_results,
-        a_chunk_can_read_the_same_numbered_chunk_of_another_job,
-        results_with_holes_are_inputs_too,
-        a_result_that_cannot_be_copied_is_not_an_ignored_failure,
-        a_job_without_files_is_not_an_error,
-        a_path_that_is_too_long_hides_no_other_file,
-        the_next_attempt_finds_the_files_of_the_previous_one,
-        the_outputs_of_a_running_program_are_saved,
-        files_of_a_run_on_a_killed_worker_can_be_read,
-        a_failed_chunk_keeps_only_the_requested_outputs,
-        results_of_a_large_array_are_listed_on_first_access,
-        a_shell_sees_the_files_of_a_chunk,
-        a_damaged_result_does_not_hide_its_neighbours,
-    ];
-    run_cases(Dev::start(1), cases);
-}
-
-fn a_program_made_by_a_job_runs_in_the_next(dev: &Dev) {
+fn a_program_made_by_a_job_runs_in_the_next() {
+    let dev = Dev::start(1);
     dev.write(
         "make.sh",
         "#!/bin/sh\nprintf '#!/bin/sh\\necho ran\\n' > tool\nchmod 755 tool\n",
@@ -55,7 +27,9 @@ fn a_program_made_by_a_job_runs_in_the_next(dev: &Dev) {
     assert_eq!(ran.text(), "ran\n", "{}", ran.stderr);
 }
 
-fn the_results_of_an_array_are_a_directory(dev: &Dev) {
+#[test]
+fn the_results_of_an_array_are_a_directory() {
+    let dev = Dev::start(1);
     let script =
         "echo part $ZG_CHUNK > part.txt; mkdir empty; touch done.flag; ln -s part.txt link";
     dev.zg(&[
@@ -119,7 +93,9 @@ fn the_results_of_an_array_are_a_directory(dev: &Dev) {
         .expect_error(3, &["no such result"]);
 }
 
-fn results_are_inputs_without_being_copied(dev: &Dev) {
+#[test]
+fn results_are_inputs_without_being_copied() {
+    let dev = Dev::start(1);
     let script = "echo part $ZG_CHUNK > part.txt; head -c 100000 /dev/urandom > noise";
     dev.zg(&["run", "--array", "1-30", "--", "sh", "-c", script])
         .expect_success();
@@ -197,7 +173,9 @@ fn results_are_inputs_without_being_copied(dev: &Dev) {
     assert_eq!(ran.text(), "1\n");
 }
 
-fn names_modes_times_and_holes_are_kept(dev: &Dev) {
+#[test]
+fn names_modes_times_and_holes_are_kept() {
+    let dev = Dev::start(1);
     let script = "printf x > \"$(printf '\\377 1')\"; chmod 640 *; touch -d '2001-02-03 04:05:06.123456789Z' *
         mkdir -m 750 private; truncate -s 1G sparse; printf end >> sparse";
     dev.zg(&["run", "--get", "kept", "--", "sh", "-c", script])
@@ -232,7 +210,9 @@ fn names_modes_times_and_holes_are_kept(dev: &Dev) {
     assert!(sparse.blocks() < 1000, "{} blocks", sparse.blocks());
 }
 
-fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input(dev: &Dev) {
+#[test]
+fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input() {
+    let dev = Dev::start(1);
     let maker = dev.submit(&["--hold", "--shell", "touch empty; truncate -s 3M sparse"]);
     let [empty, sparse] = ["empty", "sparse"].map(|name| format!("job:{maker}/{name}"));
     let reader = dev.submit(&[
@@ -248,13 +228,15 @@ fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "logs", &reader]).text(), "3145728\n");
 }
 
-fn everything_that_a_canceled_chunk_wrote_can_be_read(dev: &Dev) {
+#[test]
+fn everything_that_a_canceled_chunk_wrote_can_be_read() {
+    let dev = Dev::start(1);
     dev.zg(&[
         "submit",
         "--",
         "sh",
         "-c",
-        "echo started; echo data > partial; sleep 1000",
+        "echo data > partial; echo started; sleep 1000",
     ]);
     dev.wait_until("the chunk writes", || {
         dev.zg(&["job", "logs", "last"]).text() == "started\n"
@@ -275,7 +257,9 @@ fn everything_that_a_canceled_chunk_wrote_can_be_read(dev: &Dev) {
         .expect_error(2, &["1 canceled chunk"]);
 }
 
-fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
+#[test]
+fn other_files_can_be_read_if_a_declared_output_is_missing() {
+    let dev = Dev::start(1);
     let made = [
         "run",
         "--output",
@@ -329,7 +313,9 @@ fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
     });
 }
 
-fn files_of_the_working_and_output_directories_are_kept(dev: &Dev) {
+#[test]
+fn files_of_the_working_and_output_directories_are_kept() {
+    let dev = Dev::start(1);
     let script = "mkdir res $ZG_OUTPUT_DIR/res; echo table > res/t; echo log > $ZG_OUTPUT_DIR/res/log; echo 2 > same
         echo 2 > $ZG_OUTPUT_DIR/same; mkdir D; echo d > D/f; ln -s $PWD/D $ZG_OUTPUT_DIR/link; echo e > $(printf 'M\\374')";
     for sandbox in [&["--host-tmp"][..], &["--no-sandbox"]] {
@@ -356,7 +342,9 @@ fn files_of_the_working_and_output_directories_are_kept(dev: &Dev) {
     }
 }
 
-fn links_are_followed_inside_the_results(dev: &Dev) {
+#[test]
+fn links_are_followed_inside_the_results() {
+    let dev = Dev::start(1);
     let script = "echo $ZG_CHUNK > part; ln -s part latest; mkdir d; mv part d; ln -sf d/part latest; ln -s d dir";
     dev.zg(&[
         "run", "--name", "..", "--array", "1-3", "--", "sh", "-c", script,
@@ -390,7 +378,9 @@ fn links_are_followed_inside_the_results(dev: &Dev) {
     );
 }
 
-fn a_chunk_can_read_the_same_numbered_chunk_of_another_job(dev: &Dev) {
+#[test]
+fn a_chunk_can_read_the_same_numbered_chunk_of_another_job() {
+    let dev = Dev::start(1);
     dev.zg(&[
         "run",
         "--array",
@@ -420,7 +410,9 @@ fn a_chunk_can_read_the_same_numbered_chunk_of_another_job(dev: &Dev) {
     );
 }
 
-fn results_with_holes_are_inputs_too(dev: &Dev) {
+#[test]
+fn results_with_holes_are_inputs_too() {
+    let dev = Dev::start(1);
     let script = "printf end | dd of=db bs=1M seek=3 2>/dev/null; echo x > log";
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();
     let ran = dev.zg(&[
@@ -435,7 +427,9 @@ fn results_with_holes_are_inputs_too(dev: &Dev) {
     assert_eq!(ran.expect_success().text(), "end3145731\n");
 }
 
-fn a_result_that_cannot_be_copied_is_not_an_ignored_failure(dev: &Dev) {
+#[test]
+fn a_result_that_cannot_be_copied_is_not_an_ignored_failure() {
+    let dev = Dev::start(1);
     fs::create_dir_all(dev.folder().join("taken/a/b")).expect("created");
     let ran = dev.zg(&[
         "run",
@@ -450,7 +444,9 @@ fn a_result_that_cannot_be_copied_is_not_an_ignored_failure(dev: &Dev) {
     ran.expect_error(1, &["a: cannot write"]);
 }
 
-fn a_job_without_files_is_not_an_error(dev: &Dev) {
+#[test]
+fn a_job_without_files_is_not_an_error() {
+    let dev = Dev::start(1);
     assert!(
         dev.zg(&["run", "--get", "none", "--", "true"])
             .expect_success()
@@ -475,7 +471,9 @@ fn a_job_without_files_is_not_an_error(dev: &Dev) {
         .expect_error(2, &["1 failed chunk"]);
 }
 
-fn a_path_that_is_too_long_hides_no_other_file(dev: &Dev) {
+#[test]
+fn a_path_that_is_too_long_hides_no_other_file() {
+    let dev = Dev::start(1);
     let script = "import os; open('p', 'w').write('precious')
 for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
     dev.zg(&["run", "--", "python3", "-c", script])
@@ -486,7 +484,10 @@ for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
     );
 }
 
-fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
+#[test]
+fn the_next_attempt_finds_the_files_of_the_previous_one() {
+    let dev = Dev::start(1);
+
     // Each attempt is stopped after a second, and saves its state. Only attempt 2 saves no state.
     let script = "n=$(cat $ZG_PREVIOUS_DIR/state || echo 0); cat $ZG_PREVIOUS_DIR/deep/er; ls $ZG_PREVIOUS_DIR >&2
         test $ZG_ATTEMPT -gt 1 && touch $ZG_PREVIOUS_DIR/x && exit 9
@@ -517,7 +518,9 @@ fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
     );
 }
 
-fn an_output_that_is_a_link_resolves_to_its_target(dev: &Dev) {
+#[test]
+fn an_output_that_is_a_link_resolves_to_its_target() {
+    let dev = Dev::start(1);
     dev.zg(&[
         "run",
         "--",
@@ -546,7 +549,9 @@ fn an_output_that_is_a_link_resolves_to_its_target(dev: &Dev) {
     );
 }
 
-fn the_outputs_of_a_running_program_are_saved(dev: &Dev) {
+#[test]
+fn the_outputs_of_a_running_program_are_saved() {
+    let dev = Dev::start(1);
     let script = "echo started; cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; echo 2 > state; ln -s state last; sleep 1000";
     dev.submit(&["--save-every", "500ms", "--", "sh", "-c", script]);
     dev.wait_until("both states were saved", || {
@@ -559,8 +564,10 @@ fn the_outputs_of_a_running_program_are_saved(dev: &Dev) {
     dev.zg(&["job", "cancel", "last"]).expect_success();
 }
 
-fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
-    let script = "test $ZG_ATTEMPT = 2 && exit; echo log; echo data > result; echo out > $ZG_OUTPUT_DIR/out; sleep 1000";
+#[test]
+fn files_of_a_run_on_a_killed_worker_can_be_read() {
+    let dev = Dev::start(1);
+    let script = "test $ZG_ATTEMPT = 2 && exit; echo data > result; echo out > $ZG_OUTPUT_DIR/out; echo log; sleep 1000";
     let job = dev.submit(&["--", "sh", "-c", script]);
     dev.wait_until("the chunk writes", || {
         dev.zg(&["job", "logs", &job]).text() == "log\n"
@@ -603,7 +610,9 @@ fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
     dev.expect_finished(&job);
 }
 
-fn a_failed_chunk_keeps_only_the_requested_outputs(dev: &Dev) {
+#[test]
+fn a_failed_chunk_keeps_only_the_requested_outputs() {
+    let dev = Dev::start(1);
     for (keep, files, log) in [
         ("all", "x\n", "log\n"),
         ("streams", "", "log\n"),
@@ -625,7 +634,9 @@ fn a_failed_chunk_keeps_only_the_requested_outputs(dev: &Dev) {
         .expect_error(2, &["all, streams or none"]);
 }
 
-fn results_of_a_large_array_are_listed_on_first_access(dev: &Dev) {
+#[test]
+fn results_of_a_large_array_are_listed_on_first_access() {
+    let dev = Dev::start(1);
     let make = "test $ZG_CHUNK = 7 || { mkdir d; echo $ZG_CHUNK > d/part; }
         test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
     let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);
@@ -665,7 +676,9 @@ fn results_of_a_large_array_are_listed_on_first_access(dev: &Dev) {
     dev.zg(&["job", "forget", &parts]).expect_success();
 }
 
-fn a_shell_sees_the_files_of_a_chunk(dev: &Dev) {
+#[test]
+fn a_shell_sees_the_files_of_a_chunk() {
+    let dev = Dev::start(1);
     let script = "echo data > state; export X=1; test $ZG_CHUNK = 1 && exit 3; sleep 1000";
     let job = dev.submit(&["--array", "1-2", "--", "sh", "-c", script]);
     let shell = |chunk: u32, command: &str| {
@@ -708,7 +721,9 @@ fn a_shell_sees_the_files_of_a_chunk(dev: &Dev) {
     dev.zg(&["job", "cancel", &job]).expect_success();
 }
 
-fn a_damaged_result_does_not_hide_its_neighbours(dev: &Dev) {
+#[test]
+fn a_damaged_result_does_not_hide_its_neighbours() {
+    let dev = Dev::start(1);
     dev.zg(&[
         "run",
         "--name",
@@ -733,7 +748,7 @@ fn a_damaged_result_does_not_hide_its_neighbours(dev: &Dev) {
         .next()
         .and_then(|offset| offset.parse().ok())
         .expect("an offset");
-    let stored = &copies(dev, file)[0];
+    let stored = &dev.path_in("storage1", file);
     let mut bytes = fs::read(stored).expect("read");
     assert_eq!(&bytes[offset..offset + 9], b"result 3\n");
     bytes[offset] ^= 1;

@@ -8,9 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::containers::{an_image, can_run_containers};
-use crate::dev::{CommandOutput, Dev, PATH, cases, run, run_cases};
-use crate::processes::{Process, program};
+use crate::support::{Dev, PATH, Process, an_image, reserve_zeromq, role_command, run, until};
 
 /// The UUID and the minor number of each GPU, in the order of their indexes. The three orders differ.
 const GPUS: [(&str, u32); 6] = [
@@ -22,39 +20,12 @@ const GPUS: [(&str, u32); 6] = [
     ("GPU-c", 1),
 ];
 
-#[test]
-fn on_one_cluster() {
-    let dev = Dev::start_with(2, &["--user", "ann", "--user", "mal", "--no-gateway"]);
-    dev.configure(&["worker1"], |settings| {
-        format!("labels = {{ site = 'north' }}\nresources = {{ fpga = 1 }}\n{settings}")
-    });
-    dev.zg(&["slurm", "bin"]).expect_success();
-    let cases = cases![
-        jobs_choose_workers_by_label_name_and_pool,
-        a_pool_of_the_cluster_is_shared_by_all_workers,
-        lists_and_explain_tell_which_chunks_run_and_what_they_use,
-        an_account_is_held_to_its_limits,
-        a_chunk_gets_only_its_own_gpus,
-        a_program_cannot_take_more_cpus_by_its_affinity,
-        a_chunk_without_a_limit_cannot_take_reserved_memory,
-        a_chunk_fails_after_the_third_end_of_a_worker,
-        a_worker_that_fails_several_jobs_is_suspect,
-    ];
-    run_cases(dev, cases);
-}
-
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-fn zg_as(dev: &Dev, who: &str, arguments: &[&str]) -> CommandOutput {
-    run(dev
-        .command(&["--cluster", &format!("cluster/users/{who}")])
-        .args(arguments))
-}
-
 fn submit_as(dev: &Dev, who: &str, arguments: &[&str]) -> String {
-    zg_as(dev, who, &[&["--quiet", "submit"], arguments].concat())
+    dev.zg_as(who, &[&["--quiet", "submit"], arguments].concat())
         .expect_success()
         .text()
         .trim()
@@ -69,7 +40,7 @@ fn until_running(dev: &Dev, job: &str, count: u64) {
 
 fn until_explained(dev: &Dev, job: &str, part: &str) -> String {
     let explain = || dev.zg(&["job", "explain", job]).text();
-    crate::dev::until(|| Some(explain()).filter(|text| text.contains(part)))
+    until(|| Some(explain()).filter(|text| text.contains(part)))
         .unwrap_or_else(|| panic!("{}", explain()))
 }
 
@@ -97,6 +68,7 @@ fn add_worker(
     );
     if !dir.exists() {
         dev.zg(&["invite", "worker"]).expect_success();
+        reserve_zeromq();
         let place = node::program::PlaceArguments {
             dir: Some(dir.clone()),
             address: None,
@@ -120,7 +92,7 @@ fn add_worker(
         .expect("written");
     }
 
-    let mut command = Command::new(program("zg-worker"));
+    let mut command = role_command("zg-worker");
     command
         .arg(dir.join("settings.toml"))
         .args(arguments)
@@ -134,7 +106,14 @@ fn add_worker(
     worker
 }
 
-fn jobs_choose_workers_by_label_name_and_pool(dev: &Dev) {
+#[test]
+fn jobs_choose_workers_by_label_name_and_pool() {
+    let dev = Dev::start(2);
+    dev.configure(&["worker1"], |settings| {
+        format!("labels = {{ site = 'north' }}\nresources = {{ fpga = 1 }}\n{settings}")
+    });
+    dev.zg(&["slurm", "bin"]).expect_success();
+
     let on = |options: &str| {
         let job = dev.submit(&words(&format!("--array 1-6 {options} -- true")));
         dev.expect_finished(&job);
@@ -171,8 +150,8 @@ fn jobs_choose_workers_by_label_name_and_pool(dev: &Dev) {
     }
 
     let waiting = dev.submit(&words("--require site=south --wait-for-workers -- true"));
-    until_explained(dev, &waiting, "no worker has the label site=south");
-    let mut worker = add_worker(dev, "south", "", &["--label", "site=south"], &[]);
+    until_explained(&dev, &waiting, "no worker has the label site=south");
+    let mut worker = add_worker(&dev, "south", "", &["--label", "site=south"], &[]);
     dev.expect_finished(&waiting);
     worker.stop();
 
@@ -189,22 +168,28 @@ fn jobs_choose_workers_by_label_name_and_pool(dev: &Dev) {
     assert_eq!(dev.chunks(job.trim())[0]["node"], one[0]);
 }
 
-fn a_pool_of_the_cluster_is_shared_by_all_workers(dev: &Dev) {
-    zg_as(dev, "ann", &words("cluster pool matlab=30")).expect_error(1, &["ask an operator"]);
+#[test]
+fn a_pool_of_the_cluster_is_shared_by_all_workers() {
+    let dev = Dev::start_with(2, &["--user", "ann", "--no-gateway"]);
+    dev.zg_as("ann", &words("cluster pool matlab=30"))
+        .expect_error(1, &["ask an operator"]);
     dev.zg(&words("cluster pool matlab=3")).expect_success();
     let job = dev.submit(&words("--array 1-9 --resource matlab=1 -- sleep 1000"));
-    until_running(dev, &job, 3);
-    until_explained(dev, &job, "chunks hold 3 of the 3 in the pool 'matlab'");
+    until_running(&dev, &job, 3);
+    until_explained(&dev, &job, "chunks hold 3 of the 3 in the pool 'matlab'");
     assert_eq!(
         dev.json(&["cluster", "pool"])["pools"],
         json!({ "matlab": { "size": 3, "held": 3 } })
     );
     dev.zg(&words("cluster pool matlab=4")).expect_success();
-    until_running(dev, &job, 4);
-    cancel_all(dev);
+    until_running(&dev, &job, 4);
+    cancel_all(&dev);
 }
 
-fn lists_and_explain_tell_which_chunks_run_and_what_they_use(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn lists_and_explain_tell_which_chunks_run_and_what_they_use() {
+    let dev = Dev::start(2);
     let busy = dev.submit(&[
         "--cpus",
         "2",
@@ -215,20 +200,20 @@ fn lists_and_explain_tell_which_chunks_run_and_what_they_use(dev: &Dev) {
         "-c",
         "while :; do :; done",
     ]);
-    until_running(dev, &busy, 1);
+    until_running(&dev, &busy, 1);
     let narrow = dev.submit(&words("--array 1-1 --time-limit 10m -- sleep 1000"));
-    until_running(dev, &narrow, 1);
+    until_running(&dev, &narrow, 1);
 
     let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
     let later = dev.submit(&words("-- sleep 1000"));
-    let text = until_explained(dev, &wide, "worker kept for it: worker");
+    let text = until_explained(&dev, &wide, "worker kept for it: worker");
     assert!(
         ["lack free CPUs", "place in line: first", "room: in 10 min"]
             .iter()
             .all(|part| text.contains(part)),
         "{text}"
     );
-    until_explained(dev, &later, "is kept for an earlier job");
+    until_explained(&dev, &later, "is kept for an earlier job");
     assert_eq!(
         [&wide, &later].map(|job| dev.job(job)["state"].clone()),
         ["waiting", "waiting"]
@@ -236,17 +221,18 @@ fn lists_and_explain_tell_which_chunks_run_and_what_they_use(dev: &Dev) {
 
     dev.zg(&words("run --time-limit 1m -- true"))
         .expect_success();
-    if has_control_groups(dev) {
-        dev.wait_until("its use is measured", || {
-            dev.chunks(&busy)[0]["load"]["cpus"].as_f64() > Some(0.05)
-        });
-        assert!(dev.zg(&["chunk", "list", &busy]).text().contains("/2 "));
-    }
-    cancel_all(dev);
+
+    dev.wait_until("its use is measured", || {
+        dev.chunks(&busy)[0]["load"]["cpus"].as_f64() > Some(0.05)
+    });
+    assert!(dev.zg(&["chunk", "list", &busy]).text().contains("/2 "));
+    cancel_all(&dev);
 }
 
-fn an_account_is_held_to_its_limits(dev: &Dev) {
-    let ann = |line: &str| zg_as(dev, "ann", &words(line));
+#[test]
+fn an_account_is_held_to_its_limits() {
+    let dev = Dev::start_with(2, &["--user", "ann", "--user", "mal", "--no-gateway"]);
+    let ann = |line: &str| dev.zg_as("ann", &words(line));
     ann("user limit ann --cpus 100").expect_error(1, &["ask an operator"]);
     ann("submit --urgent -- true").expect_error(1, &["--urgent"]);
 
@@ -257,9 +243,13 @@ fn an_account_is_held_to_its_limits(dev: &Dev) {
     ann("submit --cpus 2 -- true").expect_error(1, &["the limit 'cpus' of ann is 1"]);
     ann("submit --time-limit 2h -- true").expect_error(1, &["the limit 'time' of ann"]);
 
-    let job = submit_as(dev, "ann", &words("--priority 9 --array 1-4 -- sleep 1000"));
-    until_explained(dev, &job, "the limit 'cpus' of ann is 1");
-    until_running(dev, &job, 1);
+    let job = submit_as(
+        &dev,
+        "ann",
+        &words("--priority 9 --array 1-4 -- sleep 1000"),
+    );
+    until_explained(&dev, &job, "the limit 'cpus' of ann is 1");
+    until_running(&dev, &job, 1);
     ann("submit -- true").expect_error(1, &["the limit 'jobs' of ann is 1"]);
     let own: Value = serde_json::from_slice(&ann("--json whoami").stdout).expect("JSON");
     assert_eq!(
@@ -273,16 +263,18 @@ fn an_account_is_held_to_its_limits(dev: &Dev) {
 
     dev.zg(&words("user limit ann --cpus default --jobs none"))
         .expect_success();
-    until_running(dev, &job, 4);
-    cancel_all(dev);
+    until_running(&dev, &job, 4);
+    cancel_all(&dev);
 
     dev.zg(&words("user limit default --time none"))
         .expect_success();
     dev.zg(&words("user limit mal --stored 100K"))
         .expect_success();
     let big = "head -c 200000 /dev/urandom > out";
-    zg_as(dev, "mal", &["run", "--", "sh", "-c", big]).expect_success();
-    zg_as(dev, "mal", &words("submit -- true")).expect_error(1, &["the limit 'stored' of mal"]);
+    dev.zg_as("mal", &["run", "--", "sh", "-c", big])
+        .expect_success();
+    dev.zg_as("mal", &words("submit -- true"))
+        .expect_error(1, &["the limit 'stored' of mal"]);
     dev.zg(&words("user limit mal --stored none"))
         .expect_success();
 }
@@ -324,6 +316,7 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
     fs::write(dir.path().join("nvidia.json"), spec.to_string()).expect("written");
     fs::write(dir.path().join("other.yaml"), "not a CDI file").expect("written");
 
+    fs::create_dir(dev.folder().join("bin")).expect("made");
     let smi = dev.write(
         "bin/nvidia-smi",
         format!("#!/bin/sh\ncat <<END\n{report}END\n"),
@@ -332,16 +325,16 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
     dir
 }
 
-fn a_chunk_gets_only_its_own_gpus(dev: &Dev) {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
-    let devices = make_gpus(dev);
+#[test]
+#[ignore = "needs root"]
+fn a_chunk_gets_only_its_own_gpus() {
+    let dev = Dev::start_with(1, &["--user", "ann", "--user", "mal", "--no-gateway"]);
+    let devices = make_gpus(&dev);
     let dir = devices.path().display();
     let path = format!("{}:{PATH}", dev.folder().join("bin").display());
     let settings = format!("gpu_device_dir = '{dir}'\ncdi_dirs = ['{dir}']");
     let mut worker = add_worker(
-        dev,
+        &dev,
         "gpu",
         &settings,
         &[],
@@ -366,43 +359,38 @@ fn a_chunk_gets_only_its_own_gpus(dev: &Dev) {
             &["--", "sh", "-c", &script],
         ]
         .concat();
-        zg_as(dev, who, &arguments).expect_success().text()
+        dev.zg_as(who, &arguments).expect_success().text()
     };
 
     assert_eq!(sees("ann", "--gpus 2"), "[GPU-d,GPU-c] -uvm 1 3 ctl\n");
     assert_eq!(sees("ann", "--chunk-env CUDA_VISIBLE_DEVICES=0"), "[]\n");
 
-    let quarter = submit_as(dev, "ann", &words("--gpus 0.25 -- sleep 1000"));
-    until_running(dev, &quarter, 1);
+    let quarter = submit_as(&dev, "ann", &words("--gpus 0.25 -- sleep 1000"));
+    until_running(&dev, &quarter, 1);
     assert_eq!(sees("ann", "--gpus 0.5"), "[GPU-d] -uvm 3 ctl\n");
     assert_eq!(
         sees("mal", "--gpus 0.5"),
         "[GPU-c] -uvm 1 ctl\n",
         "a device serves one account"
     );
-    let both = submit_as(dev, "mal", &words("--gpus 2 -- true"));
-    until_explained(dev, &both, "lack free GPUs");
+    let both = submit_as(&dev, "mal", &words("--gpus 2 -- true"));
+    until_explained(&dev, &both, "lack free GPUs");
     dev.zg(&["job", "cancel", &both]).expect_success();
-    if can_run_containers() {
-        an_image(dev.folder(), "cuda", r#"{"Env":["PATH=/bin"]}"#, &[]);
-        let script = format!("cat /lib/libcuda.so; {}", look("/dev"));
-        let output = dev.zg(&[
-            "run", "--image", "cuda.tar", "--gpus", "1", "--", "sh", "-c", &script,
-        ]);
-        assert_eq!(output.expect_success().text(), "driver\n[GPU-c] 1\n");
-    }
-    cancel_all(dev);
+
+    an_image(dev.folder(), "cuda", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    let script = format!("cat /lib/libcuda.so; {}", look("/dev"));
+    let output = dev.zg(&[
+        "run", "--image", "cuda.tar", "--gpus", "1", "--", "sh", "-c", &script,
+    ]);
+    assert_eq!(output.expect_success().text(), "driver\n[GPU-c] 1\n");
+    cancel_all(&dev);
     worker.stop();
 }
 
-fn has_control_groups(dev: &Dev) -> bool {
-    dev.node("worker1")["not_enforced"] == json!([])
-}
-
-fn a_program_cannot_take_more_cpus_by_its_affinity(dev: &Dev) {
-    if !has_control_groups(dev) {
-        return;
-    }
+#[test]
+#[ignore = "needs root"]
+fn a_program_cannot_take_more_cpus_by_its_affinity() {
+    let dev = Dev::start(1);
     let spin = "taskset -c 0-63 timeout 2 sh -c 'while :; do :; done'";
     let job = dev.submit(&["--", "sh", "-c", &format!("{spin} & {spin}; wait")]);
     dev.expect_finished(&job);
@@ -415,12 +403,12 @@ fn a_program_cannot_take_more_cpus_by_its_affinity(dev: &Dev) {
     );
 }
 
-fn a_chunk_without_a_limit_cannot_take_reserved_memory(dev: &Dev) {
-    if !has_control_groups(dev) {
-        return;
-    }
+#[test]
+#[ignore = "needs root"]
+fn a_chunk_without_a_limit_cannot_take_reserved_memory() {
+    let dev = Dev::start_with(1, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let settings = format!("memory = {}\ndefault_memory = {}", 400 << 20, 50 << 20);
-    let mut worker = add_worker(dev, "small", &settings, &[], &[]);
+    let mut worker = add_worker(&dev, "small", &settings, &[], &[]);
 
     let takes = |mib: u32| {
         format!(
@@ -430,7 +418,7 @@ fn a_chunk_without_a_limit_cannot_take_reserved_memory(dev: &Dev) {
     let start = |who: &str, options: &str, mib: u32| {
         let script = takes(mib);
         submit_as(
-            dev,
+            &dev,
             who,
             &[
                 &["--node", "small"],
@@ -455,26 +443,28 @@ fn a_chunk_without_a_limit_cannot_take_reserved_memory(dev: &Dev) {
         (&dev.job(&ann)["state"], &dev.chunks(&ann)[0]["attempt"]),
         (&json!("running"), &json!(1))
     );
-    cancel_all(dev);
+    cancel_all(&dev);
 
     // In the other order, the reservation waits for the memory that is in use.
     let mal = start("mal", "", 240);
     has_taken(&mal);
     let ann = start("ann", "--mem 300M", 200);
-    until_explained(dev, &ann, "lack free memory");
+    until_explained(&dev, &ann, "lack free memory");
     dev.zg(&["job", "cancel", &mal]).expect_success();
     has_taken(&ann);
-    cancel_all(dev);
+    cancel_all(&dev);
     worker.stop();
 }
 
-fn a_chunk_fails_after_the_third_end_of_a_worker(dev: &Dev) {
+#[test]
+fn a_chunk_fails_after_the_third_end_of_a_worker() {
+    let dev = Dev::start(1);
     let job = dev.submit(&words("--node brief --wait-for-workers -- sleep 1000"));
     let too_long = dev.submit(&words(
         "--node brief --wait-for-workers --time-limit 1m -- true",
     ));
     while dev.job(&job)["state"] != "failed" {
-        let _worker = add_worker(dev, "brief", "", &["--until", "4s"], &[]);
+        let _worker = add_worker(&dev, "brief", "", &["--until", "4s"], &[]);
         dev.wait_until("it has left", || {
             dev.nodes().iter().all(|node| node["name"] != "brief")
         });
@@ -484,12 +474,14 @@ fn a_chunk_fails_after_the_third_end_of_a_worker(dev: &Dev) {
         (&chunk["attempt"], &chunk["cause"]),
         (&json!(3), &json!("worker_ended"))
     );
-    until_explained(dev, &job, "longer");
+    until_explained(&dev, &job, "longer");
     assert_eq!(dev.job(&too_long)["state"], "waiting");
-    cancel_all(dev);
+    cancel_all(&dev);
 }
 
-fn a_worker_that_fails_several_jobs_is_suspect(dev: &Dev) {
+#[test]
+fn a_worker_that_fails_several_jobs_is_suspect() {
+    let dev = Dev::start(2);
     let script = format!(
         "[ $ZG_NODE_ID != {} ] && sleep 0.3",
         dev.node("worker2")["id"].as_str().expect("an id")
@@ -501,7 +493,7 @@ fn a_worker_that_fails_several_jobs_is_suspect(dev: &Dev) {
             "{}",
             dev.job(&job)
         );
-        until_explained(dev, &job, "worker2");
+        until_explained(&dev, &job, "worker2");
     }
     dev.wait_until("it is suspect", || {
         dev.zg(&["node", "list"]).text().contains("suspect")

@@ -2,36 +2,21 @@
 
 use std::process::Command;
 
-use client::{Cluster, Connection};
 use serde_json::json;
 use wire::query::GetJobSecrets;
 use wire::secret::{AssignmentProof, SecretsAnswer};
 
-use crate::commands::typed;
-use crate::containers::{an_image, can_run_containers};
-use crate::dev::{CommandOutput, Dev, cases, run_cases};
-use crate::gateway::Http;
-use crate::processes::Process;
+use crate::support::{
+    CommandOutput, Dev, Http, Process, an_image, connect, typed, with_ann_and_bob,
+};
 
 const VALUE: &str = "correct horse battery staple";
 
-#[test]
-fn on_one_cluster() {
-    let dev = Dev::start_with(1, &["--masters", "3", "--user", "ann"]);
-    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann"))
-        .expect("linked");
-    dev.zg(&["user", "add", "bob"]).expect_success();
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
-        .expect_success();
+/// Starts a cluster in which Ann has the secret `KEY`, and Bob has none.
+fn with_secret(arguments: &[&str]) -> Dev {
+    let dev = with_ann_and_bob(arguments);
     by(&dev, "ann", &format!("echo '{VALUE}' | zg secret set KEY")).expect_success();
-    let cases = cases![
-        a_value_reaches_the_program_and_no_listing_or_disk,
-        a_secret_belongs_to_one_account,
-        a_worker_without_a_chunk_gets_no_value,
-        a_worker_of_another_account_gets_a_value_only_if_it_is_named,
-        the_datadir_of_a_protocol_is_an_input_of_its_jobs,
-    ];
-    run_cases(dev, cases);
+    dev
 }
 
 /// Runs a line of a shell as this person.
@@ -45,46 +30,34 @@ fn by(dev: &Dev, who: &str, line: &str) -> CommandOutput {
     )
 }
 
-fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
+#[test]
+fn a_value_reaches_the_program_and_no_listing_or_disk() {
+    let dev = with_secret(&["--masters", "3"]);
+
     // Only the reversed value may become a result.
     let (script, reversed) = (
         "echo $KEY | rev",
         VALUE.chars().rev().collect::<String>() + "\n",
     );
     let printed = by(
-        dev,
+        &dev,
         "ann",
         &format!("zg run --array 1-200 --secret KEY --shell '{script}'"),
     )
     .expect_success();
     assert_eq!(printed.text(), reversed.repeat(200));
-    if can_run_containers() {
-        let image = an_image(dev.folder(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
-        let line = format!(
-            "zg run --secret KEY --image {} -- sh -c 'echo ${{#KEY}}'",
-            image.display()
-        );
-        assert_eq!(
-            by(dev, "ann", &line).expect_success().text(),
-            format!("{}\n", VALUE.len())
-        );
-    }
 
     let listings = "zg job info last; zg --json job info last; zg --json secret list";
-    let shown = by(dev, "ann", listings).expect_success().text()
+    let shown = by(&dev, "ann", listings).expect_success().text()
         + &dev.zg(&["events"]).expect_success().text();
     assert!(
         shown.contains("\"KEY\"") && shown.contains("set the secret KEY") && !shown.contains(VALUE),
         "{shown}"
     );
 
-    let found = Command::new("grep")
-        .args(["-rlsF", "--devices=skip", VALUE])
-        .arg(dev.folder())
-        .output();
-    assert_eq!(String::from_utf8_lossy(&found.expect("it runs").stdout), "");
+    expect_on_no_disk(&dev);
 
-    let token = by(dev, "ann", "zg token new")
+    let token = by(&dev, "ann", "zg token new")
         .expect_success()
         .text()
         .trim()
@@ -92,7 +65,7 @@ fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
     let request = json!({ "shell": script, "secret": ["KEY"] });
     let job = Http {
         token,
-        ..Http::of(dev)
+        ..Http::of(&dev)
     }
     .post("/api/v1/jobs", &request)
     .json()["number"]
@@ -101,11 +74,37 @@ fn a_value_reaches_the_program_and_no_listing_or_disk(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "logs", &job]).text(), reversed);
 }
 
-fn a_secret_belongs_to_one_account(dev: &Dev) {
-    by(dev, "bob", "zg run --secret KEY -- true")
+#[test]
+#[ignore = "needs root"]
+fn a_value_reaches_a_container_and_no_disk() {
+    let dev = with_secret(&["--no-gateway"]);
+    let image = an_image(dev.folder(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    let line = format!(
+        "zg run --secret KEY --image {} -- sh -c 'echo ${{#KEY}}'",
+        image.display()
+    );
+    assert_eq!(
+        by(&dev, "ann", &line).expect_success().text(),
+        format!("{}\n", VALUE.len())
+    );
+    expect_on_no_disk(&dev);
+}
+
+fn expect_on_no_disk(dev: &Dev) {
+    let found = Command::new("grep")
+        .args(["-rlsF", "--devices=skip", VALUE])
+        .arg(dev.folder())
+        .output();
+    assert_eq!(String::from_utf8_lossy(&found.expect("it runs").stdout), "");
+}
+
+#[test]
+fn a_secret_belongs_to_one_account() {
+    let dev = with_secret(&["--no-gateway"]);
+    by(&dev, "bob", "zg run --secret KEY -- true")
         .expect_error(2, &["bob has no secret KEY", "zg secret set KEY"]);
-    by(dev, "bob", "zg secret remove KEY").expect_error(3, &["you have no secret KEY"]);
-    let error = by(dev, "bob", "zg run --secret KEY=typed-by-mistake -- true");
+    by(&dev, "bob", "zg secret remove KEY").expect_error(3, &["you have no secret KEY"]);
+    let error = by(&dev, "bob", "zg run --secret KEY=typed-by-mistake -- true");
     assert!(
         error.code == Some(2) && !error.stderr.contains("typed-by-mistake"),
         "{error:?}"
@@ -113,25 +112,26 @@ fn a_secret_belongs_to_one_account(dev: &Dev) {
 
     let own = "printf 'a\\nb\\n' | zg secret set KEY; zg run --secret KEY -- printenv KEY";
     assert!(
-        by(dev, "bob", own)
+        by(&dev, "bob", own)
             .expect_success()
             .text()
             .ends_with("\na\nb\n")
     );
 
     let removed = "zg submit --hold --secret KEY -- true; zg secret remove KEY; zg job release last; zg job wait last";
-    assert_ne!(by(dev, "bob", removed).code, Some(0));
+    assert_ne!(by(&dev, "bob", removed).code, Some(0));
     assert!(
-        by(dev, "bob", "zg job logs last --stderr")
+        by(&dev, "bob", "zg job logs last --stderr")
             .text()
             .contains("the secret KEY was removed")
     );
 }
 
-fn a_worker_without_a_chunk_gets_no_value(dev: &Dev) {
-    let mut connection =
-        Connection::open(Cluster::load(&dev.cluster).expect("a cluster")).expect("it connects");
-    let number = by(dev, "ann", "zg -q submit --secret KEY -- sleep 1000")
+#[test]
+fn a_worker_without_a_chunk_gets_no_value() {
+    let dev = with_secret(&["--no-gateway"]);
+    let mut connection = connect(&dev.cluster);
+    let number = by(&dev, "ann", "zg -q submit --secret KEY -- sleep 1000")
         .expect_success()
         .text()
         .trim()
@@ -155,7 +155,9 @@ fn a_worker_without_a_chunk_gets_no_value(dev: &Dev) {
     dev.zg(&["job", "cancel", &number]).expect_success();
 }
 
-fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
+#[test]
+fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
+    let dev = with_secret(&["--no-gateway"]);
     dev.zg(&["--cluster", "bob", "invite", "worker"])
         .expect_success();
     let _worker = Process::join(
@@ -173,7 +175,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
         .expect_success();
 
     by(
-        dev,
+        &dev,
         "bob",
         "zg ledger market register bob --max-length 100 --price '0.0003 ZIG'",
     )
@@ -181,7 +183,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
     let bought_run = || {
         let buy = "zg --json ledger market buy 40 '0.04 ZIG' --workers bob --redundancy 1";
         let bought: serde_json::Value =
-            serde_json::from_slice(&by(dev, "ann", buy).expect_success().stdout).expect("JSON");
+            serde_json::from_slice(&by(&dev, "ann", buy).expect_success().stdout).expect("JSON");
         let agreement = bought["result"]["address"]
             .as_str()
             .expect("an address")
@@ -190,7 +192,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
             "zg -q submit --agreement {agreement} --wait --secret KEY --shell 'echo ${{#KEY}}' >&2 || true"
         );
         let said = by(
-            dev,
+            &dev,
             "ann",
             &format!("{run}; zg job logs last; zg job logs last --stderr"),
         )
@@ -208,7 +210,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
         "{refused}"
     );
     by(
-        dev,
+        &dev,
         "ann",
         &format!("echo '{VALUE}' | zg secret set KEY --allow-node {node}"),
     )
@@ -216,19 +218,21 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
     assert_eq!(bought_run(), format!("{}\n", VALUE.len()));
 }
 
-fn the_datadir_of_a_protocol_is_an_input_of_its_jobs(dev: &Dev) {
+#[test]
+fn the_datadir_of_a_protocol_is_an_input_of_its_jobs() {
+    let dev = with_secret(&["--no-gateway"]);
     dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"])
         .expect_success();
-    let data = by(dev, "ann", "zg -q file put fa")
+    let data = by(&dev, "ann", "zg -q file put fa")
         .expect_success()
         .text()
         .trim()
         .to_owned();
     let read = "zg run --no-input --researcher bob --time-limit 1m -- cat datadir/b.fa";
-    by(dev, "bob", &format!("zg run --input {data}:d -- true")).expect_error(3, &[]);
+    by(&dev, "bob", &format!("zg run --input {data}:d -- true")).expect_error(3, &[]);
     let add = format!(
         "zg ledger protocol add Pi '5.0000 ZIG' --pay '1 ZIG/cpu-hour' --researcher bob --datadir {data}"
     );
-    by(dev, "ann", &add).expect_success();
-    assert_eq!(by(dev, "bob", read).expect_success().text(), "1\n2\n");
+    by(&dev, "ann", &add).expect_success();
+    assert_eq!(by(&dev, "bob", read).expect_success().text(), "1\n2\n");
 }

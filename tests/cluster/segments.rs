@@ -1,6 +1,6 @@
 //! Records of ended chunks move from the masters to storage, and every answer stays the same.
 
-use crate::dev::Dev;
+use crate::support::Dev;
 
 const CHUNKS: usize = 120;
 /// Chunks per segment (a file of archived records). This gives two full segments and a partial one.
@@ -57,5 +57,4 @@ fn answers_about_chunks_are_the_same_wherever_their_records_are() {
     dev.restart(&["master1"]);
     assert_eq!(answers(&dev, &job), before);
     assert_eq!(segments(), SEGMENTS);
-    dev.stop();
 }

@@ -1,91 +1,14 @@
 //! Clusters that are made with `zg server init`, `zg invite` and `zg join`.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
-use crate::dev::{CommandOutput, run, short_folder, until, zg};
-use crate::processes::Process;
-
-/// A person whose home is a temporary folder.
-pub struct Operator(pub tempfile::TempDir);
-
-impl Operator {
-    /// Like a new `Operator`, but as root it moves the test into a network of its own. Other tests then cannot take the
-    /// ports of a server while it is stopped.
-    pub fn apart() -> Self {
-        // SAFETY: the call has no arguments that point to memory.
-        if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
-            run(Command::new("ip")
-                .args(["link", "set", "lo", "up"])
-                .env("PATH", crate::dev::PATH))
-            .expect_success();
-        }
-        Self(short_folder())
-    }
-
-    pub fn home(&self) -> &Path {
-        self.0.path()
-    }
-
-    pub fn command(&self, line: &str) -> Command {
-        let mut command = zg(&line.split(' ').collect::<Vec<_>>());
-        command.current_dir(self.home()).env("HOME", self.home());
-        command
-    }
-
-    pub fn zg(&self, line: &str) -> CommandOutput {
-        run(&mut self.command(line))
-    }
-
-    pub fn start(&self, log: &str, line: &str) -> Process {
-        Process::of(
-            &mut self.command(line),
-            &self.home().join(format!("{log}.log")),
-        )
-    }
-
-    pub fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.home().join(format!("{name}.log"))).unwrap_or_default()
-    }
-
-    /// Runs a command that must succeed, and returns what it prints.
-    pub fn says(&self, line: &str) -> String {
-        self.zg(line).expect_success().text()
-    }
-
-    /// Waits until a log has these words.
-    pub fn expect_logged(&self, name: &str, words: &str) {
-        assert!(
-            until(|| self.log(name).contains(words).then_some(())).is_some(),
-            "{words}: {}",
-            self.log(name)
-        );
-    }
-
-    pub fn nodes(&self) -> Vec<Value> {
-        let answer: Value =
-            serde_json::from_slice(&self.zg("--json node list").stdout).unwrap_or_default();
-        answer["nodes"].as_array().cloned().unwrap_or_default()
-    }
-
-    pub fn expect_up(&self, count: usize) {
-        let is_up = |node: &&Value| node["state"] == "up" && node["is_learner"] == false;
-        let found = until(|| (self.nodes().iter().filter(is_up).count() == count).then_some(()));
-        assert!(
-            found.is_some(),
-            "{}\n{}",
-            self.zg("node list").text(),
-            ["a", "b", "c"].map(|it| self.log(it)).concat()
-        );
-    }
-}
+use crate::support::{Operator, signal, until};
 
 #[test]
 fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
-    let me = Operator(short_folder());
+    let me = Operator::new();
     me.zg("server run --dir a")
         .expect_error(2, &["has no server"]);
     let mut first = me.start("a", "server init --dir a --name a --address localhost");
@@ -144,9 +67,9 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
             .collect::<Vec<_>>()
     };
     let before = pids();
-    before.iter().for_each(|pid| {
-        crate::processes::signal(pid.as_i64().expect("a pid") as i32, libc::SIGHUP)
-    });
+    before
+        .iter()
+        .for_each(|pid| signal(pid.as_i64().expect("a pid") as i32, libc::SIGHUP));
     second.signal(libc::SIGHUP);
     assert_eq!(
         me.zg("run --require site=north -- echo one")

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::dev::{CommandOutput, Dev, cases, run, run_cases, until};
+use crate::support::{CommandOutput, Dev, run, until};
 
 const SCRIPT: &str = "#!/bin/sh
 #SBATCH --time=10:00   # ten minutes
@@ -15,21 +15,12 @@ srun -O -n 2 sh -c 'echo step $SLURM_PROCID of $SLURM_NTASKS'
 exit $1
 ";
 
-#[test]
-fn on_a_cluster_with_slurm_commands() {
-    let dev = Dev::start(2);
+/// Starts a cluster whose folder has Slurm's commands in `bin`, and the script `job.sh`.
+fn with_slurm_commands() -> Dev {
+    let dev = Dev::start(1);
     dev.write("job.sh", SCRIPT);
     dev.zg(&["slurm", "bin"]).expect_success();
-    let cases = cases![
-        a_script_runs_where_it_was_submitted,
-        array_elements_have_ids_that_other_commands_accept,
-        a_requeued_element_starts_again_under_its_id,
-        a_signal_precedes_the_time_limit,
-        nextflow_can_parse_the_output_of_its_calls,
-        unsupported_requests_are_refused_by_name,
-        scancel_cancels_nothing_that_it_was_not_asked_to,
-    ];
-    run_cases(dev, cases);
+    dev
 }
 
 fn slurm(dev: &Dev, line: &str) -> CommandOutput {
@@ -58,8 +49,10 @@ fn lines(path: &Path) -> Vec<String> {
     lines
 }
 
-fn a_script_runs_where_it_was_submitted(dev: &Dev) {
-    let outcome = slurm(dev, "sbatch --wait job.sh 3");
+#[test]
+fn a_script_runs_where_it_was_submitted() {
+    let dev = with_slurm_commands();
+    let outcome = slurm(&dev, "sbatch --wait job.sh 3");
     assert_eq!(outcome.code, Some(3), "{}", outcome.stderr);
     let number = outcome
         .text()
@@ -77,33 +70,35 @@ fn a_script_runs_where_it_was_submitted(dev: &Dev) {
     );
 
     let outcome = slurm(
-        dev,
+        &dev,
         &format!("sacct -X -n -P -o JobID,JobName,State,ExitCode,Timelimit -j {number}"),
     );
     assert_eq!(
         outcome.text(),
         format!("{number}|count|FAILED|3:0|00:10:00\n")
     );
-    let outcome = slurm(dev, &format!("sacct -n -P -o JobID,State -j {number}"));
+    let outcome = slurm(&dev, &format!("sacct -n -P -o JobID,State -j {number}"));
     assert_eq!(
         outcome.text(),
         format!("{number}|FAILED\n{number}.batch|FAILED\n")
     );
 
     assert_eq!(
-        slurm(dev, "srun -n 2 echo hi").text(),
+        slurm(&dev, "srun -n 2 echo hi").text(),
         "hi\nhi\n",
         "outside a job, srun submits one"
     );
     assert_eq!(
-        slurm(dev, "srun --ntasks-per-node 2 echo hi").text(),
+        slurm(&dev, "srun --ntasks-per-node 2 echo hi").text(),
         "hi\nhi\n"
     );
 }
 
-fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
+#[test]
+fn array_elements_have_ids_that_other_commands_accept() {
+    let dev = with_slurm_commands();
     fs::create_dir(dev.folder().join("out")).expect("made");
-    let job = slurm(dev, "sbatch --parsable --array 1-3 -o out/%A-%2a job.sh 0")
+    let job = slurm(&dev, "sbatch --parsable --array 1-3 -o out/%A-%2a job.sh 0")
         .expect_success()
         .text();
     let job = job.trim();
@@ -111,13 +106,13 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
     assert_eq!(lines(&dev.folder().join(format!("out/{job}-02"))).len(), 3);
 
     let held = slurm(
-        dev,
+        &dev,
         &format!("sbatch --parsable --hold --array 0-4 --dependency afterany:{job} job.sh 0"),
     );
     let held = held.expect_success().text().trim().to_owned();
     let queue = |options: &str| {
         slurm(
-            dev,
+            &dev,
             &format!("squeue -h {options} --format %i-%t -j {held}"),
         )
         .text()
@@ -125,27 +120,29 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
     assert_eq!(queue(""), format!("{held}_[0-4]-PD\n"));
 
     assert_eq!(
-        slurm(dev, &format!("scancel {held}_1 {held}0000000003")).code,
+        slurm(&dev, &format!("scancel {held}_1 {held}0000000003")).code,
         Some(0)
     );
     let rest = until(|| Some(queue("")).filter(|text| *text == format!("{held}_[0,2,4]-PD\n")));
     assert!(rest.is_some(), "{}", queue(""));
     assert_eq!(queue("-t CA"), format!("{held}_1-CA\n{held}_3-CA\n"));
 
-    slurm(dev, &format!("scontrol release {held}")).expect_success();
+    slurm(&dev, &format!("scontrol release {held}")).expect_success();
     dev.wait(&held);
     let output = lines(&dev.folder().join(format!("slurm-{held}_4.out")));
     assert_eq!(output[0], format!("{held}0000000004 {held} 4 0 hi"));
-    assert_eq!(slurm(dev, "squeue -h").text(), "");
+    assert_eq!(slurm(&dev, "squeue -h").text(), "");
 }
 
-fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
+#[test]
+fn a_requeued_element_starts_again_under_its_id() {
+    let dev = with_slurm_commands();
     dev.write(
         "again.sh",
         "#!/bin/sh\necho $SLURM_JOB_ID $SLURM_RESTART_COUNT\n[ -n \"$SLURM_RESTART_COUNT\" ] || sleep 60\n",
     );
     let job = slurm(
-        dev,
+        &dev,
         "sbatch --parsable --open-mode append --array 4-5 again.sh",
     )
     .expect_success()
@@ -159,7 +156,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
             .all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0))
     });
 
-    slurm(dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
+    slurm(&dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
     dev.wait_until("one has finished", || {
         dev.job(&job)["chunks"]["finished"] == 1
     });
@@ -176,10 +173,12 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
 
     assert_eq!(dev.json(&["job", "requeue", &job])["job"]["requeued"], 1);
     dev.expect_finished(&job);
-    slurm(dev, &format!("scontrol requeue {job}")).expect_error(1, &["resubmit"]);
+    slurm(&dev, &format!("scontrol requeue {job}")).expect_error(1, &["resubmit"]);
 }
 
-fn a_signal_precedes_the_time_limit(dev: &Dev) {
+#[test]
+fn a_signal_precedes_the_time_limit() {
+    let dev = with_slurm_commands();
     dev.write(
         "task.sh",
         "trap 'echo task; exit 0' USR1\nsleep 5 &\nwait\n",
@@ -194,7 +193,7 @@ fn a_signal_precedes_the_time_limit(dev: &Dev) {
     ];
     for (signal, expected) in cases {
         slurm(
-            dev,
+            &dev,
             &format!("sbatch --wait --time 1 --signal {signal} -o {signal}.out warned.sh"),
         )
         .expect_success();
@@ -203,7 +202,9 @@ fn a_signal_precedes_the_time_limit(dev: &Dev) {
 }
 
 /// The calls and the patterns are those of `SlurmExecutor` in Nextflow 26.
-fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
+#[test]
+fn nextflow_can_parse_the_output_of_its_calls() {
+    let dev = with_slurm_commands();
     let log = dev.folder().join(".command.log");
     let submit = |directives: &str, script: &str| {
         let shared = "#SBATCH -J nf-align_(1)\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n#SBATCH -t 01:00:00\n\
@@ -212,7 +213,7 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
             ".command.run",
             format!("#!/bin/bash\n{directives}\n{shared}\nNXF_CHDIR=.\n{script}\n"),
         );
-        let outcome = slurm(dev, "sbatch .command.run").expect_success().text();
+        let outcome = slurm(&dev, "sbatch .command.run").expect_success().text();
         let id = outcome
             .strip_prefix("Submitted batch job ")
             .expect("the pattern of Nextflow")
@@ -262,11 +263,13 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
     for (element, state) in [(0, "CD"), (1, "F"), (2, "R")] {
         reaches(&format!("{array}_{element}"), state);
     }
-    slurm(dev, &format!("scancel {array}_2")).expect_success();
+    slurm(&dev, &format!("scancel {array}_2")).expect_success();
     reaches(&format!("{array}_2"), "CA");
 }
 
-fn unsupported_requests_are_refused_by_name(dev: &Dev) {
+#[test]
+fn unsupported_requests_are_refused_by_name() {
+    let dev = with_slurm_commands();
     dev.write("plain.txt", "echo hi\n");
     for (line, words) in [
         ("sbatch --gres gpu:a:b:1 job.sh", "--gres"),
@@ -277,12 +280,14 @@ fn unsupported_requests_are_refused_by_name(dev: &Dev) {
         ("scancel", "no job"),
         ("scontrol suspend 1", "'suspend 1' is not supported"),
     ] {
-        slurm(dev, line).expect_error(2, &[words]);
+        slurm(&dev, line).expect_error(2, &[words]);
     }
-    assert_eq!(slurm(dev, "scancel 999999").code, Some(1));
+    assert_eq!(slurm(&dev, "scancel 999999").code, Some(1));
 }
 
-fn scancel_cancels_nothing_that_it_was_not_asked_to(dev: &Dev) {
+#[test]
+fn scancel_cancels_nothing_that_it_was_not_asked_to() {
+    let dev = with_slurm_commands();
     let job = dev.submit(&["--hold", "--", "true"]);
     for line in [
         format!("-b -s STOP {job}"),
@@ -291,7 +296,7 @@ fn scancel_cancels_nothing_that_it_was_not_asked_to(dev: &Dev) {
         "--me -u ann".into(),
         "--me ,".into(),
     ] {
-        let output = slurm(dev, &format!("scancel {line}"));
+        let output = slurm(&dev, &format!("scancel {line}"));
         assert!(
             output.code != Some(0) && output.stderr.contains("not supported"),
             "{output:?}"

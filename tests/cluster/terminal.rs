@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
-use crate::dev::{Dev, PATH, short_folder, until, wait_for};
+use crate::support::{Dev, PATH, ZG, isolate_network, run, short_folder, until, wait_for, zg};
 
 /// A command in a terminal of its own, which `script` provides.
 struct Terminal {
@@ -13,11 +13,9 @@ struct Terminal {
 
 impl Terminal {
     fn start(cluster: Option<&Dev>, columns: usize, line: &str) -> Self {
+        isolate_network();
         let folder = short_folder();
-        let line = format!(
-            "stty cols {columns} rows 40; exec {} {line}",
-            env!("CARGO_BIN_EXE_zg")
-        );
+        let line = format!("stty cols {columns} rows 40; exec {} {line}", ZG);
         let mut script = std::process::Command::new("script");
         script
             .args(["--quiet", "--return", "--command", &line, "/dev/null"])
@@ -78,10 +76,12 @@ impl Drop for Terminal {
     }
 }
 
-pub fn a_run_shows_a_bar_and_a_summary_at_any_width(dev: &Dev) {
+#[test]
+fn a_run_shows_a_bar_and_a_summary_at_any_width() {
+    let dev = Dev::start(1);
     for columns in [40, 200] {
         let line = "run -j 2 --param n=1-12 --shell 'sleep 0.2; echo > o; [ {n} != 3 ] || { echo bad >&2; exit 4; }'";
-        let mut terminal = Terminal::start(Some(dev), columns, line);
+        let mut terminal = Terminal::start(Some(&dev), columns, line);
         assert_eq!(wait_for(&mut terminal.child).code(), Some(1));
         for text in [
             "bad",
@@ -116,9 +116,11 @@ pub fn a_run_shows_a_bar_and_a_summary_at_any_width(dev: &Dev) {
     }
 }
 
-pub fn top_is_readable_and_ends_on_a_key(dev: &Dev) {
+#[test]
+fn top_is_readable_and_ends_on_a_key() {
+    let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-2", "--", "sleep", "1234"]);
-    let mut terminal = Terminal::start(Some(dev), 80, "top");
+    let mut terminal = Terminal::start(Some(&dev), 80, "top");
     terminal.expect("sleep 1234");
     assert!(
         terminal
@@ -135,25 +137,11 @@ fn a_temporary_cluster_asks_before_it_drops_results() {
     let mut terminal = Terminal::start(None, 200, "dev --workers 1 --no-gateway");
     let ready = terminal.expect("ready: ZG_CLUSTER=");
     let cluster = ready.split_once('=').expect("it has a path").1.trim();
-    crate::dev::run(&mut crate::dev::zg(&[
-        "--cluster",
-        cluster,
-        "run",
-        "--",
-        "true",
-    ]))
-    .expect_success();
+    run(&mut zg(&["--cluster", cluster, "run", "--", "true"])).expect_success();
     terminal.press(3);
     terminal.expect("stopping deletes the results of 1 job");
     terminal.expect("press Ctrl-C again");
-    crate::dev::run(&mut crate::dev::zg(&[
-        "--cluster",
-        cluster,
-        "job",
-        "info",
-        "1",
-    ]))
-    .expect_success();
+    run(&mut zg(&["--cluster", cluster, "job", "info", "1"])).expect_success();
     terminal.press(3);
     assert!(wait_for(&mut terminal.child).success());
 }

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
+use std::time::Duration;
 
-use crate::dev::{Dev, until};
+use crate::support::Dev;
 
 const LENGTH: u64 = 300_000_000;
 /// Bytes that a transfer has moved when its client is killed.
@@ -14,7 +15,11 @@ const CUT_AFTER: u64 = 30_000_000;
 /// Starts a command, waits until `has_begun` is true, and kills it at once.
 fn cut(dev: &Dev, arguments: &[&str], has_begun: impl Fn(&Child) -> bool) {
     let mut child = dev.command(arguments).spawn().expect("it starts");
-    until(|| has_begun(&child).then_some(())).expect("it begins");
+    // The pauses of `until` grow so long that the whole transfer could fit into one.
+    while !has_begun(&child) && child.try_wait().expect("it is ours").is_none() {
+        std::thread::sleep(Duration::from_millis(2));
+    }
+
     child.kill().expect("it runs");
     assert_eq!(
         child.wait().expect("it is ours").code(),
@@ -50,13 +55,15 @@ fn inode(path: &Path) -> u64 {
     path.metadata().expect("it is there").ino()
 }
 
-pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
+#[test]
+fn a_killed_put_or_get_resumes_where_it_was() {
+    let dev = Dev::start(1);
     let content: Vec<u8> = (0..LENGTH / 8)
         .flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes())
         .collect();
     dev.write("huge", &content);
 
-    cut(dev, &["file", "put", "huge"], |child| {
+    cut(&dev, &["file", "put", "huge"], |child| {
         bytes_read(child) > LENGTH + CUT_AFTER
     });
     let staging = || files_named(&dev.cluster, ".part");
@@ -78,7 +85,7 @@ pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
 
     let part = dev.folder().join(format!("huge2.zg-{}", &file[..8]));
     let get = ["file", "get", file, "huge2"];
-    cut(dev, &get, |_| {
+    cut(&dev, &get, |_| {
         part.metadata()
             .is_ok_and(|metadata| metadata.len() > CUT_AFTER)
     });

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use crate::dev::Dev;
+use crate::support::Dev;
 
 /// Creates a directory with every kind of entry that a stored tree supports, all with an old modification time.
 fn make(root: &Path) {
@@ -62,7 +62,9 @@ fn look(root: &Path) -> Vec<String> {
     seen
 }
 
-pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
+#[test]
+fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
+    let dev = Dev::start(1);
     let source = dev.folder().join("data set");
     make(&source);
     let put = dev.json(&["file", "put", "data set"]);
@@ -130,7 +132,10 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
     assert_eq!(default.text(), "data set\n");
 }
 
-pub fn grep_and_python_read_a_directory_of_a_thousand_files(dev: &Dev) {
+#[test]
+fn grep_and_python_read_a_directory_of_a_thousand_files() {
+    let dev = Dev::start(1);
+
     const MODULES: usize = 1000;
     let tree = dev.folder().join("tree");
     let mut main = String::from("import sys\nsys.path.insert(0, sys.argv[1])\nsum = 0\n");

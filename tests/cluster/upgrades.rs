@@ -1,15 +1,14 @@
 //! Upgrades and downgrades, as an operator does them by the manual. The second build is this one with a suffix.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
 
-use crate::dev::{run, until};
-use crate::processes::{Process, program};
-use crate::servers::Operator;
+use crate::support::{
+    Operator, Process, ZG, command_lines, copy_program, descendants, run, signal, try_signal, until,
+};
 
 /// The machines of an operator. Each has its program in `bin-NAME/zg`.
 struct Site(Operator);
@@ -17,14 +16,14 @@ struct Site(Operator);
 impl Site {
     /// Creates the programs `old` and `new`.
     fn new() -> Self {
-        let me = Operator::apart();
+        let me = Operator::new();
         for name in ["old", "new"] {
-            fs::copy(program("zg"), me.home().join(name)).expect("copied");
-            let mut file = File::options()
-                .append(true)
-                .open(me.home().join(name))
-                .expect("opened");
-            write!(file, "\nbuild suffix: {name}").expect("written");
+            copy_program(ZG, me.home().join(name));
+            let append = format!("printf '\\nbuild suffix: {name}' >> {name}");
+            run(Command::new("sh")
+                .args(["-c", &append])
+                .current_dir(me.home()))
+            .expect_success();
         }
         Self(me)
     }
@@ -198,12 +197,12 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
         .into_iter()
         .find(|node| node["name"] == "w")
         .expect("the worker");
-    let chunk = crate::processes::descendants(worker["pid"].as_i64().expect("a pid") as i32);
+    let chunk = descendants(worker["pid"].as_i64().expect("a pid") as i32);
     let is_script = |(pid, words): &(i32, Vec<String>)| {
         chunk.contains(pid) && words.iter().any(|it| it.starts_with("trap"))
     };
-    for (pid, _) in crate::processes::command_lines().filter(is_script) {
-        crate::processes::try_signal(pid, libc::SIGUSR1);
+    for (pid, _) in command_lines().filter(is_script) {
+        try_signal(pid, libc::SIGUSR1);
     }
     me.says("job wait 2");
     assert_eq!(me.says("job logs 2"), "1\n");
@@ -244,7 +243,7 @@ fn a_master_needs_the_program_of_its_log() {
     };
     fs::create_dir(site.path("bin-a")).expect("created");
     // This overwrites the file in place.
-    let install = |build: &str| fs::copy(site.path(build), site.path("bin-a/zg")).expect("copied");
+    let install = |build: &str| copy_program(site.path(build), site.path("bin-a/zg"));
 
     install("old");
     let mut server = start("server init --dir a --name a --address 127.0.0.1");
@@ -297,7 +296,7 @@ fn a_master_needs_the_program_of_its_log() {
         .into_iter()
         .find(|node| node["role"] == "storage")
         .expect("it runs");
-    crate::processes::signal(
+    signal(
         storage["pid"].as_i64().expect("a pid") as i32,
         libc::SIGTERM,
     );

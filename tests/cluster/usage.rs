@@ -1,22 +1,11 @@
 //! Usage, budgets, and projects that pay for the workers of other accounts.
 
+use std::time::Duration;
+
+use node::Clock;
 use serde_json::Value;
 
-use crate::dev::{Dev, cases, run_cases};
-use crate::gateway::Http;
-use crate::identity::{balance, shell, worker_of};
-
-#[test]
-fn on_one_cluster() {
-    let cases = cases![
-        usage_needs_no_setup_and_a_budget_is_one_command,
-        only_members_charge_a_project,
-        an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does,
-        chunks_stop_and_wait_when_their_fund_runs_low,
-        crate::openapi::all_lists_match_the_openapi_document,
-    ];
-    run_cases(Dev::start(1), cases);
-}
+use crate::support::{Dev, Http, SOON, balance, check_all_lists, shell, worker_of};
 
 fn json(dev: &Dev, line: &str) -> Value {
     serde_json::from_slice(&shell(dev, line).expect_success().stdout).expect("JSON")
@@ -36,63 +25,85 @@ fn money(dev: &Dev, account: &str) -> f64 {
         .expect("a number")
 }
 
-fn usage_needs_no_setup_and_a_budget_is_one_command(dev: &Dev) {
+/// Waits for the next day if this one is about to end, because budgets start anew at midnight UTC.
+fn avoid_midnight() {
+    const DAY_S: u64 = 24 * 3_600;
+    let left = Duration::from_secs(DAY_S - Clock.wall().0 / 1_000_000 % DAY_S);
+    if left < SOON {
+        std::thread::sleep(left + Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn usage_needs_no_setup_and_a_budget_is_one_command() {
+    let dev = Dev::with_gateway(1);
+    avoid_midnight();
+
+    let started_at = Clock.now();
     shell(
-        dev,
+        &dev,
         "add ann; add other; by ann run --cpus 2 --shell 'sleep 1; exit 1'",
     )
     .expect_error(1, &[]);
-    let row = json(dev, "by ann --json usage")["usage"][0].clone();
-    assert!((2.0..20.0).contains(&seconds(&row)), "{row}");
+    let row = json(&dev, "by ann --json usage")["usage"][0].clone();
+    let elapsed = Clock.now().since(started_at).as_secs_f64();
+    assert!((2.0..2.0 * elapsed).contains(&seconds(&row)), "{row}");
     assert_eq!(
-        seconds(&json(dev, "by ann --json job info last")["job"]),
+        seconds(&json(&dev, "by ann --json job info last")["job"]),
         seconds(&row)
     );
     assert!(
-        Http::of(dev)
+        Http::of(&dev)
             .get("/api/v1/usage")
             .json()
             .to_string()
             .contains(&row["usage"]["cpu_hours"].to_string())
     );
     assert_eq!(
-        json(dev, "by other --json usage")["usage"],
+        json(&dev, "by other --json usage")["usage"],
         serde_json::json!([])
     );
 
-    shell(dev, "by ann budget set ann 1").expect_error(1, &["operator"]);
+    shell(&dev, "by ann budget set ann 1").expect_error(1, &["operator"]);
     shell(
-        dev,
+        &dev,
         "zg budget set ann 0.0001 cpu-hours --per month; by ann submit -- true",
     )
     .expect_success();
-    let explained = shell(dev, "sleep 1; by ann job explain last").text();
-    assert!(explained.contains("budget"), "{explained}");
-    shell(dev, "zg budget remove ann; by ann job wait last").expect_success();
+    dev.wait_until("the job waits for its budget", || {
+        shell(&dev, "by ann job explain last")
+            .text()
+            .contains("budget")
+    });
+    shell(&dev, "zg budget remove ann; by ann job wait last").expect_success();
+
+    check_all_lists(&dev);
 }
 
-fn only_members_charge_a_project(dev: &Dev) {
-    shell(dev, "add head; add student; by head project add genome").expect_success();
-    shell(dev, "by student run --project genome -- true")
+#[test]
+fn only_members_charge_a_project() {
+    let dev = Dev::with_gateway(1);
+    shell(&dev, "add head; add student; by head project add genome").expect_success();
+    shell(&dev, "by student run --project genome -- true")
         .expect_error(1, &["not a member", "add-member"]);
-    shell(dev, "by student project add-member genome student").expect_error(1, &["head"]);
+    shell(&dev, "by student project add-member genome student").expect_error(1, &["head"]);
     shell(
-        dev,
+        &dev,
         "by head project add-member genome student; by student run --project genome -- sleep 1",
     )
     .expect_success();
 
-    shell(dev, "zg user set-unix-user student nobody:65534").expect_success();
+    shell(&dev, "zg user set-unix-user student nobody:65534").expect_success();
     for account in ["genome", "unknown"] {
         shell(
-            dev,
+            &dev,
             &format!(
                 "ZG_CLUSTER=student $(zg slurm links)/sbatch --wait -A {account} -D /usr -o /dev/null --wrap true"
             ),
         )
         .expect_success();
     }
-    let rows = json(dev, "by head --json usage --by project")["usage"].clone();
+    let rows = json(&dev, "by head --json usage --by project")["usage"].clone();
     assert_eq!(
         (
             &rows[0]["name"],
@@ -101,39 +112,43 @@ fn only_members_charge_a_project(dev: &Dev) {
         ),
         (&"genome".into(), &2.into(), &Value::Null)
     );
+
+    check_all_lists(&dev);
 }
 
-fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &Dev) {
-    shell(dev, "add eve; add bob; by eve project add primes").expect_success();
+#[test]
+fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
+    let dev = Dev::with_gateway(1);
+    shell(&dev, "add eve; add bob; by eve project add primes").expect_success();
     shell(
-        dev,
+        &dev,
         "by eve project fund primes '5 ZIG' --pay '36 ZIG/cpu-hour'",
     )
     .expect_success();
 
-    let _worker = worker_of(dev, "bob");
-    shell(dev, "by eve project admit primes bob-pc")
+    let _worker = worker_of(&dev, "bob");
+    shell(&dev, "by eve project admit primes bob-pc")
         .expect_error(3, &["is offered to project primes"]);
     shell(
-        dev,
+        &dev,
         "by bob node offer bob-pc --to primes --price '40 ZIG/cpu-hour'",
     )
     .expect_success();
-    shell(dev, "by eve project admit primes bob-pc").expect_error(1, &["costs 40.0000"]);
+    shell(&dev, "by eve project admit primes bob-pc").expect_error(1, &["costs 40.0000"]);
     let admit = "by bob node offer bob-pc --to primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob-pc --cpus 1";
-    shell(dev, &format!("{admit}; zg node drain worker1")).expect_success();
+    shell(&dev, &format!("{admit}; zg node drain worker1")).expect_success();
 
     let run = "by eve run --project primes --array 1-4 --shell 'sleep 0.5; exit 1'";
-    assert_ne!(shell(dev, run).code, Some(0));
+    assert_ne!(shell(&dev, run).code, Some(0));
     // A hundredth of a ZIG for each second.
-    let row = json(dev, "by eve --json usage --by node")["usage"][0].clone();
+    let row = json(&dev, "by eve --json usage --by node")["usage"][0].clone();
     assert!(row["name"] == "bob-pc" && seconds(&row) >= 2.0, "{row}");
     assert!(
-        (money(dev, "bob") - 10.0 - seconds(&row) / 100.0).abs() < 0.0002,
+        (money(&dev, "bob") - 10.0 - seconds(&row) / 100.0).abs() < 0.0002,
         "{row}"
     );
 
-    let statement = shell(dev, "by eve ledger statement").text();
+    let statement = shell(&dev, "by eve ledger statement").text();
     assert!(
         statement.contains("fund of primes") && statement.contains("bob"),
         "{statement}"
@@ -141,8 +156,8 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &D
 
     // Neither her other jobs nor, after its dismissal, those of the project run there.
     let jobs = "by eve submit -- true; by eve project dismiss primes bob-pc; by eve submit --project primes -- true";
-    shell(dev, &format!("{jobs}; sleep 2")).expect_success();
-    let listed = json(dev, "by eve --json job list")["jobs"].clone();
+    shell(&dev, &format!("{jobs}; sleep 2")).expect_success();
+    let listed = json(&dev, "by eve --json job list")["jobs"].clone();
     assert_eq!(
         listed
             .as_array()
@@ -152,14 +167,19 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does(dev: &D
             .count(),
         2
     );
-    shell(dev, "zg node undrain worker1; by eve job wait last").expect_success();
+    shell(&dev, "zg node undrain worker1; by eve job wait last").expect_success();
+
+    check_all_lists(&dev);
 }
 
-fn chunks_stop_and_wait_when_their_fund_runs_low(dev: &Dev) {
+#[test]
+fn chunks_stop_and_wait_when_their_fund_runs_low() {
+    let dev = Dev::with_gateway(1);
+
     // The fund pays for 65 seconds.
     let fund = "add poor; by poor project add small; by poor project fund small '0.65 ZIG' --pay '36 ZIG/cpu-hour'";
     let job = shell(
-        dev,
+        &dev,
         &format!("{{ {fund}; }} >&2; by poor -q submit --project small -- sleep 1000"),
     )
     .expect_success()
@@ -169,7 +189,9 @@ fn chunks_stop_and_wait_when_their_fund_runs_low(dev: &Dev) {
     dev.wait_until("it is stopped", || !counts("running"));
     let explained = dev.zg(&["job", "explain", job.trim()]).text();
     assert!(explained.contains("fund"), "{explained}");
-    shell(dev, "by poor project fund small '2 ZIG'").expect_success();
+    shell(&dev, "by poor project fund small '2 ZIG'").expect_success();
     dev.wait_until("it runs again", || counts("running"));
-    shell(dev, "by poor job cancel last; zg ledger audit").expect_success();
+    shell(&dev, "by poor job cancel last; zg ledger audit").expect_success();
+
+    check_all_lists(&dev);
 }

@@ -1,37 +1,13 @@
 //! Two users on one cluster: neither can see or change the other's jobs and files.
 
-use std::process::Command;
-
 use serde_json::json;
 
-use crate::containers::an_image;
-use crate::dev::{CommandOutput, Dev, cases, run, run_cases};
-use crate::gateway::Http;
-use crate::processes::Process;
+use crate::support::{Http, Process, an_image, with_ann_and_bob};
 
 #[test]
-fn on_one_cluster() {
-    let dev = Dev::start_with(1, &["--user", "ann"]);
-    std::os::unix::fs::symlink(dev.cluster.join("users/ann"), dev.folder().join("ann"))
-        .expect("linked");
-    dev.zg(&["user", "add", "bob"]).expect_success();
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
-        .expect_success();
-    let cases = cases![
-        an_invitation_works_once,
-        jobs_and_files_are_hidden_from_other_users,
-        results_can_be_used_by_their_owner_only,
-        programs_run_as_the_unix_user_of_their_owner,
-        containers_run_as_the_unix_user_of_their_owner,
-        a_shared_job_can_be_read_but_not_changed,
-        a_personal_worker_runs_only_the_jobs_of_its_owner,
-        a_token_has_the_rights_of_its_account,
-        a_removed_person_has_no_access,
-    ];
-    run_cases(dev, cases);
-}
-
-fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
+#[ignore = "needs root"]
+fn containers_run_as_the_unix_user_of_their_owner() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
     an_image(
         dev.folder(),
         "web",
@@ -44,9 +20,9 @@ fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         let run = [
             "run", "--image", "web.tar", "--input", "in", "--output", "o", "--", "sh", "-c", script,
         ];
-        zg(dev, who, &run).expect_success().text()
+        dev.zg_as(who, &run).expect_success().text()
     };
-    let own = zg(dev, "ann", &["run", "--", "id", "-u"]).text();
+    let own = dev.zg_as("ann", &["run", "--", "id", "-u"]).text();
     assert_eq!(output("ann"), format!("{own}data\n/tmp\n"));
     assert_ne!(output("bob"), output("ann"));
     // An operator's job runs as the user that the image specifies.
@@ -54,22 +30,15 @@ fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     assert_eq!(dev.zg(&run).expect_success().text(), "1234\n");
 }
 
-/// Runs `zg` as this person.
-fn zg(dev: &Dev, who: &str, arguments: &[&str]) -> CommandOutput {
-    run(command(dev, who).args(arguments))
-}
-
-fn command(dev: &Dev, who: &str) -> Command {
-    dev.command(&["--cluster", who])
-}
-
-fn an_invitation_works_once(dev: &Dev) {
+#[test]
+fn an_invitation_works_once() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.zg(&["--cluster", "eve", "login", "bob.invitation"])
         .expect_error(1, &["was used already"]);
     dev.zg(&["--cluster", "bob", "login", "bob.invitation"])
         .expect_error(1, &["already belongs to a cluster"]);
     assert!(
-        zg(dev, "ann", &["whoami"])
+        dev.zg_as("ann", &["whoami"])
             .text()
             .starts_with("ann\ncluster: ann (tcp://127.0.0.1:")
     );
@@ -77,29 +46,35 @@ fn an_invitation_works_once(dev: &Dev) {
         "an operator\ncluster: {} (",
         dev.cluster.display()
     )));
-    zg(dev, "ann", &["user", "add", "eve"]).expect_error(1, &["ann", "ask an operator"]);
+    dev.zg_as("ann", &["user", "add", "eve"])
+        .expect_error(1, &["ann", "ask an operator"]);
     // Each person has an account of the same name in the ledger.
     for who in ["ann", "bob"] {
-        let info = zg(dev, who, &["ledger", "account", "info"])
+        let info = dev
+            .zg_as(who, &["ledger", "account", "info"])
             .expect_success()
             .text();
         assert!(info.contains(who), "{info}");
     }
-    zg(dev, "ann", &["ledger", "account", "new", "eve"])
+    dev.zg_as("ann", &["ledger", "account", "new", "eve"])
         .expect_error(1, &["register other names", "ask an operator"]);
 }
 
-fn a_token_has_the_rights_of_its_account(dev: &Dev) {
+#[test]
+fn a_token_has_the_rights_of_its_account() {
+    let dev = with_ann_and_bob(&[]);
     let http = |who: &str| {
-        zg(dev, who, &["ledger", "account", "new", who]).expect_success();
-        let token = zg(dev, who, &["token", "new"])
+        dev.zg_as(who, &["ledger", "account", "new", who])
+            .expect_success();
+        let token = dev
+            .zg_as(who, &["token", "new"])
             .expect_success()
             .text()
             .trim()
             .to_owned();
         Http {
             token,
-            ..Http::of(dev)
+            ..Http::of(&dev)
         }
     };
     let (ann, bob) = (http("ann"), http("bob"));
@@ -113,7 +88,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     );
     dev.wait_until("it runs", || ann.get(&logs).body == b"said\n");
     assert_eq!(
-        zg(dev, "ann", &["job", "logs", &job]).text(),
+        dev.zg_as("ann", &["job", "logs", &job]).text(),
         "said\n",
         "it is a job of ann"
     );
@@ -126,7 +101,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
         bob.get(&path)
     );
     assert_eq!(bob.post(&format!("{path}/cancel"), &json!({})).status, 404);
-    assert_eq!(Http::of(dev).get(&path).status, 200, "operators see it");
+    assert_eq!(Http::of(&dev).get(&path).status, 200, "operators see it");
 
     dev.zg(&["job", "share", &job, "bob"]).expect_success();
     assert!(
@@ -140,11 +115,13 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     );
 
     // A token gives no more rights than its scope, even if it is used to connect to the masters directly.
-    zg(dev, "ann", &["token", "new", "admin"]).expect_error(1, &["only operators", "use 'write'"]);
-    zg(dev, "ann", &["token", "new", "--as", "bob"]).expect_error(1, &["ask an operator"]);
+    dev.zg_as("ann", &["token", "new", "admin"])
+        .expect_error(1, &["only operators", "use 'write'"]);
+    dev.zg_as("ann", &["token", "new", "--as", "bob"])
+        .expect_error(1, &["ask an operator"]);
 
     let (reader, dir) = (
-        zg(dev, "ann", &["token", "new", "read"]).text(),
+        dev.zg_as("ann", &["token", "new", "read"]).text(),
         dev.folder().join("thief"),
     );
     std::fs::create_dir_all(dir.join("keys")).expect("made");
@@ -156,7 +133,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     own.save_secret(dir.join("keys/client.key_secret"))
         .expect("saved");
 
-    let stolen = |arguments: &[&str]| zg(dev, "thief", arguments);
+    let stolen = |arguments: &[&str]| dev.zg_as("thief", arguments);
     assert!(
         stolen(&["whoami"])
             .expect_success()
@@ -172,24 +149,26 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     }
 }
 
-fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
-    let job = zg(
-        dev,
-        "ann",
-        &[
-            "--quiet",
-            "submit",
-            "--",
-            "sh",
-            "-c",
-            "echo said; sleep 1000",
-        ],
-    )
-    .text()
-    .trim()
-    .to_owned();
+#[test]
+fn jobs_and_files_are_hidden_from_other_users() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
+    let job = dev
+        .zg_as(
+            "ann",
+            &[
+                "--quiet",
+                "submit",
+                "--",
+                "sh",
+                "-c",
+                "echo said; sleep 1000",
+            ],
+        )
+        .text()
+        .trim()
+        .to_owned();
     dev.wait_until("it runs", || {
-        zg(dev, "ann", &["job", "logs", &job]).text() == "said\n"
+        dev.zg_as("ann", &["job", "logs", &job]).text() == "said\n"
     });
 
     for what in [
@@ -198,63 +177,74 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
         &["job", "cancel", &job],
         &["job", "shell", &job, "--", "id"],
     ] {
-        zg(dev, "bob", what).expect_error(3, &[&format!("no job '{job}'")]);
+        dev.zg_as("bob", what)
+            .expect_error(3, &[&format!("no job '{job}'")]);
     }
     assert!(
-        !zg(dev, "bob", &["job", "list", "--all"])
+        !dev.zg_as("bob", &["job", "list", "--all"])
             .text()
             .contains("sleep")
     );
-    let all = zg(dev, "bob", &["job", "list", "--all", "--all-users"]).text();
+    let all = dev
+        .zg_as("bob", &["job", "list", "--all", "--all-users"])
+        .text();
     assert!(all.contains("ann") && !all.contains("sleep"), "{all}");
 
     assert_eq!(
-        zg(dev, "ann", &["job", "shell", &job, "--", "echo", "beside"]).text(),
+        dev.zg_as("ann", &["job", "shell", &job, "--", "echo", "beside"])
+            .text(),
         "beside\n"
     );
-    zg(dev, "ann", &["job", "cancel", "last"]).expect_success();
+    dev.zg_as("ann", &["job", "cancel", "last"])
+        .expect_success();
 
     dev.write("secret", "42");
-    let file = zg(dev, "ann", &["--quiet", "file", "put", "secret"])
+    let file = dev
+        .zg_as("ann", &["--quiet", "file", "put", "secret"])
         .text()
         .trim()
         .to_owned();
     for address in [file.clone(), format!("{file}@0+2")] {
-        zg(dev, "bob", &["file", "cat", &address]).expect_error(3, &[]);
+        dev.zg_as("bob", &["file", "cat", &address])
+            .expect_error(3, &[]);
         assert_eq!(
-            zg(dev, "ann", &["file", "cat", &address])
+            dev.zg_as("ann", &["file", "cat", &address])
                 .expect_success()
                 .text(),
             "42"
         );
     }
-    zg(dev, "bob", &["file", "rm", &file]).expect_error(3, &[]);
-    zg(dev, "bob", &["run", "--input", &file, "--", "true"]).expect_error(3, &[]);
+    dev.zg_as("bob", &["file", "rm", &file])
+        .expect_error(3, &[]);
+    dev.zg_as("bob", &["run", "--input", &file, "--", "true"])
+        .expect_error(3, &[]);
 
     // Bob gains access by storing the same content.
     assert_eq!(
-        zg(dev, "bob", &["--quiet", "file", "put", "secret"])
+        dev.zg_as("bob", &["--quiet", "file", "put", "secret"])
             .text()
             .trim(),
         file
     );
     assert_eq!(
-        zg(dev, "bob", &["file", "cat", &file])
+        dev.zg_as("bob", &["file", "cat", &file])
             .expect_success()
             .text(),
         "42"
     );
 
-    zg(dev, "ann", &["file", "rm", &file]).expect_success();
+    dev.zg_as("ann", &["file", "rm", &file]).expect_success();
     assert_eq!(
-        zg(dev, "bob", &["file", "cat", &file])
+        dev.zg_as("bob", &["file", "cat", &file])
             .expect_success()
             .text(),
         "42"
     );
 }
 
-fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
+#[test]
+fn a_shared_job_can_be_read_but_not_changed() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.write("in", "data\n");
     let run = [
         "run",
@@ -267,54 +257,62 @@ fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
         "-c",
         "cat in; cp in out",
     ];
-    zg(dev, "ann", &run).expect_success();
+    dev.zg_as("ann", &run).expect_success();
     let info: serde_json::Value =
-        serde_json::from_str(&zg(dev, "ann", &["--json", "job", "info", "last"]).text())
+        serde_json::from_str(&dev.zg_as("ann", &["--json", "job", "info", "last"]).text())
             .expect("JSON");
     let job = info["job"]["number"].to_string();
 
-    zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
-    zg(dev, "ann", &["job", "share", &job, "bob"]).expect_success();
+    dev.zg_as("bob", &["job", "logs", &job])
+        .expect_error(3, &["no job"]);
+    dev.zg_as("ann", &["job", "share", &job, "bob"])
+        .expect_success();
     assert_eq!(
-        zg(dev, "bob", &["job", "logs", &job])
+        dev.zg_as("bob", &["job", "logs", &job])
             .expect_success()
             .text(),
         "data\n"
     );
     assert_eq!(
-        zg(dev, "bob", &["job", "cat", &format!("{job}/out")])
+        dev.zg_as("bob", &["job", "cat", &format!("{job}/out")])
             .expect_success()
             .text(),
         "data\n"
     );
     let input = format!("job:{job}:before");
-    let used = zg(
-        dev,
+    let used = dev.zg_as(
         "bob",
         &["run", "--input", &input, "--", "cat", "before/out"],
     );
     assert_eq!(used.expect_success().text(), "data\n");
 
-    zg(dev, "bob", &["job", "forget", &job]).expect_error(1, &["only ann may change it"]);
+    dev.zg_as("bob", &["job", "forget", &job])
+        .expect_error(1, &["only ann may change it"]);
     assert!(
-        !zg(dev, "bob", &["--json", "job", "info", &job])
+        !dev.zg_as("bob", &["--json", "job", "info", &job])
             .text()
             .contains("SECRET")
     );
 
-    zg(dev, "ann", &["job", "share", &job, "eva", "--stop"]).expect_error(2, &["no account eva"]);
-    zg(dev, "ann", &["job", "share", &job, "bob", "--stop"]).expect_success();
-    zg(dev, "bob", &["job", "logs", &job]).expect_error(3, &["no job"]);
+    dev.zg_as("ann", &["job", "share", &job, "eva", "--stop"])
+        .expect_error(2, &["no account eva"]);
+    dev.zg_as("ann", &["job", "share", &job, "bob", "--stop"])
+        .expect_success();
+    dev.zg_as("bob", &["job", "logs", &job])
+        .expect_error(3, &["no job"]);
     assert!(
-        zg(dev, "bob", &["events"])
+        dev.zg_as("bob", &["events"])
             .text()
             .contains("only ann may change it")
     );
 }
 
-fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
-    zg(dev, "bob", &["invite", "storage"]).expect_error(1, &["ask an operator"]);
-    zg(dev, "bob", &["invite", "worker"]).expect_success();
+#[test]
+fn a_personal_worker_runs_only_the_jobs_of_its_owner() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
+    dev.zg_as("bob", &["invite", "storage"])
+        .expect_error(1, &["ask an operator"]);
+    dev.zg_as("bob", &["invite", "worker"]).expect_success();
     let (invitation, dir) = (
         dev.folder().join("worker.invitation"),
         dev.folder().join("w"),
@@ -327,18 +325,19 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
 
     dev.zg(&["node", "drain", "worker1"]).expect_success();
     assert_eq!(
-        zg(dev, "bob", &["run", "--", "echo", "hello"])
+        dev.zg_as("bob", &["run", "--", "echo", "hello"])
             .expect_success()
             .text(),
         "hello\n"
     );
 
-    let job = zg(dev, "ann", &["--quiet", "submit", "--", "true"])
+    let job = dev
+        .zg_as("ann", &["--quiet", "submit", "--", "true"])
         .text()
         .trim()
         .to_owned();
     assert_eq!(
-        zg(dev, "bob", &["run", "--", "echo", "again"])
+        dev.zg_as("bob", &["run", "--", "echo", "again"])
             .expect_success()
             .text(),
         "again\n"
@@ -348,12 +347,12 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
     dev.expect_finished(&job);
 }
 
-fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
+#[test]
+#[ignore = "needs root"]
+fn programs_run_as_the_unix_user_of_their_owner() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
     let id = |who: &str| {
-        zg(dev, who, &["run", "--", "id", "-u"])
+        dev.zg_as(who, &["run", "--", "id", "-u"])
             .expect_success()
             .text()
     };
@@ -367,8 +366,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         "{ann}{bob}{operator}"
     );
 
-    let name = zg(
-        dev,
+    let name = dev.zg_as(
         "ann",
         &[
             "run",
@@ -395,7 +393,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         "-c",
         "echo b >> mine; cat mine",
     ];
-    assert_eq!(zg(dev, "ann", &edit).expect_success().text(), "a\nb\n");
+    assert_eq!(dev.zg_as("ann", &edit).expect_success().text(), "a\nb\n");
 
     let home = dev.folder().join("home");
     std::fs::create_dir(&home).expect("created");
@@ -409,22 +407,18 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         "-c",
         "id -un; touch there",
     ];
-    zg(dev, "ann", &write).expect_error(1, &["ann may not use --cwd", "set-unix-user"]);
-    zg(
-        dev,
-        "ann",
-        &["user", "set-unix-user", "ann", "nobody:65534"],
-    )
-    .expect_error(1, &["ask an operator"]);
+    dev.zg_as("ann", &write)
+        .expect_error(1, &["ann may not use --cwd", "set-unix-user"]);
+    dev.zg_as("ann", &["user", "set-unix-user", "ann", "nobody:65534"])
+        .expect_error(1, &["ask an operator"]);
     dev.zg(&["user", "set-unix-user", "ann", "root:0"])
         .expect_error(2, &["belong to the system"]);
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"])
         .expect_success();
 
     // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
-    assert_ne!(zg(dev, "ann", &write).code, Some(0));
-    let output = zg(
-        dev,
+    assert_ne!(dev.zg_as("ann", &write).code, Some(0));
+    let output = dev.zg_as(
         "ann",
         &["run", "--stdout", &format!("{home}/log"), "--", "true"],
     );
@@ -439,11 +433,11 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
         std::os::unix::fs::PermissionsExt::from_mode(0o711),
     )
     .expect("it is ours");
-    assert_eq!(zg(dev, "ann", &write).expect_success().text(), "nobody\n");
+    assert_eq!(dev.zg_as("ann", &write).expect_success().text(), "nobody\n");
 
     dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"])
         .expect_success();
-    let output = zg(dev, "ann", &["run", "--", "true"]);
+    let output = dev.zg_as("ann", &["run", "--", "true"]);
     assert!(
         output
             .stderr
@@ -455,10 +449,11 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     assert_eq!(id("ann"), ann);
 }
 
-fn results_can_be_used_by_their_owner_only(dev: &Dev) {
+#[test]
+fn results_can_be_used_by_their_owner_only() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.write("in", "data\n");
-    let made = zg(
-        dev,
+    let made = dev.zg_as(
         "ann",
         &[
             "run",
@@ -479,20 +474,20 @@ fn results_can_be_used_by_their_owner_only(dev: &Dev) {
     );
     let input = "job:last:before";
     assert_eq!(
-        zg(
-            dev,
-            "ann",
-            &["run", "--input", input, "--", "cat", "before/out"]
-        )
-        .expect_success()
-        .text(),
+        dev.zg_as("ann", &["run", "--input", input, "--", "cat", "before/out"])
+            .expect_success()
+            .text(),
         "data\n"
     );
-    zg(dev, "bob", &["run", "--input", input, "--", "true"]).expect_error(3, &["no job 'last'"]);
+    dev.zg_as("bob", &["run", "--input", input, "--", "true"])
+        .expect_error(3, &["no job 'last'"]);
 }
 
-fn a_removed_person_has_no_access(dev: &Dev) {
-    let job = zg(dev, "bob", &["--quiet", "submit", "--", "sleep", "1000"])
+#[test]
+fn a_removed_person_has_no_access() {
+    let dev = with_ann_and_bob(&["--no-gateway"]);
+    let job = dev
+        .zg_as("bob", &["--quiet", "submit", "--", "sleep", "1000"])
         .text()
         .trim()
         .to_owned();
@@ -501,5 +496,5 @@ fn a_removed_person_has_no_access(dev: &Dev) {
     std::fs::remove_file(dev.folder().join("bob.invitation")).expect("removed");
     dev.zg(&["user", "add", "bob"])
         .expect_error(1, &["choose another name"]);
-    assert_ne!(zg(dev, "bob", &["--json", "whoami"]).code, Some(0));
+    assert_ne!(dev.zg_as("bob", &["--json", "whoami"]).code, Some(0));
 }

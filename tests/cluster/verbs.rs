@@ -1,6 +1,6 @@
 //! The daily verbs, the aliases `ls` and `rm`, and the ids that `-q` prints.
 
-use crate::dev::Dev;
+use crate::support::Dev;
 
 /// The output of a command that succeeds. Its words are separated by spaces.
 #[track_caller]
@@ -50,7 +50,7 @@ fn a_quiet_list_has_the_ids_that_rm_takes() {
     let value = dev.write("value", "hidden");
     let mut set_secret = dev.command(&["secret", "set", "WORD"]);
     set_secret.stdin(std::fs::File::open(value).expect("it was written"));
-    crate::dev::run(&mut set_secret).expect_success();
+    crate::support::run(&mut set_secret).expect_success();
     for line in [
         "file put value",
         "user add ann",

@@ -7,26 +7,11 @@ use std::os::unix::fs::symlink;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::dev::{Dev, cases, run_cases, short_folder};
-use crate::disk::SmallDisk;
-use crate::processes::{Mark, descendants, try_signal};
+use crate::support::{Dev, Mark, SmallDisk, descendants, short_folder, try_signal};
 
 #[test]
-fn on_one_cluster() {
-    let cases = cases![
-        a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest,
-        a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk,
-        a_program_behind_a_shell_gets_its_grace,
-        chunks_that_run_together_have_different_process_ids,
-        the_documented_examples_work_with_200_chunks,
-        a_worker_whose_processes_all_get_sigterm_returns_its_chunks,
-        a_run_that_survives_the_loss_of_its_worker_counts_no_crash,
-        chunks_wait_while_storage_is_away,
-    ];
-    run_cases(Dev::start_with(1, &["--no-borrow"]), cases);
-}
-
-fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest(dev: &Dev) {
+fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let many = "echo 42 > result; mkdir d; cd d; seq 66000 | xargs touch";
     dev.zg(&["run", "--", "sh", "-c", many])
         .expect_error(1, &["not kept"]);
@@ -57,7 +42,9 @@ fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest(dev: &Dev) {
     );
 }
 
-fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk(dev: &Dev) {
+#[test]
+fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let script = "mkdir r; echo r > r/f; ln -s r res; ln -s /tmp scratch; mkfifo pipe";
     dev.zg(&["run", "--output", "res", "--", "sh", "-c", script])
         .expect_error(1, &["'res' is a link to 'r'"]);
@@ -66,7 +53,9 @@ fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk(dev: &Dev) {
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();
 }
 
-fn a_program_behind_a_shell_gets_its_grace(dev: &Dev) {
+#[test]
+fn a_program_behind_a_shell_gets_its_grace() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let simulate = "import os, signal, sys, time
 n = int(open('state').read()) if os.path.exists('state') else 0
 if n == 2: print('continued'); sys.exit(0)
@@ -91,7 +80,9 @@ signal.signal(signal.SIGTERM, save); time.sleep(100)";
     assert_eq!(dev.zg(&["job", "logs", "last"]).text(), "continued\n");
 }
 
-fn chunks_that_run_together_have_different_process_ids(dev: &Dev) {
+#[test]
+fn chunks_that_run_together_have_different_process_ids() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let ids = dev
         .zg(&[
             "run",
@@ -107,7 +98,9 @@ fn chunks_that_run_together_have_different_process_ids(dev: &Dev) {
     assert_eq!(ids.lines().collect::<BTreeSet<_>>().len(), 2, "{ids}");
 }
 
-fn the_documented_examples_work_with_200_chunks(dev: &Dev) {
+#[test]
+fn the_documented_examples_work_with_200_chunks() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let run = |arguments: &[&str]| {
         dev.zg(&[&["run"], arguments].concat())
             .expect_success()
@@ -205,7 +198,7 @@ pub fn signal_all(dev: &Dev, rounds: u32) {
     for round in 0..rounds {
         mark.wait_for(4);
         sleep(Duration::from_secs(2));
-        let worker = dev.node("worker1")["pid"].as_i64().expect("a pid") as libc::pid_t;
+        let worker = dev.pid("worker1");
         let (programs, others) = (mark.processes(), descendants(worker));
         programs
             .iter()
@@ -232,11 +225,15 @@ pub fn signal_all(dev: &Dev, rounds: u32) {
     mark.expect_gone();
 }
 
-fn a_worker_whose_processes_all_get_sigterm_returns_its_chunks(dev: &Dev) {
-    signal_all(dev, 2);
+#[test]
+fn a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+    signal_all(&dev, 2);
 }
 
-fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash(dev: &Dev) {
+#[test]
+fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let (mark, go) = (Mark::new(), dev.folder().join("go"));
     let script = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
     let job = dev.submit(&[
@@ -310,17 +307,20 @@ pub fn stop_storage(dev: &Dev, away: Duration) {
     );
 }
 
-fn chunks_wait_while_storage_is_away(dev: &Dev) {
+#[test]
+fn chunks_wait_while_storage_is_away() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+
     // Reads give up, and the chunks run again although they have no retries.
     dev.configure(&["worker1"], |settings| {
         format!("read_timeout_ms = 2000\nstage_timeout_ms = 2000\n{settings}")
     });
-    stop_storage(dev, Duration::from_secs(7));
+    stop_storage(&dev, Duration::from_secs(7));
 }
 
 /// Starts a cluster whose only worker has a disk of 450 MiB.
 fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
-    let arguments = [&["--no-borrow"], arguments].concat();
+    let arguments = [&["--no-borrow", "--no-gateway"], arguments].concat();
     let folder = Dev::start_in(short_folder(), 1, &arguments).stop();
     let before = folder.path().join("cluster/worker1");
     fs::create_dir(disk.path("w")).expect("made");
@@ -335,9 +335,7 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
 
 /// Reads `files` of 20 MiB and one file of `large` MiB, while another job holds a few bytes.
 pub fn stream(files: u32, large: u32) {
-    let Some(disk) = SmallDisk::mount(450) else {
-        return;
-    };
+    let disk = SmallDisk::mount(450);
     let dev = with_small_worker(&disk, &[]);
     let make = format!(
         "mkdir data; cd data; for n in $(seq {files}); do head -c 20M /dev/urandom > $n; done"
@@ -379,29 +377,20 @@ pub fn stream(files: u32, large: u32) {
     fs::write(go, "").expect("written");
     dev.expect_finished(&neighbour);
     assert_eq!(dev.chunks(&neighbour)[0]["attempt"], 1);
-    dev.stop();
 }
 
 #[test]
+#[ignore = "needs root"]
 fn more_than_the_disk_of_a_worker_streams_through_a_job() {
     stream(15, 480);
 }
 
 #[test]
-fn on_a_worker_with_a_small_disk() {
-    let Some(disk) = SmallDisk::mount(450) else {
-        return;
-    };
-    let cases = cases![
-        no_run_pays_for_the_copy_of_its_outputs,
-        no_run_pays_for_outputs_that_wait_for_storage,
-        an_incomplete_save_does_not_replace_a_complete_one,
-        too_many_open_inputs_fail_only_their_reader,
-    ];
-    run_cases(with_small_worker(&disk, &[]), cases);
-}
+#[ignore = "needs root"]
+fn no_run_pays_for_the_copy_of_its_outputs() {
+    let disk = SmallDisk::mount(450);
+    let dev = with_small_worker(&disk, &[]);
 
-fn no_run_pays_for_the_copy_of_its_outputs(dev: &Dev) {
     dev.zg(&[
         "run",
         "--",
@@ -415,7 +404,12 @@ fn no_run_pays_for_the_copy_of_its_outputs(dev: &Dev) {
         .expect_success();
 }
 
-fn no_run_pays_for_outputs_that_wait_for_storage(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn no_run_pays_for_outputs_that_wait_for_storage() {
+    let disk = SmallDisk::mount(450);
+    let dev = with_small_worker(&disk, &[]);
+
     dev.signal("storage1", libc::SIGSTOP);
     let job = dev.submit(&[
         "--array",
@@ -430,7 +424,12 @@ fn no_run_pays_for_outputs_that_wait_for_storage(dev: &Dev) {
     dev.expect_finished(&job);
 }
 
-fn an_incomplete_save_does_not_replace_a_complete_one(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn an_incomplete_save_does_not_replace_a_complete_one() {
+    let disk = SmallDisk::mount(450);
+    let dev = with_small_worker(&disk, &[]);
+
     let script = "cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; chmod 0 state; echo 2 > state.new; echo next; sleep 100";
     let job = dev.submit(&["--save-every", "1s", "--", "sh", "-c", script]);
     dev.wait_until("it has gone on", || {
@@ -444,7 +443,12 @@ fn an_incomplete_save_does_not_replace_a_complete_one(dev: &Dev) {
     dev.zg(&["job", "cancel", &job]).expect_success();
 }
 
-fn too_many_open_inputs_fail_only_their_reader(dev: &Dev) {
+#[test]
+#[ignore = "needs root"]
+fn too_many_open_inputs_fail_only_their_reader() {
+    let disk = SmallDisk::mount(450);
+    let dev = with_small_worker(&disk, &[]);
+
     fs::create_dir(dev.folder().join("small")).expect("made");
     (0..75).for_each(|number| drop(dev.write(&format!("small/{number}"), vec![number; 7 << 20])));
     let neighbour = dev.submit(&[
@@ -475,10 +479,9 @@ fn too_many_open_inputs_fail_only_their_reader(dev: &Dev) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
-    let Some(disk) = SmallDisk::mount(450) else {
-        return;
-    };
+    let disk = SmallDisk::mount(450);
     let dev = with_small_worker(&disk, &["--no-fuse"]);
     dev.write("large", vec![7; 240 << 20]);
     let output = dev.zg(&["run", "--input", "large", "--", "wc", "-c", "large"]);
@@ -493,5 +496,4 @@ fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
         dev.write("large", vec![number; 100 << 20]);
         dev.expect_finished(&dev.submit(&["--input", "large", "--", "wc", "-c", "large"]));
     }
-    dev.stop();
 }

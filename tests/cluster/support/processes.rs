@@ -1,14 +1,15 @@
 //! Finds processes by their environment or arguments, signals them, and starts nodes without `zg dev`.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use wire::NodeId;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::dev::{until, wait_for};
+use super::command::role_command;
+use super::network::reserve_default_ports;
+use super::wait::{until, wait_for};
 
 pub fn signal(pid: libc::pid_t, signal: i32) {
     let (target, signal) = (
@@ -46,11 +47,6 @@ pub fn descendants(pid: libc::pid_t) -> Vec<libc::pid_t> {
     children
         .flat_map(|child| descendants(child).into_iter().chain([child]))
         .collect()
-}
-
-/// The path of one of the programs that were built with `zg`.
-pub fn program(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_zg")).with_file_name(name)
 }
 
 /// An environment variable that no other process has. Everything that a chunk starts inherits it.
@@ -164,7 +160,7 @@ impl Process {
         settings: &str,
         arguments: &[&str],
     ) -> Process {
-        let mut command = Command::new(self::program(program));
+        let mut command = role_command(program);
         command
             .envs(variables.iter().copied())
             .arg(cluster.join(settings))
@@ -174,6 +170,8 @@ impl Process {
 
     /// Starts a command whose output goes to the file `log`.
     pub fn of(command: &mut Command, log: &Path) -> Process {
+        reserve_default_ports();
+
         let log = File::create(log).expect("a log");
         let output = log.try_clone().expect("a log");
         Process(
@@ -188,7 +186,7 @@ impl Process {
 
     /// Starts a program that joins a cluster and keeps its files in `dir`. Its log is `DIR.log`.
     pub fn join(program: &str, invitation: &Path, dir: &Path) -> Process {
-        let mut command = Command::new(self::program(program));
+        let mut command = role_command(program);
         Self::of(
             command.arg("--join").arg(invitation).arg("--dir").arg(dir),
             &dir.with_extension("log"),
@@ -225,15 +223,4 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Returns `NAME=127.0.0.1:PORT`, where both PORT and PORT + 1 are currently free.
-pub fn address(name: &str) -> String {
-    let free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port));
-    let port = until(|| {
-        let first = free(0).ok()?;
-        let port = first.local_addr().ok()?.port();
-        (port < u16::MAX && free(port + 1).is_ok()).then_some(port)
-    });
-    format!("{name}=127.0.0.1:{}", port.expect("there are free ports"))
 }

@@ -1,19 +1,21 @@
-//! Checks that take more than a minute each. Only `cargo xtask release-check` runs them.
+//! Checks that take more than a minute each.
 
 use std::time::Duration;
 
-use crate::dev::Dev;
 use crate::placement::{
     ArraySize, read_from_two_storage_nodes, run_array_twice, run_pipeline, with_four_workers,
 };
+use crate::support::Dev;
 use crate::verdicts::{signal_all, stop_storage, stream};
 
 #[test]
+#[ignore = "soak"]
 fn fifty_times_a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
     signal_all(&Dev::start(1), 50);
 }
 
 #[test]
+#[ignore = "soak"]
 fn five_minutes_without_storage_fail_nothing() {
     stop_storage(
         &Dev::start_with(1, &["--no-borrow"]),
@@ -22,11 +24,13 @@ fn five_minutes_without_storage_fail_nothing() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn ten_times_the_disk_of_a_worker_streams_through_a_job() {
     stream(113, 2_250);
 }
 
 #[test]
+#[ignore = "soak"]
 fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit() {
     let dev = Dev::start(1);
     let job = dev.submit(&[
@@ -56,6 +60,7 @@ fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit()
 }
 
 #[test]
+#[ignore = "soak"]
 fn two_hundred_chunks_of_four_mebibytes_go_to_their_data() {
     let size = ArraySize {
         chunks: 200,

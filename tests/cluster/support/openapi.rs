@@ -1,17 +1,16 @@
 //! Checks responses against the OpenAPI document. Unlike a JSON Schema validator, this also refuses fields that the
 //! document does not describe.
 
-use std::sync::OnceLock;
-
 use serde_json::Value;
 
-use crate::dev::Dev;
-use crate::gateway::Http;
-
-pub static DOCUMENT: OnceLock<Value> = OnceLock::new();
-
 /// Panics unless the document describes this successful response.
-pub fn check_response(document: &Value, method: &str, path: &str, status: u16, body: &Value) {
+pub(super) fn check_response(
+    document: &Value,
+    method: &str,
+    path: &str,
+    status: u16,
+    body: &Value,
+) {
     let segments: Vec<&str> = path.split('?').next().unwrap_or(path).split('/').collect();
     let is_match = |template: &&String| {
         template.split('/').count() == segments.len()
@@ -97,61 +96,4 @@ fn check(document: &Value, schema: &Value, value: &Value) -> Result<(), String> 
         }
         _ => Err(format!("{value} is not {schema}")),
     }
-}
-
-/// Reads all lists, and the lists of each account. Run it after other cases, so that the lists are not empty.
-pub fn all_lists_match_the_openapi_document(dev: &Dev) {
-    let http = Http::of(dev);
-    let accounts = http.get("/api/v1/accounts").json();
-    let accounts: Vec<&str> = accounts
-        .as_array()
-        .expect("a list")
-        .iter()
-        .filter_map(|row| row["account"].as_str())
-        .collect();
-    let document = http.get("/openapi.json").json();
-    for (path, methods) in document["paths"].as_object().expect("it has paths") {
-        let Some(parameters) = methods["get"]["parameters"].as_array() else {
-            continue;
-        };
-        let required = parameters
-            .iter()
-            .filter(|parameter| parameter["required"] == true);
-        match required
-            .filter_map(|parameter| parameter["name"].as_str())
-            .collect::<Vec<_>>()[..]
-        {
-            [] => assert_eq!(http.get(path).status, 200, "{path}"),
-            ["account"] => accounts
-                .iter()
-                .for_each(|account| drop(http.get(&path.replace("{account}", account)))),
-            _ => {}
-        }
-    }
-    http.get("/api/v1/tokens/zgtoken/ZIG");
-}
-
-pub fn every_option_of_a_job_is_a_field_of_its_request(dev: &Dev) {
-    // These options have no field of the same name: `agreement` needs a signed command, `put` is a second job, and
-    // the others only concern the client's own machine.
-    let others = "agreement each_line each_file each_row software no_input env_all resume dry_run store_only file wait follow get \
-                  put merge force label keep_order ignore_failures cluster json quiet color help";
-    let document = Http::of(dev).get("/openapi.json").json();
-    let help = dev.zg(&["submit", "--help"]).text();
-    let options = help
-        .lines()
-        .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
-        .filter_map(|line| line.split_once("--"));
-    let options: Vec<String> = options
-        .filter_map(|(_, rest)| Some(rest.split([' ', '[']).next()?.replace('-', "_")))
-        .collect();
-    let fields = &document["components"]["schemas"]["JobRequest"]["properties"];
-    let is_missing = |option: &&String| {
-        fields.get(option).is_none() && !others.split(' ').any(|other| other == *option)
-    };
-    assert!(options.contains(&"image".to_owned()), "{help}");
-    assert_eq!(
-        options.iter().filter(is_missing).collect::<Vec<_>>(),
-        [""; 0]
-    );
 }

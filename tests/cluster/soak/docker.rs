@@ -1,16 +1,15 @@
 //! Containers that a Docker Engine runs for a worker: programs see and do the same as with crun, and no container is
 //! left over, whichever process is killed.
 //!
-//! The engine is started here. Without dockerd, busybox or root, the test is skipped with a message.
+//! The engine is started here. That needs dockerd, busybox and root.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use crate::containers::{can_run_containers, expect_images_run, use_docker};
-use crate::dev::{Dev, until};
-use crate::processes::{command_lines, signal};
+use crate::containers::{expect_images_run, use_docker};
+use crate::support::{Dev, command_lines, isolate_network, signal, until};
 
 /// A Docker Engine. Dropping it stops the daemon and all of its containers.
 struct Engine {
@@ -20,13 +19,8 @@ struct Engine {
 }
 
 impl Engine {
-    /// Starts an engine, or returns `None` if this machine cannot run one.
-    fn start() -> Option<Self> {
-        let is_there = Command::new("dockerd").arg("--version").output().is_ok();
-        if !is_there || !can_run_containers() {
-            eprintln!("skipped: there is no dockerd here");
-            return None;
-        }
+    fn start() -> Self {
+        isolate_network();
         let folder = tempfile::tempdir().expect("a folder");
         let engine = Self {
             daemon: Self::daemon(folder.path()),
@@ -34,7 +28,7 @@ impl Engine {
             _folder: folder,
         };
         engine.wait();
-        Some(engine)
+        engine
     }
 
     fn daemon(folder: &Path) -> Child {
@@ -154,10 +148,9 @@ impl Drop for Engine {
 }
 
 #[test]
+#[ignore = "soak"]
 fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_or_its_worker() {
-    let Some(mut engine) = Engine::start() else {
-        return;
-    };
+    let mut engine = Engine::start();
     let dev = Dev::start(1);
     use_docker(&dev, "worker1", &engine.socket);
     expect_images_run(&dev, "docker");
@@ -253,5 +246,4 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     });
     dev.zg(&["job", "cancel", "last"]).expect_success();
     engine.expect_containers(0);
-    dev.stop();
 }

@@ -1,0 +1,332 @@
+//! A cluster started by `zg dev`, and the commands that tests run against it.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use xtask::DevProcess;
+
+use super::command::{CommandOutput, ZG, run, zg};
+use super::disk::short_folder;
+use super::network::isolate_network;
+use super::processes::{mounts_of, signal};
+use super::wait::{SOON, until};
+
+/// A running cluster. Dropping it stops the cluster, and checks that it ends cleanly.
+pub struct Dev {
+    /// `None` after the cluster was stopped or killed.
+    process: Option<DevProcess>,
+    /// Working directory of all commands; the cluster and the log of `zg dev` are in it too.
+    folder: tempfile::TempDir,
+    /// The cluster directory.
+    pub cluster: PathBuf,
+}
+
+impl Dev {
+    /// Starts a cluster without a gateway. Each worker offers two CPUs.
+    pub fn start(workers: u32) -> Dev {
+        Self::start_with(workers, &["--no-gateway"])
+    }
+
+    /// Starts a cluster that also serves the REST API.
+    pub fn with_gateway(workers: u32) -> Dev {
+        Self::start_with(workers, &[])
+    }
+
+    /// Starts a cluster with these arguments for `zg dev`. With `--user NAME`, the login of that
+    /// account is in the directory NAME.
+    pub fn start_with(workers: u32, arguments: &[&str]) -> Dev {
+        Self::start_in(short_folder(), workers, arguments)
+    }
+
+    /// Starts a cluster in `folder/cluster`, or restarts the one that is there.
+    pub fn start_in(folder: tempfile::TempDir, workers: u32, arguments: &[&str]) -> Dev {
+        isolate_network();
+
+        let cluster = folder.path().join("cluster");
+        let mut command = Command::new(ZG);
+        command
+            .args(["dev", "--workers", &workers.to_string(), "--dir"])
+            .arg(&cluster)
+            .args(arguments)
+            .env("XDG_RUNTIME_DIR", folder.path())
+            .env("ZG_LOG", "info")
+            .stderr(File::create(folder.path().join("dev.log")).expect("a log"));
+        if !arguments.contains(&"--cpus") {
+            command.args(["--cpus", "2"]);
+        }
+
+        // From here on, a panic prints the logs.
+        let mut dev = Dev {
+            process: None,
+            folder,
+            cluster,
+        };
+        let process = DevProcess::start(&mut command).expect("the cluster starts");
+
+        // `zg dev` creates the token and the accounts after the cluster is ready.
+        if !arguments.contains(&"--no-gateway") {
+            process
+                .printed_after("web page: ")
+                .expect("there is a token");
+        }
+        for pair in arguments.windows(2) {
+            if let ["--user", name] = pair {
+                let login = process
+                    .printed_after(&format!("user {name}: zg --cluster "))
+                    .expect("the account exists");
+                symlink(login, dev.folder().join(name)).expect("linked");
+            }
+        }
+
+        dev.cluster = process.dir().to_owned();
+        dev.process = Some(process);
+        dev
+    }
+
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Writes a file into the working directory of all commands.
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
+        let path = self.folder().join(name);
+        fs::write(&path, content).expect("written");
+        path
+    }
+
+    /// A `zg` command for this cluster.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = zg(arguments);
+        command
+            .env("ZG_CLUSTER", &self.cluster)
+            .current_dir(self.folder());
+        command
+    }
+
+    pub fn zg(&self, arguments: &[&str]) -> CommandOutput {
+        run(&mut self.command(arguments))
+    }
+
+    /// Runs `zg` with the login in the directory `who`.
+    pub fn zg_as(&self, who: &str, arguments: &[&str]) -> CommandOutput {
+        self.zg(&[&["--cluster", who], arguments].concat())
+    }
+
+    /// Runs a command with `--json` and parses its output.
+    pub fn json(&self, arguments: &[&str]) -> Value {
+        let output = self.zg(&[&["--json"], arguments].concat());
+        assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.stderr,);
+        let value: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+        assert_eq!(value["schema_version"], 1);
+        value
+    }
+
+    /// Runs a command that prints a list, and returns the list with this name.
+    pub fn list(&self, arguments: &[&str], name: &str) -> Vec<Value> {
+        self.json(arguments)[name]
+            .as_array()
+            .expect("a list")
+            .clone()
+    }
+
+    /// Stores a file or directory and returns its id.
+    pub fn put(&self, name: &str) -> String {
+        self.json(&["file", "put", name])["file"]["id"]
+            .as_str()
+            .expect("an id")
+            .to_owned()
+    }
+
+    /// The number of storage nodes that have a file.
+    pub fn copies(&self, file: &str) -> u64 {
+        self.json(&["file", "stat", file])["file"]["copies"]
+            .as_u64()
+            .expect("a number")
+    }
+
+    /// The path of a file in the directory of a storage node, or in the cache of a worker.
+    pub fn path_in(&self, store: &str, file: &str) -> PathBuf {
+        let path = format!("{store}/files/{}/{}/{file}.dat", &file[..2], &file[2..4]);
+        self.cluster.join(path)
+    }
+
+    /// The counters of a worker for its inputs.
+    pub fn inputs_of(&self, worker: &str) -> Value {
+        self.json(&["node", "info", worker])["node"]["inputs"].clone()
+    }
+
+    /// Submits a job and returns its number.
+    pub fn submit(&self, arguments: &[&str]) -> String {
+        self.json(&[&["submit"], arguments].concat())["job"]["number"].to_string()
+    }
+
+    pub fn job(&self, job: &str) -> Value {
+        self.json(&["job", "info", job])["job"].clone()
+    }
+
+    pub fn chunks(&self, job: &str) -> Vec<Value> {
+        self.list(&["chunk", "list", job], "chunks")
+    }
+
+    /// Waits until the job has ended and returns its record.
+    pub fn wait(&self, job: &str) -> Value {
+        let timeout = format!("{}s", SOON.as_secs());
+        let output = self.zg(&[
+            "job",
+            "wait",
+            job,
+            "--timeout",
+            &timeout,
+            "--ignore-failures",
+        ]);
+        assert_eq!(output.code, Some(0), "{}\n{}", output.stderr, self.job(job),);
+        self.job(job)
+    }
+
+    /// Waits until the job has ended, and asserts that all of its chunks succeeded.
+    pub fn expect_finished(&self, job: &str) {
+        let record = self.wait(job);
+        assert_eq!(
+            record["state"],
+            "finished",
+            "{record} {:?}",
+            self.chunks(job),
+        );
+    }
+
+    pub fn nodes(&self) -> Vec<Value> {
+        self.list(&["node", "list"], "nodes")
+    }
+
+    pub fn node(&self, name: &str) -> Value {
+        self.nodes()
+            .into_iter()
+            .find(|node| node["name"] == name)
+            .unwrap_or_else(|| panic!("no node {name}"))
+    }
+
+    /// The name of the first node whose `field` has this value, such as `is_leader` and `true`.
+    pub fn name_of(&self, field: &str, value: impl Into<Value>) -> String {
+        let value = value.into();
+        let find = || {
+            self.nodes().iter().find(|node| node[field] == value)?["name"]
+                .as_str()
+                .map(str::to_owned)
+        };
+        until(find).unwrap_or_else(|| panic!("no node has {field} = {value}"))
+    }
+
+    /// The process id of a node.
+    pub fn pid(&self, name: &str) -> libc::pid_t {
+        self.node(name)["pid"].as_i64().expect("a pid") as libc::pid_t
+    }
+
+    /// Sends a signal to the process of a node.
+    pub fn signal(&self, name: &str, number: i32) {
+        signal(self.pid(name), number);
+    }
+
+    /// Kills nodes outright, as a power cut would, and waits until `zg dev` has restarted them.
+    pub fn restart(&self, names: &[&str]) {
+        self.restart_by(libc::SIGKILL, names);
+    }
+
+    /// Ends nodes with a signal, and waits until `zg dev` has restarted them.
+    pub fn restart_by(&self, number: i32, names: &[&str]) {
+        let pids = |nodes: &[Value]| -> Vec<Value> {
+            let pid = |name: &&str| {
+                nodes
+                    .iter()
+                    .find(|node| node["name"] == **name)
+                    .map(|node| node["pid"].clone())
+            };
+            names.iter().filter_map(pid).collect()
+        };
+        let before = pids(&self.nodes());
+        before
+            .iter()
+            .for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
+        self.wait_until(&format!("{names:?} are restarted"), || {
+            // The masters may be among them, so the query may fail.
+            let output = self.zg(&["--json", "node", "list"]);
+            let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let now = answer["nodes"]
+                .as_array()
+                .map(|nodes| pids(nodes))
+                .unwrap_or_default();
+            now.len() == names.len() && now.iter().all(|pid| !before.contains(pid))
+        });
+    }
+
+    /// Changes the settings of the given nodes and restarts the nodes.
+    pub fn configure(&self, names: &[&str], change: impl Fn(&str) -> String) {
+        for name in names {
+            let path = self.cluster.join(format!("{name}/settings.toml"));
+            let settings = fs::read_to_string(&path).expect("its settings");
+            fs::write(&path, change(&settings)).expect("written");
+        }
+        self.restart(names);
+    }
+
+    /// Waits until `is_true` returns true. `what` completes the sentence "waited too long until".
+    pub fn wait_until(&self, what: &str, mut is_true: impl FnMut() -> bool) {
+        assert!(
+            until(|| is_true().then_some(())).is_some(),
+            "waited too long until {what}",
+        );
+    }
+
+    /// Kills `zg dev` itself, and nothing else.
+    pub fn kill_dev(&mut self) {
+        let mut process = self.process.take().expect("it runs");
+        process.kill().expect("it is ours");
+    }
+
+    /// Stops the cluster, and returns its folder for another start.
+    pub fn stop(mut self) -> tempfile::TempDir {
+        self.expect_clean_stop();
+        std::mem::replace(&mut self.folder, short_folder())
+    }
+
+    fn expect_clean_stop(&mut self) {
+        let Some(mut process) = self.process.take() else {
+            return;
+        };
+        let status = process.stop().expect("it is ours");
+        assert!(status.success(), "{status}: {}", self.logs());
+        assert_eq!(mounts_of(&self.cluster), [""; 0], "a mount is left over");
+    }
+
+    /// The last lines of all logs, for messages of failed tests.
+    pub fn logs(&self) -> String {
+        let tail = |path: PathBuf| {
+            let text = fs::read(&path).unwrap_or_default();
+            let text =
+                String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned();
+            format!("== {}\n{text}\n", path.display())
+        };
+        let entries = fs::read_dir(self.folder().join("cluster"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let logs = entries
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_some_and(|end| end == "log"));
+        logs.chain([self.folder().join("dev.log")])
+            .map(tail)
+            .collect()
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.logs());
+        } else {
+            self.expect_clean_stop();
+        }
+    }
+}

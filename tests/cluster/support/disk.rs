@@ -1,0 +1,39 @@
+//! Temporary folders, and small disks that a test can fill.
+
+use std::ffi::CString;
+use std::path::PathBuf;
+
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+/// A temporary folder whose path is short enough for the addresses of local sockets.
+pub fn short_folder() -> tempfile::TempDir {
+    tempfile::Builder::new()
+        .prefix("zg-test-")
+        .tempdir_in("/tmp")
+        .expect("a folder")
+}
+
+/// A file system in memory, unmounted when it is dropped.
+pub struct SmallDisk {
+    folder: tempfile::TempDir,
+}
+
+impl SmallDisk {
+    pub fn mount(mebibytes: u32) -> SmallDisk {
+        let folder = short_folder();
+        let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
+        mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data).expect("we are root");
+        SmallDisk { folder }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // If this fails, a directory is left in /tmp.
+        let _ = unmount(self.folder.path(), UnmountFlags::DETACH);
+    }
+}
