@@ -19,7 +19,8 @@ fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
 
 #[test]
 fn a_missing_backup_and_a_wrong_clock_are_named() {
-    let dev = Dev::start(1);
+    // With a single master, the doctor cannot tell which of the two clocks is wrong.
+    let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
     let said = dev.zg(&["doctor"]).expect_success().text();
     assert!(
         ["no backup", "only one operator's key", "no problems"]

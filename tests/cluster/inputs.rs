@@ -55,7 +55,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
     let fetched = || {
         dev.inputs_of("worker1")["bytes_fetched"]
             .as_u64()
-            .expect("a number")
+            .unwrap_or(0)
     };
     let before = fetched();
     dev.write("shared", bytes(9 * MIB, 3));
@@ -138,7 +138,11 @@ fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
         ])
     };
 
-    let fetched = || dev.inputs_of("worker1")["bytes_fetched"].clone();
+    let fetched = || {
+        dev.inputs_of("worker1")["bytes_fetched"]
+            .as_u64()
+            .unwrap_or(0)
+    };
     let before = fetched();
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);

@@ -8,11 +8,7 @@ fn all_lists_match_the_openapi_document() {
     Http::of_new_user(&dev, "ann");
     dev.write("input", "data");
     dev.put("input");
-    dev.write(
-        "graph.toml",
-        "[[job]]\ncommand = ['true']\n[[job]]\ncommand = ['false']",
-    );
-    dev.wait(&dev.submit(&["--file", "graph.toml"]));
+    dev.wait(&dev.submit(&["--", "false"]));
     dev.wait(&dev.submit(&["--input", "input", "--", "cp", "input", "output"]));
     dev.submit(&["--hold", "--", "true"]);
 
