@@ -248,11 +248,7 @@ impl Scenario {
 
     /// Runs until a condition is true. Panics after `TIMEOUT`.
     pub fn until(&mut self, what: &str, is_true: impl Fn(&Self) -> bool) {
-        self.within(TIMEOUT, what, is_true);
-    }
-
-    fn within(&mut self, timeout: Duration, what: &str, is_true: impl Fn(&Self) -> bool) {
-        let end = self.world.now + timeout;
+        let end = self.world.now + TIMEOUT;
         while !is_true(self) {
             assert!(self.world.now < end, "timed out waiting until {what}");
             self.world.step();
@@ -274,10 +270,7 @@ impl Scenario {
     /// Ends all faults, waits until every job has ended, and runs the final checks.
     pub fn settle(&mut self) {
         seed::end_faults(&mut self.world);
-        self.within(seed::RECOVERY_MAX, "everything has ended", |cluster| {
-            seed::is_settled(&cluster.world)
-        });
-        self.world.check_end();
+        seed::settle(&mut self.world, World::step);
     }
 
     // State.

@@ -15,8 +15,8 @@ use crate::role::Process;
 use crate::schedule::FaultStep;
 use crate::world::{Settings, World};
 
-/// Time limit for the recovery after the faults.
-pub const RECOVERY_MAX: Duration = Duration::from_secs(180);
+/// Time limit for the recovery after the faults. It begins anew whenever a chunk ends.
+const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// Every run lasts at least until this simulated time.
 const LIFE_MIN: Instant = Instant(60_000_000);
 const MASTERS: usize = 3;
@@ -151,19 +151,40 @@ fn live(world: &mut World) {
     });
     world.run_until(faults::FAULTS_UNTIL);
     end_faults(world);
-    let end = world.now + RECOVERY_MAX;
+
     // A delayed request may still drain a node, so wait for all late messages before undraining.
     world.run_until(world.now + Duration::from_micros(LinkQuality::BAD.late_max_us));
     undrain_all(world);
     world.run_until(world.now + GRACE);
+
     world.checker.waits.is_calm = true;
     set_workload(world, Some(BUSY_WORKLOAD));
     world.run_until(world.now + BUSY_TIME);
     set_workload(world, None);
-    while world.now < end && (world.now < LIFE_MIN || !is_settled(world)) {
-        world.run_until(world.now + Duration::from_millis(500));
+
+    world.run_until(world.now.max(LIFE_MIN));
+    settle(world, |world| {
+        world.run_until(world.now + Duration::from_millis(500))
+    });
+}
+
+/// Calls `advance` until the cluster has settled, and checks its final state.
+///
+/// The time limit counts from the end of the last chunk. A job that runs one chunk at a time may
+/// take minutes, and the files that it leaves are then leased for up to two lease periods.
+pub fn settle(world: &mut World, advance: fn(&mut World)) {
+    let mut deadline = world.now + RECOVERY_MAX;
+    while world.now < deadline && !is_settled(world) {
+        let ended_before = world.checker.history.ended_count();
+        advance(world);
+        if world.checker.history.ended_count() > ended_before {
+            deadline = world.now + RECOVERY_MAX;
+        }
     }
+
+    // The checkers come first, because they can name the cause.
     world.check_end();
+    assert!(is_settled(world), "the cluster has not settled");
 }
 
 fn undrain_all(world: &mut World) {

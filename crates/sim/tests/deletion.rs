@@ -1,10 +1,15 @@
 //! Files are stored, used, deleted and stored again while machines crash. No file is deleted while it is needed, and
 //! at the end the disks contain exactly the files in the log.
 
-use sim::client::ClientLoad;
+use sim::client::{ClientLoad, JobPlan};
+use sim::process::Behaviour;
+use sim::scenario::Scenario;
 use sim::seed::{CheckLevel, run_as};
+use sim::shell::LEASE;
 use wire::Duration;
 
+/// Covers the time from a save to the end of its chunk, and from a lease's end to the deletion.
+const SLACK: Duration = Duration::from_secs(5);
 /// Number of acknowledged requests in all seeds together.
 const REQUESTS: u64 = 10_000;
 
@@ -24,4 +29,27 @@ fn only_unused_files_are_deleted() {
         requests += report.acknowledged;
     }
     println!("{requests} requests in {seed} seeds");
+}
+
+/// Seed 1798532000055 failed at 1561a92, because its last job ended so late that its saved outputs
+/// were still leased when the simulator gave up.
+#[test]
+fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_leases_end() {
+    let mut cluster = Scenario::with_workers(1);
+    let behaviour = Behaviour {
+        output_per_mille: 1000,
+        ..Behaviour::lasting(Duration::from_secs(1))
+    };
+    let mut plan = JobPlan::new(148, behaviour);
+    plan.spec.array.running_max = Some(1);
+    let job = cluster.submit(plan);
+
+    cluster.settle();
+
+    let (ended_at, _) = cluster.runs(job, 147)[0].ended.expect("it has ended");
+    let cleanup = cluster.world.now.since(ended_at);
+    assert!(
+        LEASE - SLACK < cleanup && cleanup < 2 * LEASE + SLACK,
+        "{cleanup:?}"
+    );
 }

@@ -439,6 +439,12 @@ impl History {
         }
     }
 
+    /// Number of chunks that have ended, in all jobs.
+    pub fn ended_count(&self) -> u64 {
+        let sets = self.ended.values().flat_map(BTreeMap::values);
+        sets.map(ChunkSet::len).sum()
+    }
+
     pub fn ended_state(&self, job: JobId, chunk: u32) -> Option<ChunkState> {
         self.state
             .jobs
