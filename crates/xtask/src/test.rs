@@ -9,6 +9,7 @@ use crate::{
 pub(crate) fn test() -> Result {
     setup::toolchain()?;
     tidy::tidy()?;
+    run("cargo", &["fmt", "--all", "--check"])?;
     setup::install(&[setup::LIBZMQ])?;
     execute(&mut cargo(
         "clippy --locked --workspace --all-targets -- -D warnings",

@@ -5,91 +5,130 @@
 mod cores;
 mod crates;
 mod documents;
-mod names;
+mod modules;
 mod source;
 
-use crate::{Result, read, root, run};
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::{Result, output, read, root};
 
 /// One `path:line: message` for each violation.
 type Violations = Vec<String>;
 
+/// A crate of the workspace. Its paths are relative to the repository's root.
+struct Member {
+    name: String,
+    folder: String,
+    /// The first file of each of its targets.
+    roots: Vec<PathBuf>,
+}
+
 pub(crate) fn tidy() -> Result {
+    let members = members()?;
+
     let mut violations = Violations::new();
-    let workspace = read("Cargo.toml")?;
-    let folders = members()?;
-    let members: Vec<String> = folders
-        .iter()
-        .map(|folder| folder.replace("crates/", ""))
-        .collect();
-    let homes = crates::homes(&workspace, &members);
-    for (member, folder) in members.iter().zip(&folders) {
-        let path = format!("{folder}/Cargo.toml");
-        crates::check_manifest(
-            member,
-            &path,
-            &read(&path)?,
-            &members,
-            &homes,
-            &mut violations,
-        );
-    }
-    let mut paths = Vec::new();
-    list(root(), "", &mut paths)?;
-    let mut type_names = names::TypeNames::default();
-    for path in paths.iter().filter(|path| path.ends_with(".rs")) {
-        let text = read(path)?;
-        source::check_file(path, &text, &mut violations);
-        cores::check_file(path, &text, &mut violations);
-        type_names.check_file(path, &text, &mut violations);
-        if path.ends_with("/tests/main.rs") {
-            source::check_test_files(path, &text, &paths, &mut violations);
-        }
-    }
-    for path in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
-        documents::check_paths(
-            path,
-            &read(path)?,
-            &|named| root().join(named).exists(),
-            &mut violations,
-        );
-    }
-    documents::check_members(
-        "ARCHITECTURE.md",
-        &read("ARCHITECTURE.md")?,
-        &folders,
-        "`",
-        "`",
-        &mut violations,
-    );
-    let diagram = "doc/system-diagram.svg";
-    documents::check_members(
-        diagram,
-        &read(diagram)?,
-        &members,
-        "<g id=\"",
-        "\"",
-        &mut violations,
-    );
-    if !violations.is_empty() {
-        return Err(format!(
+    check_manifests(&members, &mut violations)?;
+    check_sources(&members, &mut violations)?;
+    check_documents(&members, &mut violations)?;
+
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "{} violations\n{}",
             violations.len(),
             violations.join("\n")
-        ));
+        ))
     }
-    run("cargo", &["fmt", "--check"])
 }
 
-/// The folders of the crates of the workspace.
-pub(crate) fn members() -> Result<Vec<String>> {
+fn check_manifests(members: &[Member], violations: &mut Violations) -> Result {
+    let names = names(members);
+    let homes = crates::homes(&read("Cargo.toml")?, &names);
+
+    for Member { name, folder, .. } in members {
+        let path = format!("{folder}/Cargo.toml");
+        crates::check_manifest(name, &path, &read(&path)?, &names, &homes, violations);
+    }
+    Ok(())
+}
+
+fn check_sources(members: &[Member], violations: &mut Violations) -> Result {
     let mut paths = Vec::new();
     list(root(), "", &mut paths)?;
-    Ok(paths
+
+    let mut texts = BTreeMap::new();
+    for path in paths.iter().filter(|path| path.ends_with(".rs")) {
+        let text = read(path)?;
+        source::check_file(path, &text, violations);
+        cores::check_file(path, &text, violations);
+        texts.insert(PathBuf::from(path), text);
+    }
+
+    let roots: Vec<_> = members
         .iter()
-        .filter_map(|path| path.strip_suffix("/Cargo.toml"))
-        .map(str::to_owned)
-        .collect())
+        .flat_map(|member| member.roots.clone())
+        .collect();
+    modules::check(&roots, &texts, violations);
+    Ok(())
+}
+
+fn check_documents(members: &[Member], violations: &mut Violations) -> Result {
+    let map = "ARCHITECTURE.md";
+    for path in ["README.md", map, "CONTRIBUTING.md"] {
+        let text = read(path)?;
+        documents::check_paths(path, &text, &|it| root().join(it).exists(), violations);
+    }
+
+    let folders: Vec<_> = members.iter().map(|member| member.folder.clone()).collect();
+    documents::check_members(map, &read(map)?, &folders, "`", "`", violations);
+
+    let diagram = "doc/system-diagram.svg";
+    let text = read(diagram)?;
+    documents::check_members(
+        diagram,
+        &text,
+        &names(members),
+        "<g id=\"",
+        "\"",
+        violations,
+    );
+    Ok(())
+}
+
+fn names(members: &[Member]) -> Vec<String> {
+    members.iter().map(|member| member.name.clone()).collect()
+}
+
+fn members() -> Result<Vec<Member>> {
+    let text = output("cargo", &["metadata", "--no-deps", "--format-version=1"])?;
+    let metadata: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+
+    let packages = metadata["packages"].as_array();
+    let members = packages.and_then(|packages| packages.iter().map(member).collect());
+    members.ok_or("`cargo metadata` names a file that is not in the repository".into())
+}
+
+/// Parses a package of `cargo metadata`.
+fn member(package: &Value) -> Option<Member> {
+    let manifest = relative_path(&package["manifest_path"])?;
+    let targets = package["targets"].as_array()?.iter();
+    let roots = targets.map(|target| relative_path(&target["src_path"]));
+
+    Some(Member {
+        name: package["name"].as_str()?.to_owned(),
+        folder: manifest.parent()?.to_str()?.to_owned(),
+        roots: roots.collect::<Option<_>>()?,
+    })
+}
+
+fn relative_path(absolute: &Value) -> Option<PathBuf> {
+    let path = std::fs::canonicalize(absolute.as_str()?).ok()?;
+    let root = root().canonicalize().ok()?;
+    Some(path.strip_prefix(root).ok()?.to_owned())
 }
 
 /// Lists the files below `folder` in alphabetical order, skipping hidden files and build output.
@@ -104,6 +143,7 @@ pub(crate) fn list(folder: &Path, prefix: &str, paths: &mut Vec<String>) -> Resu
         ));
     }
     entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+
     for (name, kind) in entries {
         let is_ours =
             !name.starts_with('.') && name != "target" && !(prefix.is_empty() && name == "shared");

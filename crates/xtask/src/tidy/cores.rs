@@ -40,14 +40,21 @@ const IMPURE_WORDS: &[(&str, &str)] = &[
 const MATCH_LINTS: &str =
     "#![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]";
 
+fn without_spaces(text: &str) -> String {
+    text.split_whitespace().collect()
+}
+
 /// Checks a file if it belongs to a core, except for the tests at its end.
 pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
     if !path.contains("/src/core/") {
         return;
     }
-    if path.ends_with("/src/core/mod.rs") && !text.contains(MATCH_LINTS) {
+    if path.ends_with("/src/core/mod.rs")
+        && !without_spaces(text).contains(&without_spaces(MATCH_LINTS))
+    {
         violations.push(format!("{path}:1: a core must start with {MATCH_LINTS}"));
     }
+
     let code = text
         .split("#[cfg(test)]\nmod tests {")
         .next()

@@ -1,7 +1,10 @@
-//! Checks every Rust file: it must begin with a description, have a meaningful name, and ignore no test.
+//! Checks every Rust file: it must begin with a description, have a meaningful name, and ignore
+//! only tests that another command runs.
 
 use super::Violations;
-use std::collections::BTreeSet;
+
+/// `cargo xtask test` runs the first kind as root, and `cargo xtask soak` the second.
+const IGNORED: [&str; 2] = [r#"#[ignore = "needs root"]"#, r#"#[ignore = "soak"]"#];
 
 /// Names that are too vague for a module.
 const EMPTY_NAMES: &[&str] = &[
@@ -14,6 +17,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
             "{path}:1: a file must begin with a `//!` comment that describes it"
         ));
     }
+
     for part in path
         .trim_end_matches(".rs")
         .split('/')
@@ -23,10 +27,14 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
             "{path}:1: the name `{part}` does not describe the module's subject"
         ));
     }
+
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
-        if line.starts_with("#[ignore") {
-            violations.push(format!("{path}:{number}: a test must not be ignored"));
+        if line.starts_with("#[ignore") && !IGNORED.contains(&line) {
+            violations.push(format!(
+                "{path}:{number}: a test is ignored only as `needs root` or `soak`"
+            ));
         }
+
         let declared = line
             .split_once("mod ")
             .filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
@@ -34,27 +42,6 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         if let Some(module) = module.filter(|module| EMPTY_NAMES.contains(module)) {
             violations.push(format!(
                 "{path}:{number}: the name `{module}` does not describe the module's subject"
-            ));
-        }
-    }
-}
-
-/// Checks that `main`, the text of `CRATE/tests/main.rs`, declares each module beside it. Otherwise its tests never run.
-pub(super) fn check_test_files(
-    main_path: &str,
-    main: &str,
-    paths: &[String],
-    violations: &mut Violations,
-) {
-    let folder = main_path.trim_end_matches("main.rs");
-    let modules = paths
-        .iter()
-        .filter_map(|path| path.strip_prefix(folder)?.strip_suffix(".rs"));
-    let modules: BTreeSet<&str> = modules.filter_map(|path| path.split('/').next()).collect();
-    for module in modules.into_iter().filter(|module| *module != "main") {
-        if !main.lines().any(|line| line == format!("mod {module};")) {
-            violations.push(format!(
-                "{main_path}:1: add `mod {module};`, or its tests do not run"
             ));
         }
     }
@@ -92,32 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn a_test_file_must_be_declared() {
-        let paths = [
-            "a/tests/main.rs",
-            "a/tests/one.rs",
-            "a/tests/one/part.rs",
-            "a/tests/two.rs",
-            "a/tests/x/main.rs",
-            "b/tests/y.rs",
-        ];
-        let mut violations = Vec::new();
-        check_test_files(
-            paths[0],
-            "mod one;\n// mod two;\n",
-            &paths.map(String::from),
-            &mut violations,
-        );
-        let missing =
-            |module| format!("a/tests/main.rs:1: add `mod {module};`, or its tests do not run");
-        assert_eq!(violations, [missing("two"), missing("x")]);
-    }
-
-    #[test]
-    fn a_test_must_not_be_ignored() {
+    fn a_test_is_ignored_only_for_a_known_reason() {
+        assert_eq!(check("x.rs", "//! X.\n#[ignore = \"soak\"]\n"), [""; 0]);
         assert_eq!(
             check("x.rs", "//! X.\n    #[ignore]\n"),
-            ["x.rs:2: a test must not be ignored"]
+            ["x.rs:2: a test is ignored only as `needs root` or `soak`"]
         );
     }
 }
