@@ -65,7 +65,7 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
 
 /// Installs `TOOLS`, and returns the directory of their programs.
 pub(crate) fn tools() -> Result<PathBuf> {
-    Ok(Path::new(&setup::python_packages("dist-tools", TOOLS)?).with_file_name(""))
+    Ok(Path::new(&setup::python_packages("dist-tools", &[TOOLS])?).with_file_name(""))
 }
 
 /// Builds `zg`, checks what it needs from the system, and returns its path.

@@ -6,9 +6,12 @@ mod dist;
 mod manual;
 mod mutants;
 mod nemesis;
+mod reference;
 mod release;
 mod screenshot;
 mod setup;
+mod soak;
+mod steps;
 mod test;
 mod tidy;
 
@@ -18,25 +21,17 @@ use std::process::{Command, ExitCode};
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   demo        start a cluster on this machine and draw a picture with it
-  test        run the tests, as CI does
-  tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
-  release-check
-              run the checks that take more than a minute each (as root); with names, only those of tests/deploy
-  release     record this commit as a release, in tests/releases/VERSION
-  tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
-  mutants     check that the simulator finds known bugs; with a bug's number, trace the seed that finds it
-  nemesis     kill, pause and disconnect the processes of a real cluster under load, and check its guarantees (as root):
-              --seconds S     how long to inject faults [default: 120]
-              --faults LIST   kill,pause,partition,oneway,diskfull, or single faults such as kill-leader [default: all]
-              --seed N        seed for the choice of faults [default: random]
-              --out DIR       where to write the report
-              --programs DIR  use the binaries in DIR instead of building them
-              --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup
-  setup       install what the tests need: Debian packages, schemathesis, cargo-nextest, clippy, rustfmt
-  dist        build the released program, and in target/dist: tarball, deb, wheel, image (as root) [default: all]
+  check       run the lints, and the tests that start no cluster
+  test        run everything that CI runs: check, real clusters, and the Python suite
+  soak [PART] run the checks that take long, depend on chance, or need other systems (as root)
+
+  tidy        check the layout: dependencies between crates, pure cores, files, documents
+  setup       install what `test` needs
+  reference   update doc/reference and doc/wire.md
   manual      build the manual in target/manual
   screenshot  update doc/web-page.png and doc/terminal.svg
-  reference   update doc/reference and doc/wire.md";
+  dist        build packages in target/dist: tarball, deb, wheel, image (as root) [default: all]
+  release     record this commit as a release, in tests/releases/VERSION";
 
 /// An error is a message for the user.
 type Result<T = (), E = String> = std::result::Result<T, E>;
@@ -44,30 +39,32 @@ type Result<T = (), E = String> = std::result::Result<T, E>;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
     let result = match arguments[..] {
+        ["help"] | [.., "--help" | "-h"] => {
+            println!("{USAGE}\n");
+            println!("Parts of soak. Further words go to nextest, pytest or the nemesis.");
+            println!("{}\n{}", soak::usage(), nemesis::USAGE);
+            Ok(())
+        }
         ["demo"] => demo::demo(),
+        ["check"] => test::check(),
         ["test"] => test::test(),
-        ["tools"] => test::tools(),
-        ["release-check", ref parts @ ..] => test::release_check(parts),
+        ["soak", ref words @ ..] => soak::soak(words),
         ["release"] => release::release(),
         ["tidy"] => tidy::tidy(),
-        ["mutants", ref options @ ..] => mutants::mutants(options),
-        ["nemesis", ref options @ ..] => nemesis::nemesis(options),
         ["nemesis-inside", ref options @ ..] => nemesis::run_inside(options),
-        ["setup"] => setup::toolchain().and_then(|()| setup::packages()),
+        ["setup"] => setup::setup(),
         ["screenshot"] => screenshot::screenshot(),
         ["dist", ref names @ ..] => dist::dist(names).map(drop),
         ["manual"] => manual::manual(),
-        ["reference"] => test::reference(),
-        ["help" | "--help" | "-h"] => {
-            println!("{USAGE}");
-            Ok(())
-        }
+        ["reference"] => reference::reference(),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
         }
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
@@ -106,16 +103,23 @@ fn target() -> Result<PathBuf> {
 fn command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root());
+
+    // `cargo run` has set these for xtask. Some build scripts watch them, so a plain `cargo build`
+    // and ours would each rebuild the other's packages.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
     command
 }
 
-/// Cargo with the settings that are fastest for building everything and then running it: not incremental, no debug
-/// information, and one codegen unit, which lets the compiler inline across a whole crate.
+/// Cargo with the settings that are fastest for building everything and then running it: not
+/// incremental, and one codegen unit, which lets the compiler inline across a whole crate.
 fn cargo(arguments: &str) -> Command {
     let mut cargo = command("cargo", &arguments.split(' ').collect::<Vec<_>>());
-    cargo
-        .env("CARGO_INCREMENTAL", "0")
-        .env("CARGO_PROFILE_DEV_DEBUG", "false");
+    cargo.env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
     cargo
 }

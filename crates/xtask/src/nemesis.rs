@@ -1,4 +1,4 @@
-//! `cargo xtask nemesis`: injects faults into a real cluster under load, and checks its guarantees.
+//! `cargo xtask soak nemesis`: injects faults into a real cluster under load, and checks its guarantees.
 //!
 //! The load (`crates/client/examples/load`) writes a history of all answers, and its chunks write a journal. Faults are written
 //! into the history too, so that all times come from the same clock. Each fault begins when the cluster has recovered from
@@ -15,7 +15,7 @@ mod process;
 mod report;
 mod years;
 
-use crate::{Result, cluster, is_root, output, read, write};
+use crate::{Result, output, read, test, write};
 use fastrand::Rng;
 use fault::{Fault, FaultTarget, Kind};
 use history::LoadHistory;
@@ -26,6 +26,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use years::{Acknowledged, Builds};
+
+pub(crate) const USAGE: &str = "Options of the nemesis:
+  --seconds S     how long to inject faults [default: 120]
+  --faults LIST   kill,pause,partition,oneway,diskfull, or single ones such as kill-leader
+  --seed N        seed for the choice of faults [default: random]
+  --out DIR       where to write the report
+  --programs DIR  use the programs in DIR instead of those of the tests
+  --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup";
 
 /// The longest time between the recovery of the cluster and the next fault.
 const PAUSE_MAX_MS: u64 = 3_000;
@@ -107,9 +115,6 @@ impl Options {
 /// Runs `cargo xtask nemesis-inside` with these options in a mount namespace of its own, which contains the networks and
 /// disks of the cluster. The kernel removes them when the run ends or is killed.
 pub(crate) fn nemesis(options: &[&str]) -> Result {
-    if !is_root()? {
-        return Err("only root can create the networks and disks of nemesis".into());
-    }
     let dir = machines::dir();
     let remove_dir = || match std::fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -138,7 +143,10 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     let options = Options::parse(words)?;
     let programs = match &options.programs {
         Some(programs) => programs.clone(),
-        None => cluster::build("release", &["--package", "client", "--examples"])?,
+        None => {
+            test::build()?;
+            test::programs()?
+        }
     };
     let seed = options.seed.unwrap_or_else(|| fastrand::u32(..).into());
     std::fs::create_dir_all(&options.out)

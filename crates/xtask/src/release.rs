@@ -9,6 +9,11 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const TESTS: &str = "test(/^compatibility::/) or test(/^releases::/)";
 
 pub(crate) fn release() -> Result {
+    if VERSION.ends_with("-dev") {
+        return Err(format!(
+            "{VERSION} is not a release: set the version in Cargo.toml"
+        ));
+    }
     let folder = root().join("tests/releases").join(VERSION);
     if folder.exists() {
         return Err(format!(
@@ -67,7 +72,7 @@ pub(crate) fn newest_commit() -> Result<String> {
     };
     let newest = versions
         .max_by_key(numbers)
-        .ok_or("there is no release: run cargo xtask nemesis --from COMMIT")?;
+        .ok_or("there is no release: run cargo xtask soak nemesis --from COMMIT")?;
     let release = cluster::parse(&read(format!("tests/releases/{newest}/release.json"))?)?;
     release["commit"]
         .as_str()

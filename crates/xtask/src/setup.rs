@@ -1,43 +1,56 @@
 //! `cargo xtask setup`: installs what the build and the tests need.
 
-use crate::{Result, is_root, output, read, run, target, write};
+use std::path::Path;
+
+use crate::{Result, command, execute, is_root, output, read, run, target, write};
 
 /// The build links the system's libzmq: the one that the package zmq-sys would build lacks CURVE.
 pub(crate) const LIBZMQ: &str = "libzmq3-dev";
 /// Chromium, its driver, and Selenium for Python.
 pub(crate) const BROWSER: &[&str] = &["chromium", "chromium-driver", "python3-selenium"];
 
-/// For the cases of `srun --mpi`.
-pub(crate) const MPI: &[&str] = &["gcc", "openmpi-bin", "libopenmpi-dev"];
-/// Debian packages that the tests need, besides `BROWSER`.
-const PACKAGES: &[&str] = &[
+/// Pins pytest, and the packages that its default tests use.
+pub(crate) const PYTEST: &str = "tests/requirements.txt";
+const RUFF: &str = "crates/xtask/src/setup/ruff.txt";
+const CARGO_DENY_VERSION: &str = "0.19.0";
+
+/// Debian packages for the tests that start no cluster.
+const FOR_TESTS: &[&str] = &[
     LIBZMQ,
-    // Shows which files a command opens, and stalls disks.
-    "strace",
-    // Gives a command a wrong clock.
-    "faketime",
-    // Independent implementations of the protocol and of the ledger's encodings, which run in Debian's /usr/bin/python3.
+    "python3-venv",
+    // Second implementations of the protocol and of the ledger's encodings use these.
     "python3-zmq",
     "python3-nacl",
-    // Container runtimes, and a program for container images.
+    // A container runtime, and a program for container images.
     "crun",
-    "docker.io",
     "busybox-static",
-    // For sample_submit.sh.
-    "curl",
-    // A reverse proxy for the gateway.
-    "nginx",
-    // For schemathesis, which Debian does not have.
-    "python3-venv",
-    // promtool, which tests the alert rules.
-    "prometheus",
-    // The networks of `cargo xtask nemesis`.
-    "iproute2",
-    "nftables",
+    // Shows which files a command opens, and stalls disks.
+    "strace",
 ];
 
-/// Debian packages with the systems that `cargo xtask release-check` runs Ziggurat in.
-pub(crate) const OTHER_SYSTEMS: &[&str] = &[
+/// Further Debian packages for the tests of clusters, besides `BROWSER`.
+const FOR_CLUSTERS: &[&str] = &[
+    // Gives a command a wrong clock.
+    "faketime",
+    // Networks between the machines of a test.
+    "iproute2",
+    "nftables",
+    // For the cases of `srun --mpi`.
+    "openmpi-bin",
+    "libopenmpi-dev",
+    // Programs that run both here and in a cluster, to compare their results.
+    "curl",
+    "gcc",
+    "git",
+    "libpython3.11-testsuite",
+    "make",
+    "parallel",
+    "r-base-core",
+    "sqlite3",
+];
+
+/// A real Slurm, with accounting.
+pub(crate) const SLURM: &[&str] = &[
     "slurmctld",
     "slurmd",
     "slurm-client",
@@ -45,39 +58,79 @@ pub(crate) const OTHER_SYSTEMS: &[&str] = &[
     "mariadb-server",
     "libpmix-dev",
     "munge",
+];
+
+/// The systems that the packages are tried in.
+pub(crate) const CONTAINER_SYSTEMS: &[&str] = &[
     "containerd",
     "runc",
     "containernetworking-plugins",
+    "docker.io",
     "docker-compose",
     "systemd-container",
 ];
 
-/// Pins schemathesis, which tests the REST API against its OpenAPI description, and all its dependencies.
-const SCHEMATHESIS: &str = "tests/cluster/requirements.txt";
-
-/// Installs the Debian and Python packages. The build needs only `LIBZMQ`.
-pub(crate) fn packages() -> Result {
-    install(&[PACKAGES, BROWSER].concat())?;
-    python_packages("schemathesis", SCHEMATHESIS).map(drop)
+/// Installs what `cargo xtask test` needs.
+pub(crate) fn setup() -> Result {
+    for_check()?;
+    for_clusters()
 }
 
-/// Installs clippy and rustfmt.
-pub(crate) fn components() -> Result {
+/// Installs what `cargo xtask check` needs.
+pub(crate) fn for_check() -> Result {
+    for_tests()?;
+
     for (command, component) in [("clippy", "clippy"), ("fmt", "rustfmt")] {
         if output("cargo", &[command, "--version"]).is_err() {
             run("rustup", &["component", "add", component])?;
         }
     }
-    Ok(())
+    ruff()?;
+    cargo_deny().map(drop)
 }
 
-/// Installs clippy, rustfmt and nextest.
-pub(crate) fn toolchain() -> Result {
-    components()?;
+/// Installs what the tests without a cluster need.
+pub(crate) fn for_tests() -> Result {
+    install(FOR_TESTS)?;
     if output("cargo", &["nextest", "--version"]).is_err() {
         run("cargo", &["install", "cargo-nextest", "--locked"])?;
     }
     Ok(())
+}
+
+/// Installs what the tests of clusters need besides.
+pub(crate) fn for_clusters() -> Result {
+    install(&[FOR_CLUSTERS, BROWSER].concat())?;
+    pytest().map(drop)
+}
+
+/// Returns the path of a Python that has pytest.
+pub(crate) fn pytest() -> Result<String> {
+    python_packages("pytest", &[PYTEST])
+}
+
+/// Returns the path of a Python that has ruff.
+pub(crate) fn ruff() -> Result<String> {
+    python_packages("ruff", &[RUFF])
+}
+
+/// Installs cargo-deny in the target directory, and returns its path.
+pub(crate) fn cargo_deny() -> Result<String> {
+    let prefix = format!("{}/cargo-deny-{CARGO_DENY_VERSION}", target()?.display());
+    let program = format!("{prefix}/bin/cargo-deny");
+    if Path::new(&program).exists() {
+        return Ok(program);
+    }
+
+    // conda-forge has it prebuilt, which saves minutes.
+    let package = format!("cargo-deny={CARGO_DENY_VERSION}");
+    let create = ["create", "-y", "-c", "conda-forge", "-p", &prefix, &package];
+    if output("micromamba", &create).is_err() {
+        let package = format!("cargo-deny@{CARGO_DENY_VERSION}");
+        let install = ["install", "--locked", "--debug", "--root", &prefix];
+        execute(command("cargo", &install).arg(package))?;
+    }
+    Ok(program)
 }
 
 /// Installs these Debian packages, unless they are installed already.
@@ -93,6 +146,7 @@ pub(crate) fn install(packages: &[&str]) -> Result {
     if missing.is_empty() {
         return Ok(());
     }
+
     let names = missing.join(" ");
     if output("apt-get", &["--version"]).is_err() {
         return Err(format!(
@@ -104,6 +158,7 @@ pub(crate) fn install(packages: &[&str]) -> Result {
             "Debian packages are missing. Install them as root: apt-get install {names}"
         ));
     }
+
     eprintln!("installing {names}");
     apt_get(&["update", "-qq"])?;
     apt_get(
@@ -116,27 +171,24 @@ pub(crate) fn install(packages: &[&str]) -> Result {
 }
 
 /// Installs Python packages into a folder of the target directory. Returns the path of that environment's Python.
-pub(crate) fn python_packages(folder: &str, requirements: &str) -> Result<String> {
-    let (folder, wanted) = (target()?.join(folder), read(requirements)?);
+pub(crate) fn python_packages(folder: &str, requirements: &[&str]) -> Result<String> {
+    let folder = target()?.join(folder);
     let python = folder.join("bin/python").to_string_lossy().into_owned();
+
+    let wanted: String = requirements.iter().map(read).collect::<Result<_>>()?;
     let installed = folder.join("requirements.txt");
-    if std::fs::read_to_string(&installed).is_ok_and(|text| text == wanted) {
+    if read(&installed).is_ok_and(|text| text == wanted) {
         return Ok(python);
     }
-    run(
-        "/usr/bin/python3",
-        &["-m", "venv", "--clear", &folder.to_string_lossy()],
-    )?;
-    let pip = folder.join("bin/pip");
-    let options = [
-        "install",
-        "--quiet",
-        "--disable-pip-version-check",
-        "--no-deps",
-        "--requirement",
-        requirements,
-    ];
-    run(&pip.to_string_lossy(), &options)?;
+
+    execute(command("/usr/bin/python3", &["-m", "venv", "--clear"]).arg(&folder))?;
+    let mut pip = command(&python, &["-m", "pip", "install", "--quiet", "--no-deps"]);
+    pip.arg("--disable-pip-version-check");
+    for file in requirements {
+        pip.args(["--requirement", file]);
+    }
+    execute(&mut pip)?;
+
     write(installed, wanted)?;
     Ok(python)
 }

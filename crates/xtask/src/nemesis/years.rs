@@ -28,11 +28,7 @@ impl Builds {
         shell(extract, &[&text(&folder), commit, &text(programs)])?;
         let mut build =
             cargo("build --locked --package zg --no-default-features --target-dir ../target");
-        execute(
-            build
-                .env_remove("ZG_LINT")
-                .current_dir(folder.join("source")),
-        )?;
+        execute(build.current_dir(folder.join("source")))?;
         if build_of(&old)? == build_of(&new)? {
             println!("The masters have not changed since {commit}, so this build gets a suffix.");
             shell(r#"printf '\nbuild suffix: new' >>"$1""#, &[&text(&new)])?;

@@ -1,0 +1,18 @@
+# Checked with actionlint, but it has never run: the project is not on GitHub yet.
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: .github/in-debian bash .ci/run

@@ -1,0 +1,18 @@
+//! `cargo xtask reference`: writes doc/reference and doc/wire.md. Tests check that they are current.
+
+use std::process::Command;
+
+use crate::{Result, execute, output_of, root, test, write};
+
+pub(crate) fn reference() -> Result {
+    test::build()?;
+
+    let mut tests = test::nextest("package(zg) and test(/^reference::/)")?;
+    execute(tests.env("WRITE_REFERENCE", "1"))?;
+
+    let generator = test::programs()?.join("examples/wire_doc");
+    write(
+        root().join("doc/wire.md"),
+        output_of(&mut Command::new(generator))?,
+    )
+}
