@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{Result, command, execute, is_root, output, setup, shell, target};
+use crate::{Result, command, execute, is_root, output, setup, shell, target, write};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest glibc that the program runs with.
@@ -13,6 +13,8 @@ const GLIBC: &str = "2.17";
 const ARCHITECTURE: &str = std::env::consts::ARCH;
 /// Pins Zig, cargo-zigbuild, and the tools that make and install wheels.
 const TOOLS: &str = "crates/xtask/src/dist/requirements.txt";
+/// Prints the licences of the software in the program.
+const NOTICES: &str = "crates/xtask/src/dist/notices.py";
 
 /// The packages. Each is made by the script of its name in `crates/xtask/src/dist`.
 const PACKAGES: [&str; 4] = ["tarball", "deb", "wheel", "image"];
@@ -32,6 +34,7 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
                 .into(),
         );
     }
+
     setup::install(&["binutils", "make", "python3-venv"])?;
     if names.contains(&"image") {
         setup::install(&["mmdebstrap"])?;
@@ -44,7 +47,11 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
     );
     let program = build(&path)?;
 
-    let (out, work) = (target()?.join("dist"), target()?.join("dist-work"));
+    let notices = target()?.join("NOTICES");
+    write(&notices, output("/usr/bin/python3", &[NOTICES])?)?;
+
+    let out = target()?.join("dist");
+    let work = target()?.join("dist-work");
     for name in names {
         shell(
             r#"rm -rf "$1"; mkdir -p "$1" "$2""#,
@@ -57,8 +64,10 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
             ("architecture", ARCHITECTURE),
             ("PATH", &path),
         ]);
+        script.env("notices", &notices);
         execute(script.envs([("program", &program), ("out", &out), ("work", &work)]))?;
     }
+
     eprint!("{}", output("ls", &["-lh", &out.to_string_lossy()])?);
     Ok(out)
 }
@@ -87,6 +96,7 @@ fn build(path: &str) -> Result<PathBuf> {
             .env("PATH", path),
     )?;
     let program = target()?.join(triple).join("release/zg");
+
     let needs = output(
         "objdump",
         &["--private-headers", &program.to_string_lossy()],

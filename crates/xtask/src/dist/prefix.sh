@@ -7,3 +7,4 @@ done
 mkdir -p "$1/share/bash-completion/completions"
 "$program" completions bash > "$1/share/bash-completion/completions/zg"
 install -D --mode=644 LICENSE "$1/share/doc/ziggurat/copyright"
+install --mode=644 "$notices" "$1/share/doc/ziggurat/NOTICES"

@@ -3,6 +3,8 @@
 version=$(echo "$version" | sed "s/-dev$/.dev0/")
 cp -r python "$work/source"
 rm -rf "$work/source/build"
+# setuptools takes files of these names along.
+cp LICENSE "$notices" "$work/source"
 python -m pip wheel --quiet --no-deps --no-build-isolation --wheel-dir "$work" "$work/source"
 wheel unpack --dest "$work" "$work/ziggurat-$version-py3-none-any.whl"
 tree=$work/ziggurat-$version
